@@ -3,6 +3,7 @@
 //! One task receives requests and begins them, in order; the other waits for their answers and sends them, in the same order, as
 //! Kafka's clients expect.
 
+pub(crate) mod complaints;
 pub(crate) mod coordinator;
 pub(crate) mod transactions;
 
@@ -62,6 +63,12 @@ impl Core for Here {
     fn now(&self) -> Timestamp {
         self.0.wall()
     }
+
+    fn complain(&self, client: &str, problem: &str) {
+        if self.0.coordinator.complaints.is_due(client, time::now()) {
+            tracing::info!(client, "a client of Kafka sends what cannot be taken: {problem}");
+        }
+    }
 }
 
 /// Counts a connection for as long as it lives.
@@ -98,7 +105,9 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
         Either::Left((Ok(End::Left), _)) | Either::Right(_) => {}
         Either::Left((Err(problem), _)) => {
             shard.metrics.add(Counter::ConnectionsFailed, 1);
-            tracing::info!(peer, "closed a connection to the port for Kafka: {problem}");
+            if shard.coordinator.complaints.is_due(&peer, time::now()) {
+                tracing::info!(peer, "closed a connection to the port for Kafka: {problem}");
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ use pyralog_wire::message::{Acks, Append, AskCoordinator, CoordinatorAnswered};
 use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
+use super::complaints::Complaints;
 use super::transactions;
 use crate::catalog::Catalog;
 use crate::cluster::Reign;
@@ -34,6 +35,7 @@ pub(crate) struct Coordinator {
     changed: Event,
     is_watched: Cell<bool>,
     pub(super) has_watched_transactions: Cell<bool>,
+    pub(super) complaints: Complaints,
     /// Open connections of Kafka's clients.
     pub(crate) connections: Cell<usize>,
 }

@@ -32,6 +32,9 @@ pub trait Core {
 
     /// The time of day.
     fn now(&self) -> Timestamp;
+
+    /// Tells the operator of a client that sends what cannot be taken. Clients may do so all the time.
+    fn complain(&self, _client: &str, _problem: &str) {}
 }
 
 /// What clients are told of the server.
@@ -155,6 +158,11 @@ impl Broker {
 
     pub(crate) async fn ask(&self, request: Request, payload: Vec<u8>) -> Answer {
         self.core.ask(request, payload).await
+    }
+
+    /// Tells the operator what is wrong with this client.
+    pub(crate) fn complain(&self, problem: &str) {
+        self.core.complain(&self.settings.client, problem);
     }
 
     /// A number for a producer that no other has.

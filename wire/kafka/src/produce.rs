@@ -128,7 +128,11 @@ fn key(producer: Producer, append: &Append) -> (i64, LogId, PartitionId) {
 
 impl Begun {
     async fn new(broker: &Broker, append: Append, records: &[u8]) -> Result<Self, Refused> {
-        let bad = |bad: BadRecords| (bad.code(), bad.to_string());
+        let bad = |bad: BadRecords| {
+            let text = bad.to_string();
+            broker.complain(&text);
+            (bad.code(), text)
+        };
         let checked = Produced::check(records).map_err(bad)?;
         let (sequences, producer) = (Rc::clone(&broker.sequences), checked.producer);
         let first_sequence = producer.map_or(0, |producer| {

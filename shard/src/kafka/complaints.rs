@@ -1,0 +1,55 @@
+//! Clients that send what makes no sense: the log names each once in a while, however often it tries.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pyralog_runtime::time::Monotonic;
+
+/// Clients that are remembered. If there are more, the others are not named.
+const CLIENTS_MAX: usize = 1000;
+
+/// After so long a client is named again.
+const AGAIN_AFTER: Duration = Duration::from_hours(1);
+
+/// The clients of a core that were named, by their addresses without the port.
+#[derive(Debug, Default)]
+pub(crate) struct Complaints(RefCell<BTreeMap<String, Monotonic>>);
+
+impl Complaints {
+    /// Whether the log is to name a client now. `peer` is its address and port.
+    pub(crate) fn is_due(&self, peer: &str, now: Monotonic) -> bool {
+        let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
+        let mut named = self.0.borrow_mut();
+        let is_recent = |at: &Monotonic| now.since(*at) < AGAIN_AFTER;
+        if named.get(host).is_some_and(is_recent) {
+            return false;
+        }
+        if named.len() >= CLIENTS_MAX {
+            named.retain(|_, at| is_recent(at));
+        }
+        if named.len() < CLIENTS_MAX {
+            named.insert(host.to_owned(), now);
+            return true;
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_named_once_in_a_while() {
+        let complaints = Complaints::default();
+        let at = |hours| Monotonic::ZERO + Duration::from_hours(hours);
+        assert!(complaints.is_due("10.0.0.7:1", at(0)));
+        assert!(!complaints.is_due("10.0.0.7:2", at(0)), "another connection");
+        assert!(complaints.is_due("10.0.0.8:1", at(0)));
+        assert!(complaints.is_due("10.0.0.7:3", at(2)));
+        let mut others = (0..2 * CLIENTS_MAX).map(|number| format!("[fe80::{number:x}]:1"));
+        assert!(!others.all(|other| complaints.is_due(&other, at(2))), "memory has an end");
+        assert!(complaints.is_due("10.0.0.9:1", at(4)));
+    }
+}
