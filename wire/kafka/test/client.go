@@ -18,6 +18,7 @@ func main() {
 	defer cancel()
 	for _, scenario := range []func(context.Context, string) error{
 		recordsComeBackAsTheyWere, membersSharePartitions, serverSharesPartitions,
+		onlyWhatIsCommittedIsRead, administratorsMakeChangeAndDeleteTopics,
 	} {
 		if err := scenario(ctx, os.Args[1]); err != nil {
 			log.Fatal(err)

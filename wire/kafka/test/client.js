@@ -80,6 +80,31 @@ async function groupsSharePartitions() {
   await until(0, 3, 3);
 }
 
+/** One transaction is aborted, the next one committed. */
+async function onlyWhatIsCommittedIsRead() {
+  const topic = "kafkajs-moved";
+  const mover = kafka.producer({ transactionalId: topic, maxInFlightRequests: 1 });
+  await mover.connect();
+  for (const end of /** @type {const} */ (["abort", "commit"])) {
+    const transaction = await mover.transaction();
+    await transaction.send({ topic, messages: [{ partition: 0, value: end }] });
+    await transaction[end]();
+  }
+  /** @type {Read} */
+  const first = await new Promise((done, failed) => join(topic, done).catch(failed));
+  assert.equal(String(first.message.value), "commit");
+}
+
+async function administratorsMakeChangeAndDeleteTopics() {
+  const [admin, topic] = [kafka.admin(), "kafkajs-made"];
+  await admin.connect();
+  await admin.createTopics({ topics: [{ topic, numPartitions: 2 }] });
+  await admin.createPartitions({ topicPartitions: [{ topic, count: 5 }] });
+  assert.equal((await admin.fetchTopicMetadata({ topics: [topic] })).topics[0].partitions.length, 5);
+  await admin.deleteTopics({ topics: [topic] });
+  assert.ok(!(await admin.listTopics()).includes(topic));
+}
+
 /** Orders are read with the schemas that they were written with, and a text is no number. */
 async function schemasAreKeptAndCompared() {
   const registry = new SchemaRegistry({ host: String(process.env.SCHEMA_REGISTRY) });
@@ -104,5 +129,7 @@ async function schemasAreKeptAndCompared() {
 await producer.connect();
 await recordsComeBackAsTheyWere();
 await groupsSharePartitions();
+await onlyWhatIsCommittedIsRead();
+await administratorsMakeChangeAndDeleteTopics();
 await schemasAreKeptAndCompared();
 process.exit(); // its consumers would go on

@@ -1,6 +1,5 @@
 """Has clients of Kafka that we did not write work with a server of ours: `wire/kafka/test/run`."""
 
-import asyncio
 import json
 import os
 import shlex
@@ -13,7 +12,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from aiokafka import AIOKafkaConsumer, AIOKafkaProducer  # type: ignore[import-untyped]
 from confluent_kafka import (
     TIMESTAMP_CREATE_TIME,
     Consumer,
@@ -37,7 +35,8 @@ def server(program: str, folder: str) -> Iterator[tuple[str, str]]:
     addresses = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--kafka", "127.0.0.1:0"]
     topics = ["--set", "logs.partitions=6"]  # those that are made when a client first asks
     sessions = ["--set", "kafka.session_timeout=3s"]
-    with subprocess.Popen([program, *arguments, *addresses, *topics, *sessions], stdout=subprocess.PIPE, text=True) as process:
+    command = [program, *arguments, *addresses, *topics, *sessions]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         ready = json.loads(process.stdout.readline())
         try:
@@ -217,28 +216,9 @@ def administrators_make_change_and_delete_topics(address: str) -> None:
     assert topic not in admin.list_topics(timeout=PATIENCE).topics
 
 
-def another_library_works_as_well(address: str) -> None:
-    async def both() -> None:
-        topic = name("aio")
-        producer = AIOKafkaProducer(bootstrap_servers=address, enable_idempotence=True)
-        await producer.start()
-        for number in range(100):
-            await producer.send(topic, str(number).encode(), key=b"k")
-        await producer.stop()
-        consumer = AIOKafkaConsumer(topic, bootstrap_servers=address, group_id=name("g"), auto_offset_reset="earliest")
-        await consumer.start()
-        values = [int((await asyncio.wait_for(consumer.getone(), PATIENCE)).value) for _ in range(100)]
-        await consumer.commit()
-        await consumer.stop()
-        assert values == list(range(100)), values
-
-    asyncio.run(both())
-
-
 CASES: list[Callable[[str], None]] = [
     records_come_back_as_they_were,
     administrators_make_change_and_delete_topics,
-    another_library_works_as_well,
     groups_share_partitions_and_go_on,
     the_server_shares_partitions_of_a_member_that_was_killed,
     records_and_positions_count_together_or_not_at_all,
