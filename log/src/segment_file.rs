@@ -29,6 +29,9 @@ pub(crate) const NEXT_NAME: &str = "next.tmp";
 /// Stream bytes after which initialising ahead begins: a partition of a few records never pays.
 const INITIALISE_AFTER: u64 = 64 << 10;
 
+/// A shorter file has only the blocks that were written, so that ten thousand partitions of a few records take little disk.
+const RESERVE_AFTER: u64 = 32 << 10;
+
 /// Bytes before the writer that are left to it, so that it does not run into the zeros at once and
 /// wait for the background.
 const INITIALISE_GAP: u64 = 64 << 10;
@@ -69,7 +72,7 @@ impl SegmentFile {
         &self.header
     }
 
-    /// Writes whole blocks at `position`, which are reserved first if they are not yet and the file has others.
+    /// Writes whole blocks at `position`, which are reserved first unless the file is still short.
     ///
     /// # Errors
     /// If [`is_full`], they may be written in part. Anything else: what they hold is unknown.
@@ -80,8 +83,7 @@ impl SegmentFile {
         sync: Sync,
     ) -> Result<(), IoError> {
         let (start, end) = (position.get(), position.get() + buffer.len() as u64);
-        // The first write into a file takes its own blocks, so that the first answer of a new log is no later than the others.
-        if self.allocated.get() > FilePosition::STREAM_START.get() {
+        if start > RESERVE_AFTER {
             self.reserve(end).await?;
         }
         while self.initialising.get().is_some_and(|(from, to)| start < to && from < end) {
@@ -126,7 +128,8 @@ impl SegmentFile {
     pub(crate) fn wants_reserve(&self, position: FilePosition) -> bool {
         let allocated = self.allocated.get();
         let step = allocated.clamp(PREALLOCATE_STEP_MIN, PREALLOCATE_STEP_MAX);
-        allocated < self.header.segment_bytes && position.get() + step / 2 > allocated
+        let is_near_end = position.get() > RESERVE_AFTER && position.get() + step / 2 > allocated;
+        allocated < self.header.segment_bytes && is_near_end
     }
 
     /// Reserves the next step ahead of a writer; what fails here fails again, and loudly, there.

@@ -87,10 +87,10 @@ declare_limits! {
     /// 64 KiB: a small gather; four of the largest copied groups.
     pub const TAIL_CHUNK_BYTES: usize = 64 << 10, "bytes";
 
-    /// What the tail cache keeps of a partition that has been idle for [`TAIL_IDLE_AFTER`].
+    /// What the tail cache keeps of a partition while memory is short: one chunk.
     pub const TAIL_IDLE_BYTES: usize = 64 << 10, "bytes";
 
-    /// When an idle partition gives up its tail cache but for [`TAIL_IDLE_BYTES`].
+    /// When an idle partition gives up its tail cache.
     ///
     /// 30 s: consumers that follow the tail have long read it.
     pub const TAIL_IDLE_AFTER: Duration = Duration::from_secs(30), "ms";
@@ -211,7 +211,7 @@ declare_limits! {
 
     /// First step of preallocation; each is twice the last, up to [`PREALLOCATE_STEP_MAX`].
     ///
-    /// 1 MiB: an idle partition takes no more of the disk than that.
+    /// 1 MiB: 256 groups of one block. A partition with only a few records has none.
     pub const PREALLOCATE_STEP_MIN: u64 = 1 << 20, "bytes";
 
     /// Largest step of preallocation: 64 MiB, allocated in a few milliseconds.

@@ -261,7 +261,7 @@ impl Machine {
         self.damages.extract_if(.., |damage| damage.segment == segment).collect()
     }
 
-    /// Lets go of the tail but for the least, as an idle partition does: memory is short.
+    /// Lets go of the tail but for the least: memory is short.
     pub(crate) fn shed_tail(&mut self) {
         assert!(!self.is_memory(), "what a memory log has is nowhere else");
         self.tail.shrink(TAIL_IDLE_BYTES as u64, self.written);

@@ -448,7 +448,7 @@ fn small_groups_gather_in_small_buffers_and_an_idle_machine_holds_none() {
         world.complete(work);
         world.now.monotonic = world.now.monotonic + Duration::from_mins(1);
     }
-    assert!(world.machine.stats().memory_bytes <= crate::limits::TAIL_IDLE_BYTES as u64);
+    assert_eq!(world.machine.stats().memory_bytes, 0);
     assert_eq!(world.machine.wakes_in(world.now), None, "nothing ticks");
 }
 

@@ -15,8 +15,7 @@ use crate::durability::{Acks, Durability};
 use crate::ids::{Offset, Timestamp};
 use crate::index::Index;
 use crate::limits::{
-    IDLE_MARK_AFTER, NO_SPACE_RETRY_AFTER, TAIL_IDLE_AFTER, TAIL_IDLE_BYTES, UNSYNCED_AGE_MAX,
-    UNSYNCED_BYTES_MAX,
+    IDLE_MARK_AFTER, NO_SPACE_RETRY_AFTER, TAIL_IDLE_AFTER, UNSYNCED_AGE_MAX, UNSYNCED_BYTES_MAX,
 };
 use crate::mark::{Mark, MarkFlags, StampKey};
 use crate::segment::FilePosition;
@@ -126,7 +125,7 @@ impl Machine {
         }
         let idle = now.monotonic.since(self.last_write);
         if idle >= TAIL_IDLE_AFTER {
-            self.tail.shrink(TAIL_IDLE_BYTES as u64, self.written);
+            self.tail.shrink(0, self.written);
         }
         let due = self.idle_mark_due() && idle >= IDLE_MARK_AFTER;
         due.then(|| self.write_mark(MarkFlags::IDLE))
@@ -151,8 +150,7 @@ impl Machine {
         let unsynced = self.unsynced_since.filter(|_| self.syncing.is_none());
         let sync = unsynced.map(|since| until(since + UNSYNCED_AGE_MAX));
         let mark = self.idle_mark_due().then(|| until(self.last_write + IDLE_MARK_AFTER));
-        let large = self.tail.held_bytes() > TAIL_IDLE_BYTES as u64;
-        let trim = large.then(|| until(self.last_write + TAIL_IDLE_AFTER));
+        let trim = (self.tail.held_bytes() > 0).then(|| until(self.last_write + TAIL_IDLE_AFTER));
         let due = [sync, mark, trim].into_iter().flatten().min()?;
         Some(due.max(not_before))
     }
