@@ -175,6 +175,7 @@ fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> Listeni
     Listening {
         for_clients: told(&mut addresses.shards.iter().copied(), shard.config.advertised.as_ref()),
         for_nodes: told(own_for_nodes, cluster.advertised.as_ref()),
+        for_kafka: booted.iter().filter_map(|booted| booted.port_for_kafka).collect(),
         node_address: node_address.unwrap_or_default(),
     }
 }
@@ -196,6 +197,10 @@ pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, Str
     if let Some(kafka) = order.listen_for_kafka.filter(|_| shard.index != CATALOG_SHARD) {
         listen(shard, Port::Kafka, kafka, true).map_err(told)?;
     }
+    let kafka = shard.config.kafka.as_ref().filter(|kafka| kafka.has_core_ports);
+    let own =
+        kafka.map(|it| listen(shard, Port::Kafka, own_address(it.listen, shard.index), false));
+    let port_for_kafka = own.transpose().map_err(told)?.map(|own| own.port());
     make_folders(shard).await?;
     shard.take_key(*order.key);
     shard.open_ids().await;
@@ -207,7 +212,7 @@ pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, Str
     }
     let recovery = shard.open_logs(&logs).await;
     tracing::info!(shard = shard.index, %address, partitions = shard.partitions.len(), "ready");
-    Ok(Booted { address: Some(address), address_for_nodes, recovery })
+    Ok(Booted { address: Some(address), address_for_nodes, port_for_kafka, recovery })
 }
 
 /// Makes the folder that partitions recycle files in.

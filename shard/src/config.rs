@@ -3,6 +3,8 @@
 //! Libraries take typed settings; files, environment and flags are the business of `tools`. Every rule is checked by
 //! [`ServerConfig::validate`] before anything is touched, and each refusal names the key as the settings file has it.
 
+mod kafka;
+
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -18,6 +20,8 @@ use pyralog_store::StoreConfig;
 use pyralog_wire::{LogConfig, limits as wire};
 
 use crate::limits;
+
+pub use kafka::KafkaConfig;
 
 /// Everything a server can be told.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,21 +69,6 @@ pub struct ServerConfig {
     pub tier: Option<TierConfig>,
     /// What a new log gets when its creator does not say.
     pub log_defaults: LogConfig,
-}
-
-/// How a server speaks with Kafka's clients.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KafkaConfig {
-    /// The port that all shards share for them. Port 0 takes any free one.
-    pub listen: SocketAddr,
-    /// Whether the server goes without it if the port is taken.
-    pub is_optional: bool,
-    /// Host and port told to clients; `None` tells each the address by which it has reached the server.
-    pub advertised: Option<(String, u16)>,
-    /// Whether a log is made when a client first asks for it.
-    pub creates_topics: bool,
-    /// After such a silence a member of a group in which the server assigns partitions is left out.
-    pub session_timeout: Duration,
 }
 
 /// How a node speaks with the others of its cluster. A node that belongs to none does not use it.
@@ -378,17 +367,8 @@ impl ServerConfig {
                 ),
             });
         }
-        if let Some(kafka) = &self.kafka
-            && !kafka.listen.ip().is_loopback()
-            && !self.insecure
-        {
-            return Err(ConfigError {
-                key: "kafka.listen",
-                value: kafka.listen.to_string(),
-                problem: "other machines could read and write everything, because there are no accounts yet; \
-                          allow it with --insecure, or choose an address of this machine only"
-                    .to_owned(),
-            });
+        if let Some(kafka) = &self.kafka {
+            kafka.validate(self)?;
         }
         if let Some(http) = self.http
             && port != 0

@@ -3,10 +3,13 @@
 //! One task receives requests and begins them, in order; the other waits for their answers and sends them, in the same order, as
 //! Kafka's clients expect.
 
+pub(crate) mod bodies;
 pub(crate) mod complaints;
 pub(crate) mod coordinator;
 pub(crate) mod transactions;
 
+use std::collections::VecDeque;
+use std::io::IoSlice;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,17 +17,19 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_kafka::limits::{IDLE_MAX, REQUEST_BYTES_MAX, REQUESTS_AT_ONCE_MAX};
-use pyralog_kafka::{Answer, Broker, Core, Pending, Reply, Settings};
-use pyralog_log::ids::Timestamp;
+use pyralog_kafka::{Answer, Broker, Core, Pending, Pieces, Reply, Settings};
+use pyralog_log::ids::{LogId, PartitionId, Timestamp};
 use pyralog_runtime::channel::{Receiver, Sender, bounded};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
-use pyralog_runtime::{IoErrorKind, rng, time};
+use pyralog_runtime::{IoError, IoErrorKind, rng, time};
 use pyralog_wire::{LogOptions, LogStorage, Request};
 
 use crate::config::DataConfig;
 use crate::connection::unless;
 use crate::limits::APPEND_WAIT;
 use crate::metrics::Counter;
+use crate::outbox::SEND_PIECES;
+use crate::ownership;
 use crate::service::asking::ask;
 use crate::shard::{Phase, Shard};
 
@@ -32,6 +37,8 @@ use crate::shard::{Phase, Shard};
 const RECEIVE_BYTES: usize = 16 << 10;
 /// A connection that is silent for so long gives back the memory of its large requests.
 const SPARE_TIME: Duration = Duration::from_secs(1);
+/// For so long an answer is sent from the buffers of logs. Java's client does not read while its program works.
+const LENDING_TIME: Duration = Duration::from_millis(250);
 /// The length in front of each request.
 const LENGTH_BYTES: usize = 4;
 
@@ -45,12 +52,8 @@ impl Core for Here {
         Box::pin(async move {
             let asked = ask(&shard, request, payload).await;
             let answer: Answer = Box::pin(async move {
-                let (response, mut records) = asked.await?.leave(&shard);
-                let records = match records.len() {
-                    0 | 1 => records.pop().unwrap_or_default(),
-                    _ => records.concat().into(),
-                };
-                Ok((response, records))
+                let (response, records) = asked.await?.leave(&shard);
+                Ok((response, Pieces(records)))
             });
             answer
         })
@@ -62,6 +65,11 @@ impl Core for Here {
 
     fn now(&self) -> Timestamp {
         self.0.wall()
+    }
+
+    fn broker_of(&self, log: LogId, partition: PartitionId) -> usize {
+        let has_ports = self.0.config.kafka.as_ref().is_some_and(|kafka| kafka.has_core_ports);
+        if has_ports { ownership::owner(log, partition, self.0.shards) } else { 0 }
     }
 
     fn complain(&self, client: &str, problem: &str) {
@@ -117,9 +125,20 @@ fn settings(shard: &Shard, reached: SocketAddr, peer: &str) -> Settings {
     let is_in_memory = matches!(shard.config.data, DataConfig::MemoryOnly { .. });
     let storage = is_in_memory.then_some(LogStorage::Memory);
     let advertised = config.and_then(|kafka| kafka.advertised.clone());
+    let ports = &shard.listening.borrow().for_kafka;
+    let ip = reached.ip().to_canonical().to_string();
+    let brokers = match advertised {
+        _ if ports.is_empty() => vec![advertised.unwrap_or((ip, reached.port()))],
+        Some((host, first)) => {
+            let above = (first..=u16::MAX).skip(1).take(ports.len());
+            above.map(|port| (host.clone(), port)).collect()
+        }
+        None => ports.iter().map(|port| (ip.clone(), *port)).collect(),
+    };
     Settings {
         cluster: shard.identity.cluster_id,
-        address: advertised.unwrap_or_else(|| (reached.ip().to_string(), reached.port())),
+        brokers,
+        reached: ports.iter().position(|port| *port == reached.port()),
         client: peer.to_owned(),
         creates_topics: config.is_some_and(|kafka| kafka.creates_topics),
         log_defaults: LogOptions { storage, ..LogOptions::default() }
@@ -172,16 +191,34 @@ async fn send(mut socket: WriteHalf, mut answers: Receiver<Pending>) {
     while let Some(answer) = answers.recv().await {
         match answer.await {
             Reply::Frame(pieces) => {
-                for piece in pieces {
-                    if socket.write_all(&piece).await.is_err() {
-                        return;
-                    }
+                if write(&mut socket, pieces.into()).await.is_err() {
+                    return;
                 }
             }
             Reply::Nothing => {}
             Reply::Close => return,
         }
     }
+}
+
+/// Sends an answer. Its records lie in buffers that other readers need: a slow client gets a copy of the rest.
+async fn write(socket: &mut WriteHalf, mut pieces: VecDeque<Bytes>) -> Result<(), IoError> {
+    let deadline = time::now() + LENDING_TIME;
+    while !pieces.is_empty() {
+        let parts: Vec<_> = pieces.iter().take(SEND_PIECES).map(|it| IoSlice::new(it)).collect();
+        let Ok(sent) = time::timeout_at(deadline, socket.write_some(&parts)).await else {
+            let rest = Vec::from(pieces).concat();
+            return socket.write_all(&rest).await;
+        };
+        let mut sent = sent?;
+        while let Some(piece) = pieces.pop_front_if(|piece| piece.len() <= sent) {
+            sent -= piece.len();
+        }
+        if let Some(piece) = pieces.front_mut() {
+            piece.advance(sent);
+        }
+    }
+    Ok(())
 }
 
 /// What a client sends, cut into requests. `buffer[..filled]` was received.

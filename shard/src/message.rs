@@ -177,6 +177,8 @@ pub(crate) struct Listening {
     pub(crate) for_clients: Vec<ShardAddress>,
     /// For other nodes, in order of index; none if the node belongs to no cluster.
     pub(crate) for_nodes: Vec<ShardAddress>,
+    /// The ports for Kafka's clients, in order of index; none unless each core is a broker.
+    pub(crate) for_kafka: Vec<u16>,
     /// Host and port that other nodes connect to first; empty without a cluster.
     pub(crate) node_address: String,
 }
@@ -221,6 +223,8 @@ pub(crate) struct Booted {
     pub(crate) address: Option<SocketAddr>,
     /// The address of its own port for other nodes.
     pub(crate) address_for_nodes: Option<SocketAddr>,
+    /// Its own port for Kafka's clients.
+    pub(crate) port_for_kafka: Option<u16>,
     /// One line for each partition that needed more than a clean open.
     pub(crate) recovery: Vec<String>,
 }

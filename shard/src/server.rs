@@ -155,8 +155,11 @@ impl Server {
                 tracing::warn!(%address, "serving without the Kafka protocol: something else listens there");
                 config.kafka = None;
             } else {
-                require_free(address, 0)?;
+                require_free(address, if kafka.has_core_ports { config.shards } else { 0 })?;
             }
+        }
+        if let Some(kafka) = &config.kafka {
+            tracing::info!("clients of Kafka are told to go on at {}", kafka.told(config.shards));
         }
         let (http, cluster, shards) = (config.http_config(), config.cluster.listen, config.shards);
         let mut node = Node::open(config)?;

@@ -149,6 +149,8 @@ fn announce(
     if let Some(kafka) = addresses.kafka {
         let open = if kafka.ip().is_loopback() { "" } else { ", open to everybody who reaches it" };
         output.line(&format!("listening kafka {kafka}{open}"))?;
+        let told = config.kafka.as_ref().map(|kafka| kafka.told(config.shards)).unwrap_or_default();
+        output.line(&format!("clients of Kafka are told to go on at {told}"))?;
     } else if config.kafka.as_ref().is_some_and(|kafka| kafka.is_optional) {
         output
             .line("not listening kafka: its port is taken; --kafka 127.0.0.1:0 takes a free one")?;

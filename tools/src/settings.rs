@@ -109,6 +109,7 @@ fn kafka(layers: &Layers) -> Option<KafkaConfig> {
         // Also if a file with every default in it says so.
         is_optional: Layers::default().address("kafka.listen") == Some(listen),
         advertised: advertised.and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?))),
+        has_core_ports: layers.flag("kafka.core_ports"),
         creates_topics: layers.flag("kafka.create_topics"),
         session_timeout: layers.duration("kafka.session_timeout"),
     })

@@ -36,6 +36,8 @@ mod columns;
 mod directory;
 mod error;
 mod header;
+#[cfg(feature = "kafka")]
+pub mod kafka;
 mod layout;
 pub(crate) mod lone;
 mod placer;
@@ -58,7 +60,7 @@ pub use header::{
 pub use placer::{Placer, nothing_in};
 pub use restamp::restamp;
 pub use rows::{Headers, RecordView, Rows};
-pub use stream::{Item, Items, MARK_BYTES, MARK_MAGIC, split_first};
+pub use stream::{Item, Items, MARK_BYTES, MARK_MAGIC, has_kafka_body, split_first};
 pub use thinner::Thinner;
 pub use transaction::{Outcome, marker, reflag};
 

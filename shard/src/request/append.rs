@@ -14,6 +14,7 @@ use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::flight::PendingOperation;
 use crate::ids::Wanting;
+use crate::kafka::bodies;
 use crate::partitions::Owned;
 use crate::service::PendingRequest;
 use crate::shard::Shard;
@@ -47,6 +48,14 @@ pub(crate) fn take(
     payload: &[u8],
 ) -> Result<(), NoRoom> {
     let shard = Rc::clone(pending.shard());
+    let columns = match bodies::for_log(&shard, &owned.config(), payload).transpose() {
+        Ok(columns) => columns,
+        Err(error) => {
+            pending.refuse(ErrorReply::new(ErrorCode::InvalidBatch, error.to_string()));
+            return Ok(());
+        }
+    };
+    let payload = columns.as_deref().unwrap_or(payload);
     if let Some(error) = too_long(&shard, payload) {
         pending.refuse(error);
         return Ok(());

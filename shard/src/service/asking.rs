@@ -71,6 +71,10 @@ impl Caller for Asking {
         true
     }
 
+    fn reads_any_body(&self) -> bool {
+        true
+    }
+
     fn is_leaving(&self) -> bool {
         self.sender.borrow().as_ref().is_none_or(OnceSender::is_closed)
     }

@@ -3,6 +3,7 @@
 //! Whatever happens to a request, exactly one answer leaves: a value that is dropped without one (its task panicked)
 //! answers with an internal error by itself. The answer gives back the credit and the bytes that the request held.
 
+use std::cell::Cell;
 use std::fmt;
 use std::future::Future;
 use std::pin::pin;
@@ -11,12 +12,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use pyralog_runtime::buffer::{self, Slice};
 use pyralog_runtime::channel::{Event, Listener};
+use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, Response};
 
 use super::busy;
 use crate::admission::Hold;
 use crate::connection::unless;
+use crate::kafka::bodies;
 use crate::limits::{COPY_BYTES_MAX, FETCH_GRANT_BYTES_MIN, FETCH_GRANT_SHARE, GRANT_WAIT};
 use crate::message::Forward;
 use crate::metrics::Counter;
@@ -35,6 +38,11 @@ pub(crate) trait Caller: fmt::Debug {
     /// Whether it has made the batches that it appends, so that nothing can have garbled them.
     fn has_made_batches(&self) -> bool {
         false
+    }
+
+    /// Whether it reads batches as they are stored, also those with a body of Kafka.
+    fn reads_any_body(&self) -> bool {
+        self.is_node()
     }
 
     /// Whether it is another node of the cluster.
@@ -93,10 +101,16 @@ pub(crate) enum Payload {
 
 impl Payload {
     pub(crate) fn len(&self) -> usize {
-        match self {
-            Self::Slices(slices) => slices.iter().map(|slice| slice.len()).sum(),
-            Self::Bytes(pieces) => pieces.iter().map(Bytes::len).sum(),
-        }
+        self.pieces().map(<[u8]>::len).sum()
+    }
+
+    /// Its bytes in order. No piece ends within a batch.
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        let (slices, pieces): (&[Slice], &[Bytes]) = match self {
+            Self::Slices(slices) => (slices, &[]),
+            Self::Bytes(pieces) => (&[], pieces),
+        };
+        slices.iter().map(|slice| &**slice).chain(pieces.iter().map(|piece| &**piece))
     }
 }
 
@@ -149,6 +163,8 @@ pub(crate) struct PendingRequest {
     hold: Option<Hold>,
     /// Room for the records that another core will answer with.
     room: Option<Hold>,
+    /// Bytes of records for which it was given room.
+    granted: Cell<u32>,
 }
 
 impl PendingRequest {
@@ -165,6 +181,7 @@ impl PendingRequest {
             is_answered: false,
             hold: None,
             room: None,
+            granted: Cell::new(0),
         }
     }
 
@@ -227,6 +244,7 @@ impl PendingRequest {
                 Room::Gone => return Err(ErrorCode::Internal.into()), // read by nobody
             }
             if let Some(hold) = shard.fetched.try_take(u64::from(bytes)) {
+                self.granted.set(bytes);
                 return Ok(hold);
             }
             if shard.ahead.give_back() {
@@ -266,9 +284,19 @@ impl PendingRequest {
         }
     }
 
-    /// Answers.
+    /// Answers, with records that the caller can read.
     pub(crate) fn answer(mut self, outcome: Outcome) {
-        self.answer_once(outcome);
+        let reads_all = || self.was_forwarded || self.caller.reads_any_body();
+        match outcome {
+            Ok(reply) if bodies::are_in(&reply) && !reads_all() => {
+                let converting = async move {
+                    let reply = bodies::for_reader(reply, self.granted.get() as usize).await;
+                    self.answer_once(Ok(reply));
+                };
+                spawn(converting).detach(); // holds its request
+            }
+            outcome => self.answer_once(outcome),
+        }
     }
 
     /// Answers with what another core says.

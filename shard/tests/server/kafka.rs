@@ -22,25 +22,29 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
     AddPartitionsToTxnRequest, ApiVersionsRequest, CreateTopicsRequest, DeleteGroupsRequest,
-    DeleteRecordsRequest, DescribeConfigsRequest, EndTxnRequest, FetchRequest, GroupId,
-    IncrementalAlterConfigsRequest, InitProducerIdRequest, ListGroupsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, RequestHeader, ResponseHeader,
-    TopicName, TransactionalId,
+    DeleteRecordsRequest, DescribeConfigsRequest, DescribeLogDirsRequest, EndTxnRequest,
+    FetchRequest, GroupId, IncrementalAlterConfigsRequest, InitProducerIdRequest,
+    ListGroupsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
+    RequestHeader, ResponseHeader, TopicName, TransactionalId,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 use kafka_protocol::records::{
     Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
+use pyralog_log::batch::{BodyKind, Items};
+use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_shard::{KafkaConfig, Server, StartError};
-use pyralog_wire::ErrorCode;
+use pyralog_wire::message::{Fetch, FetchFrom};
+use pyralog_wire::{ErrorCode, LogConfig, Response};
 
-use crate::support::{Peer, assert_refused, batch, log_config, memory_config, start};
+use crate::support::{self, Peer, assert_refused, batch, log_config, memory_config, start};
 
 fn kafka(address: SocketAddr) -> KafkaConfig {
     KafkaConfig {
         listen: address,
         is_optional: false,
         advertised: None,
+        has_core_ports: false,
         creates_topics: true,
         session_timeout: pyralog_kafka::SESSION_TIMEOUT,
     }
@@ -143,16 +147,21 @@ fn produce_as(
 
 /// What readers get of the first partition from an offset on: where it ends, and the records.
 fn fetch(client: &mut Client, from: i64) -> (i64, Vec<(i64, Bytes)>) {
+    let (end, mut batches) = fetch_bytes(client, from);
+    let sets = RecordBatchDecoder::decode_all(&mut batches).unwrap();
+    let found =
+        sets.iter().flat_map(|set| &set.records).filter(|it| it.offset >= from && !it.control);
+    (end, found.map(|it| (it.offset, it.value.clone().unwrap())).collect())
+}
+
+fn fetch_bytes(client: &mut Client, from: i64) -> (i64, Bytes) {
     let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
     let partition = partition.with_fetch_offset(from);
     let topic = FetchTopic::default().with_topic(name("orders")).with_partitions(vec![partition]);
     let answer = client.ask(&FetchRequest::default().with_topics(vec![topic]), 11);
     let partition = &answer.responses[0].partitions[0];
     assert_eq!(partition.error_code, 0);
-    let sets = RecordBatchDecoder::decode_all(&mut partition.records.clone().unwrap()).unwrap();
-    let found = sets.iter().flat_map(|set| &set.records).filter(|it| it.offset >= from);
-    let found = found.map(|it| (it.offset, it.value.clone().unwrap())).collect();
-    (partition.high_watermark, found)
+    (partition.high_watermark, partition.records.clone().unwrap())
 }
 
 #[test]
@@ -172,6 +181,76 @@ fn both_protocols_read_what_the_other_has_written() {
 
     let found = [(0, "native".into()), (1, "one".into()), (2, "two".into())];
     assert_eq!(fetch(&mut client, 0), (3, found.to_vec()));
+}
+
+/// What a native reader gets for one request: the kinds of bodies, and where it goes on.
+fn bodies(peer: &mut Peer, log: LogId, bytes_max: u32) -> (Vec<BodyKind>, u64) {
+    let request = Fetch { bytes_max, ..support::fetch(log, 0, FetchFrom::Earliest) };
+    peer.send(request, &[]);
+    let support::Received { reply, payload: stream, .. } = peer.receive().unwrap();
+    let Ok(Response::Fetch(fetched)) = support::answer(reply) else { panic!("no records") };
+    let batches = Items::new(&stream).batches();
+    let kinds = batches.map(|batch| batch.unwrap().verify().unwrap().header().body_kind);
+    (kinds.collect(), fetched.next_offset.get())
+}
+
+#[test]
+fn batches_go_back_as_they_came_and_native_readers_get_columns_on_every_core() {
+    let server = serve(2);
+    let log = Peer::connect(&server).create("orders", log_config(1)).id;
+    let mut client = Client::connect(&server);
+    let long = "x".repeat(100_000).leak();
+    let sent = [records(PLAIN, &["one", long], 0), records(PLAIN, &["three"], 2)];
+    assert_eq!(produce(&mut client, &["one", long], 0), (0, 0));
+    assert_eq!(produce(&mut client, &["three"], 2), (0, 2));
+    let back = fetch_bytes(&mut client, 0).1;
+    assert_eq!(back, [&sent[0], &2_i64.to_be_bytes()[..], &sent[1][8..]].concat());
+    for core in 0..2 {
+        let mut peer = Peer::connect_to(&server, core);
+        assert_eq!(bodies(&mut peer, log, 1 << 20), (vec![BodyKind::Rows; 2], 3));
+        // Both fit as they are stored, but not as columns.
+        assert_eq!(bodies(&mut peer, log, 100_600), (vec![BodyKind::Rows], 2));
+        assert_eq!(peer.values(log, 0, 0), [b"one", long.as_bytes(), b"three"]);
+    }
+}
+
+#[test]
+fn a_log_whose_keys_are_looked_up_stores_columns() {
+    let server = serve(1);
+    Peer::connect(&server).create("orders", LogConfig { key_index: true, ..log_config(1) });
+    let mut client = Client::connect(&server);
+    assert_eq!(produce(&mut client, &["one"], 0), (0, 0));
+    assert_eq!(produce(&mut client, &["one"], 0), (0, 0), "sent again");
+    assert_ne!(fetch_bytes(&mut client, 0).1, records(PLAIN, &["one"], 0));
+    assert_eq!(fetch(&mut client, 0), (1, vec![(0, "one".into())]));
+}
+
+#[test]
+fn with_ports_of_their_own_cores_are_brokers_that_lead_what_they_own() {
+    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let config = KafkaConfig { has_core_ports: true, ..kafka(any) };
+    let server = start(pyralog_shard::ServerConfig { kafka: Some(config), ..memory_config(3) });
+    let log = Peer::connect(&server).create("orders", log_config(6)).id;
+    let topic = MetadataRequestTopic::default().with_name(Some(name("orders")));
+    let ask = MetadataRequest::default().with_topics(Some(vec![topic]));
+    let told = Client::connect(&server).ask(&ask, 9);
+    let leaders = told.topics[0].partitions.iter().map(|partition| *partition.leader_id - 1);
+    let owners = (0..6).map(|at| pyralog_shard::ownership::owner(log, PartitionId::new(at), 3));
+    assert!(leaders.eq(owners.map(|core| i32::try_from(core).unwrap())));
+    assert_eq!(told.brokers.len(), 3);
+    let mut measured = Vec::new();
+    for broker in &told.brokers {
+        let port = u16::try_from(broker.port).unwrap();
+        let mut client = Client(TcpStream::connect((&*broker.host, port)).unwrap());
+        assert_eq!(client.ask(&ask, 9).brokers, told.brokers);
+        let dirs = client.ask(&DescribeLogDirsRequest::default().with_topics(None), 2);
+        let topics = dirs.results.into_iter().flat_map(|dir| dir.topics);
+        let partitions = topics.filter(|it| it.name == name("orders")).flat_map(|it| it.partitions);
+        measured.extend(partitions.map(|it| (it.partition_index, broker.node_id)));
+    }
+    measured.sort();
+    let led = told.topics[0].partitions.iter().map(|it| (it.partition_index, it.leader_id));
+    assert_eq!(measured, led.collect::<Vec<_>>(), "each broker tells of its own");
 }
 
 #[test]

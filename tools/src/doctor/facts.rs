@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyralog_perf::environment::file_system;
 use pyralog_runtime::probe::{Kernel, ProcessLimit, UringFeatures};
 use pyralog_runtime::{memory, probe};
-use pyralog_shard::DataConfig;
+use pyralog_shard::{DataConfig, KafkaConfig};
 
 use super::probe::{WriteProbe, write_probe};
 use crate::marks::{self, Mark};
@@ -29,6 +29,8 @@ pub(super) struct Facts {
     pub(super) huge_pages: Option<String>,
     pub(super) clock: Clock,
     pub(super) segment_bytes: u64,
+    /// `None` if Kafka's protocol is off.
+    pub(super) kafka: Option<KafkaConfig>,
     /// `None` for a memory-only server.
     pub(super) storage: Option<Storage>,
 }
@@ -75,6 +77,7 @@ pub(super) fn collect(settings: &Settings, read_only: bool) -> Facts {
         huge_pages: first_line("/sys/kernel/mm/transparent_hugepage/enabled"),
         clock: clock(),
         segment_bytes: settings.log_defaults.segment_bytes,
+        kafka: settings.server.kafka.clone(),
         storage: match &settings.server.data {
             DataConfig::Dir(path) => Some(storage(path, read_only)),
             DataConfig::MemoryOnly { .. } => None,

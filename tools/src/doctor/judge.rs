@@ -1,5 +1,6 @@
 //! The verdicts of `doctor`: a plain function from facts to advice.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use pyralog_http::moment::rfc3339;
@@ -9,6 +10,7 @@ use pyralog_runtime::limits::MEMLOCK_BYTES_MIN;
 use pyralog_runtime::probe::{KERNEL_NEEDED, ProcessLimit};
 use pyralog_seq::clock::{BACK_MS_MAX, DOWN_MS_MAX};
 use pyralog_seq::limits::STRIDE_MIN;
+use pyralog_shard::KafkaConfig;
 
 use super::facts::{Clock, Facts, Storage};
 use super::probe::WriteProbe;
@@ -83,6 +85,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Verdict> {
         huge_pages(facts.huge_pages.as_deref()),
         clock(&facts.clock),
     ];
+    verdicts.extend(facts.kafka.as_ref().map(|config| kafka(config, facts.shards)));
     match &facts.storage {
         Some(storage) => {
             verdicts.push(file_system(storage));
@@ -225,6 +228,27 @@ fn clock(clock: &Clock) -> Verdict {
             .advice("reading this clock is slow: prefer tsc or kvm-clock");
     }
     Verdict::new("clock", Level::Ok, found)
+}
+
+/// Clients connect a second time, to what they are told: a wrong address shows only then.
+fn kafka(config: &KafkaConfig, shards: usize) -> Verdict {
+    let found =
+        format!("clients of {} are told to go on at {}", config.listen, config.told(shards));
+    let Some((host, _)) = &config.advertised else {
+        return Verdict::new("Kafka", Level::Ok, found);
+    };
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+    let is_own = host == "localhost" || ip.is_some_and(|ip| ip.is_loopback());
+    let problem = if ip.is_some_and(|ip| ip.is_unspecified()) {
+        "that is no address to connect to"
+    } else if is_own && !config.listen.ip().is_loopback() {
+        "other machines would connect to themselves, which is right only behind a tunnel"
+    } else {
+        return Verdict::new("Kafka", Level::Ok, found);
+    };
+    Verdict::new("Kafka", Level::Warn, found).advice(format!(
+        "{problem}: set kafka.advertised to what clients can reach, or leave it empty"
+    ))
 }
 
 fn file_system(storage: &Storage) -> Verdict {

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use pyralog_http::moment::rfc3339;
-use pyralog_log::batch::{BatchHeader, Codec};
+use pyralog_log::batch::{BatchHeader, BodyKind, Codec};
 use pyralog_log::ids::Timestamp;
 use pyralog_log::inspect::{Seen, SegmentFound, Survey};
 use pyralog_log::merkle::SegmentRoot;
@@ -60,7 +60,7 @@ fn batch(
                 "next": next.get(),
                 "records": header.record_count,
                 "epoch": owner.epoch.get(),
-                "codec": codec(header.codec),
+                "codec": codec(header),
                 "append_time": time(owner.append_time),
                 "scarab": owner.scarab_base,
                 "session": header.session.map(|session| json!({
@@ -84,14 +84,15 @@ fn batch(
         "{first}..{next}  at {position}  {} bytes  {}  {}  epoch {}  {}{session}",
         header.total_len(),
         counted(header.record_count.into(), "record"),
-        codec(header.codec),
+        codec(header),
         owner.epoch,
         time(owner.append_time),
     ))
 }
 
-const fn codec(codec: Codec) -> &'static str {
-    match codec {
+const fn codec(header: &BatchHeader) -> &'static str {
+    match header.codec {
+        Codec::None if matches!(header.body_kind, BodyKind::Kafka) => "kafka",
         Codec::None => "plain",
         Codec::Lz4 => "lz4",
         Codec::Zstd => "zstd",

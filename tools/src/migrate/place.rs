@@ -180,7 +180,7 @@ impl Place {
         chunk: &mut Chunk,
         (offset, codec, record): Found<'_>,
     ) -> Result<(), Trouble> {
-        let taken = record.map_err(ToOwned::to_owned).and_then(|record| {
+        let taken = record.map_err(|unfit| unfit.to_string()).and_then(|record| {
             let pushed = chunk.placer.push(offset, &record, codec, &mut chunk.batches);
             pushed.map(|()| hash(&record)).map_err(|error| error.to_string())
         });

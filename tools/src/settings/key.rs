@@ -232,6 +232,15 @@ pub(crate) const KEYS: &[Key] = &[
         ],
     },
     Key {
+        name: "kafka.core_ports",
+        kind: Kind::Flag,
+        default: "false",
+        doc: &[
+            "Make each shard a broker, so that no record changes cores. Clients must reach one more port",
+            "for each: shard i has the port 1 + i above that of kafka.listen, and of kafka.advertised.",
+        ],
+    },
+    Key {
         name: "kafka.create_topics",
         kind: Kind::Flag,
         default: "true",

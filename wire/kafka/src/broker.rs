@@ -1,7 +1,8 @@
 //! What a connection asks, and who answers it.
 //!
 //! A topic is a log of the same name. To each client this node looks like a cluster of one broker, at the address by which the
-//! client has reached it: the [`Service`](pyralog_wire::service) finds the core or node that has a partition.
+//! client has reached it, or like one with a broker for each core. Every broker answers for all: the
+//! [`Service`](pyralog_wire::service) finds the core or node that has a partition.
 
 use std::rc::Rc;
 
@@ -12,15 +13,14 @@ use pyralog_wire::message::{LogRoute, Metadata};
 use pyralog_wire::{ErrorReply, LogConfig, Request, Response};
 
 use crate::api::{self, Head};
-use crate::codec::{Field, Malformed, Reader};
+use crate::codec::{Field, Malformed, Pieces, Reader};
+use crate::messages::groups::ListGroupsResponse;
+use crate::messages::transactions::ListTransactionsResponse;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, InitProducerIdRequest};
 use crate::{brokers, configs, error, fetch, groups, offsets, produce, topics};
 
-/// The number of the only broker.
-pub(crate) const BROKER: i32 = 1;
-
 /// The answer to a [`Request`], and the records that belong to it.
-pub type Answer = LocalBoxFuture<'static, Result<(Response, Bytes), ErrorReply>>;
+pub type Answer = LocalBoxFuture<'static, Result<(Response, Pieces), ErrorReply>>;
 
 /// The core of a connection, which carries out requests.
 pub trait Core {
@@ -33,6 +33,11 @@ pub trait Core {
     /// The time of day.
     fn now(&self) -> Timestamp;
 
+    /// Which of [`Settings::brokers`] answers for a partition without asking another core.
+    fn broker_of(&self, _log: LogId, _partition: PartitionId) -> usize {
+        0
+    }
+
     /// Tells the operator of a client that sends what cannot be taken. Clients may do so all the time.
     fn complain(&self, _client: &str, _problem: &str) {}
 }
@@ -42,8 +47,10 @@ pub trait Core {
 pub struct Settings {
     /// The cluster that the server belongs to.
     pub cluster: u64,
-    /// Host and port at which clients reach it.
-    pub address: (String, u16),
+    /// Host and port at which clients reach each broker; at least one.
+    pub brokers: Vec<(String, u16)>,
+    /// Which of several brokers the client has connected to; `None` on the port that all share.
+    pub reached: Option<usize>,
     /// The address of the client, for people.
     pub client: String,
     /// Whether a topic is made when a client first asks for it.
@@ -69,7 +76,7 @@ pub type Pending = LocalBoxFuture<'static, Reply>;
 /// Answers the requests of one connection. Clones are the same.
 #[derive(Clone)]
 pub struct Broker {
-    core: Rc<dyn Core>,
+    pub(crate) core: Rc<dyn Core>,
     pub(crate) settings: Rc<Settings>,
     pub(crate) sequences: Rc<produce::Sequences>,
 }
@@ -81,7 +88,7 @@ macro_rules! ask {
     };
     ($broker:expr, $kind:ident, $request:expr, $payload:expr) => {
         match $broker.ask($request.into(), $payload).await.await {
-            Ok((pyralog_wire::Response::$kind(answer), payload)) => Ok((answer, payload)),
+            Ok((pyralog_wire::Response::$kind(answer), payload)) => Ok((answer, payload.joined())),
             Ok((other, _)) => unreachable!("a request was answered as {}", other.kind()),
             Err(error) => Err(error),
         }
@@ -115,12 +122,15 @@ impl Broker {
             1 => self.answer(head, reader, fetch::fetch),
             2 => self.answer(head, reader, offsets::list),
             3 => self.answer(head, reader, topics::metadata),
-            8 | 11..=14 | 24..=28 | 47 | 65 | 66 | 68 | 69 => Ok(self.coordinate(frame)),
+            8 | 11..=14 | 24..=28 | 47 | 65 | 68 | 69 => Ok(self.coordinate(frame)),
             9 => self
                 .answer(head, reader, |broker, request| groups::positions(broker, request, frame)),
             10 => self.answer(head, reader, groups::find),
             15 => self.answer(head, reader, groups::describe),
-            16 => self.answer(head, reader, groups::list),
+            16 => {
+                let list = self.answer(head, reader, groups::list)?;
+                Ok(self.if_coordinator(list, head.answer(&ListGroupsResponse::default())))
+            }
             18 => {
                 ApiVersionsRequest::read(&mut { reader })?;
                 Ok(ready(head.answer(&versions(error::NONE))))
@@ -142,6 +152,10 @@ impl Broker {
             42 => self.answer(head, reader, groups::delete),
             44 => self.answer(head, reader, configs::change),
             60 => self.answer(head, reader, brokers::cluster),
+            66 => {
+                let none = head.answer(&ListTransactionsResponse::default());
+                Ok(self.if_coordinator(self.coordinate(frame), none))
+            }
             _ => unreachable!("the list of kinds has those above"),
         }
     }

@@ -1,19 +1,23 @@
-//! What administrators are told of the brokers: where they are, and how much they store.
+//! What clients are told of the brokers: where they are, which has what, and how much they store.
 
 use std::collections::BTreeMap;
 
-use pyralog_formats::ids::LogId;
+use pyralog_formats::ids::{LogId, PartitionId};
 use pyralog_wire::ErrorReply;
 use pyralog_wire::limits::NAMES_PER_REQUEST_MAX;
 use pyralog_wire::message::{MeasureLogs, PartitionUsage};
+use pyralog_wire::name::POSITIONS_LOG;
 
-use crate::broker::{BROKER, Broker, ask};
+use crate::broker::{Broker, Pending, ask, ready};
 use crate::error;
 use crate::messages::admin::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
     DescribeLogDirsResult, DescribeLogDirsTopic,
 };
+
+/// The number of the first broker. It stands for the controller, too.
+pub(crate) const FIRST: i32 = 1;
 
 /// What [`DescribeClusterRequest`] calls servers that have topics.
 const BROKERS: i8 = 1;
@@ -30,16 +34,16 @@ pub(crate) async fn cluster(
             ..Default::default()
         };
     }
-    let (host, port) = broker.settings.address.clone();
+    let brokers = broker.brokers().map(|(broker_id, host, port)| DescribeClusterBroker {
+        broker_id,
+        host,
+        port,
+        ..Default::default()
+    });
     DescribeClusterResponse {
         cluster_id: broker.cluster_id(),
-        controller_id: BROKER,
-        brokers: vec![DescribeClusterBroker {
-            broker_id: BROKER,
-            host,
-            port: port.into(),
-            ..Default::default()
-        }],
+        controller_id: FIRST,
+        brokers: brokers.collect(),
         ..Default::default()
     }
 }
@@ -62,7 +66,35 @@ pub(crate) async fn log_dirs(
 }
 
 impl Broker {
-    /// The sizes of the partitions of these topics, or of all.
+    /// Number, host and port of each broker.
+    pub(crate) fn brokers(&self) -> impl Iterator<Item = (i32, String, i32)> {
+        let brokers = (FIRST..).zip(&self.settings.brokers);
+        brokers.map(|(id, (host, port))| (id, host.clone(), i32::from(*port)))
+    }
+
+    /// The number of the broker that leads a partition.
+    pub(crate) fn leader(&self, log: LogId, partition: PartitionId) -> i32 {
+        FIRST + i32::try_from(self.core.broker_of(log, partition)).expect("cores are few")
+    }
+
+    /// Whether the client has chosen another broker than the leader of a partition. Clients ask each broker for its part of a list,
+    /// and would count twice what two of them name.
+    fn is_elsewhere(&self, log: LogId, partition: PartitionId) -> bool {
+        self.settings.reached.is_some_and(|reached| reached != self.core.broker_of(log, partition))
+    }
+
+    /// A list of groups or transactions, or `none` if another broker coordinates them.
+    pub(crate) fn if_coordinator(&self, list: Pending, none: Vec<u8>) -> Pending {
+        let broker = self.clone();
+        Box::pin(async move {
+            match broker.log(POSITIONS_LOG, 0).await {
+                Ok(log) if broker.is_elsewhere(log, PartitionId::ZERO) => ready(none).await,
+                _ => list.await,
+            }
+        })
+    }
+
+    /// The sizes of this broker's partitions of these topics, or of all.
     async fn measure(
         &self,
         wanted: Option<Vec<String>>,
@@ -74,7 +106,8 @@ impl Broker {
         while !left.is_empty() {
             let names = left.iter().take(NAMES_PER_REQUEST_MAX).map(|topic| topic.name.clone());
             let (measured, _) = ask!(self, MeasureLogs, MeasureLogs { names: names.collect() })?;
-            for partition in measured.partitions {
+            let partitions = measured.partitions.into_iter();
+            for partition in partitions.filter(|it| !self.is_elsewhere(it.log, it.partition)) {
                 sizes.entry(partition.log).or_default().push(partition);
             }
             left =

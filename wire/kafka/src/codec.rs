@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use crate::limits::ELEMENTS_MAX;
 
 /// Longer fields are sent from where they are.
-const COPY_BYTES_MAX: usize = 16 << 10;
+pub(crate) const COPY_BYTES_MAX: usize = 16 << 10;
 
 /// The bytes are not the message that they should be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,6 +147,14 @@ impl Writer {
         pieces
     }
 
+    fn put(&mut self, bytes: &Bytes) {
+        if bytes.len() > COPY_BYTES_MAX {
+            self.apart.push((self.bytes.len(), bytes.clone()));
+        } else {
+            self.bytes.extend_from_slice(bytes);
+        }
+    }
+
     pub(crate) fn varint(&mut self, mut value: u32) {
         while value >= 0x80 {
             self.bytes.push(value.to_le_bytes()[0] | 0x80);
@@ -245,12 +253,40 @@ impl Field for Option<Bytes> {
 
     fn write(&self, writer: &mut Writer) {
         writer.length::<i32>(self.as_ref().map(Bytes::len));
-        match self {
-            Some(bytes) if bytes.len() > COPY_BYTES_MAX => {
-                writer.apart.push((writer.bytes.len(), bytes.clone()));
-            }
-            bytes => writer.bytes.extend_from_slice(bytes.as_deref().unwrap_or_default()),
-        }
+        self.iter().for_each(|bytes| writer.put(bytes));
+    }
+}
+
+/// Bytes that need not lie together, as the records of an answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pieces(pub Vec<Bytes>);
+
+impl Pieces {
+    pub(crate) fn len(&self) -> usize {
+        self.0.iter().map(Bytes::len).sum()
+    }
+
+    /// All of them in one.
+    pub(crate) fn joined(mut self) -> Bytes {
+        if self.0.len() > 1 { self.0.concat().into() } else { self.0.pop().unwrap_or_default() }
+    }
+}
+
+impl From<Vec<u8>> for Pieces {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self(vec![bytes.into()])
+    }
+}
+
+/// Null is read as none.
+impl Field for Pieces {
+    fn read(reader: &mut Reader) -> Result<Self, Malformed> {
+        Ok(Self(Option::<Bytes>::read(reader)?.into_iter().collect()))
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        writer.length::<i32>(Some(self.len()));
+        self.0.iter().for_each(|bytes| writer.put(bytes));
     }
 }
 

@@ -1,8 +1,7 @@
 //! Kafka's error codes, and which of them stands for an error of ours.
 
+use pyralog_formats::batch::kafka::BadRecords;
 use pyralog_wire::{ErrorCode, ErrorReply};
-
-use crate::records::BadRecords;
 
 pub(crate) const NONE: i16 = 0;
 pub(crate) const UNKNOWN: i16 = -1;
@@ -84,14 +83,13 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
     }
 }
 
-impl BadRecords {
-    pub(crate) fn code(&self) -> i16 {
-        match self {
-            Self::Corrupt(_) => CORRUPT_MESSAGE,
-            Self::Invalid(_) => INVALID_RECORD,
-            Self::TooLarge(_) => MESSAGE_TOO_LARGE,
-            Self::Compression => UNSUPPORTED_COMPRESSION,
-            Self::OldFormat => UNSUPPORTED_FORMAT,
-        }
+/// The code for records that are not taken.
+pub(crate) fn of_records(bad: &BadRecords) -> i16 {
+    match bad {
+        BadRecords::Corrupt(_) => CORRUPT_MESSAGE,
+        BadRecords::Invalid(_) => INVALID_RECORD,
+        BadRecords::TooLarge(_) => MESSAGE_TOO_LARGE,
+        BadRecords::Compression => UNSUPPORTED_COMPRESSION,
+        BadRecords::OldFormat => UNSUPPORTED_FORMAT,
     }
 }

@@ -6,10 +6,10 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use pyralog_formats::ids::{LogId, Offset};
+use pyralog_wire::Response;
 use pyralog_wire::message::{Fetch, FetchFrom, Fetched, FindOffset, ReadLevel};
 
 use crate::broker::{Broker, ask, partition};
@@ -18,7 +18,7 @@ use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE, WAIT_MAX};
 use crate::messages::{
     FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData,
 };
-use crate::records::convert_back;
+use crate::records::for_readers;
 
 /// Smallest part of an answer that a partition gets.
 const PART_BYTES_MIN: usize = 64 << 10;
@@ -64,7 +64,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
     let enough = usize::try_from(request.min_bytes).unwrap_or(0).min(bytes);
     let (mut total, mut has_failed) = (0, false);
     let mut put = |Wanted { place, .. }: Wanted, data: PartitionData| {
-        total += data.records.as_ref().map_or(0, Bytes::len);
+        total += data.records.len();
         has_failed |= data.error_code != error::NONE;
         answer.responses[place.0].partitions[place.1] = data;
         total >= enough || has_failed
@@ -81,7 +81,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
                     return (wanted, PartitionData { partition_index, ..Default::default() });
                 }
                 let data = read(broker, wanted, 0).await;
-                read_bytes.set(read_bytes.get() + data.records.as_ref().map_or(0, Bytes::len));
+                read_bytes.set(read_bytes.get() + data.records.len());
                 (wanted, data)
             }
         })
@@ -121,8 +121,9 @@ async fn try_read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> Result<Parti
     let bytes_min = u32::from(wait_ms > 0);
     let fetch =
         Fetch { log, partition, from, bytes_min, bytes_max: wanted.bytes_max, wait_ms, level };
-    let (Fetched { low, high, .. }, ours) = match ask!(broker, Fetch, fetch) {
-        Ok(read) => read,
+    let (Fetched { low, high, .. }, ours) = match broker.ask(fetch.into(), Vec::new()).await.await {
+        Ok((Response::Fetch(fetched), ours)) => (fetched, ours),
+        Ok((other, _)) => unreachable!("a fetch was answered as {}", other.kind()),
         Err(refused) => {
             let code = error::of(&refused);
             if code != error::OFFSET_OUT_OF_RANGE {
@@ -140,9 +141,7 @@ async fn try_read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> Result<Parti
             });
         }
     };
-    // Small records take a little more there than in our columns.
-    let mut records = Vec::with_capacity(ours.len() + ours.len() / 8);
-    convert_back(&ours, &mut records).map_err(|problem| {
+    let records = for_readers(&ours).map_err(|problem| {
         tracing::warn!(%problem, "cannot read records for a Kafka client");
         error::CORRUPT_MESSAGE
     })?;
@@ -150,7 +149,7 @@ async fn try_read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> Result<Parti
         high_watermark: high.get().cast_signed(),
         last_stable_offset: high.get().cast_signed(),
         log_start_offset: low.get().cast_signed(),
-        records: Some(records.into()),
+        records,
         ..Default::default()
     })
 }

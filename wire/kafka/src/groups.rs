@@ -15,7 +15,7 @@ use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::positions::{METADATA, PositionKey, Subject, decode_position};
 use pyralog_wire::{ErrorReply, LogConfig};
 
-use crate::broker::{BROKER, Broker, Pending, Reply, ask};
+use crate::broker::{Broker, Pending, Reply, ask};
 use crate::error;
 use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE};
 use crate::messages::groups::{
@@ -28,7 +28,7 @@ pub(crate) use admin::{delete, describe, list};
 /// Keys of a [`FindCoordinatorRequest`] up to this are names of groups or transactional ids.
 const TRANSACTION: i8 = 1;
 
-/// Tells clients who coordinates their groups: the only broker that they know.
+/// Tells clients who coordinates their groups: the broker that leads the positions.
 pub(crate) async fn find(
     broker: Broker,
     request: FindCoordinatorRequest,
@@ -36,12 +36,15 @@ pub(crate) async fn find(
     let is_known = request.key_type <= TRANSACTION;
     let error_code = if is_known { error::NONE } else { error::INVALID_REQUEST };
     let error_message = (!is_known).then(|| "share groups are not supported yet".to_owned());
-    let (host, port) = broker.settings.address.clone();
+    // Without the log any broker does: it asks the coordinator.
+    let leader = broker.positions().await.map(|log| broker.leader(log, PartitionId::ZERO));
+    let told = broker.brokers().find(|(id, ..)| leader.as_ref().map_or(true, |it| it == id));
+    let (node_id, host, port) = told.expect("each leader is a broker");
     let coordinators = request.coordinator_keys.into_iter().map(|key| Coordinator {
         key,
-        node_id: BROKER,
+        node_id,
         host: host.clone(),
-        port: port.into(),
+        port,
         error_code,
         error_message: error_message.clone(),
     });
@@ -49,9 +52,9 @@ pub(crate) async fn find(
         throttle_time_ms: 0,
         error_code,
         error_message: error_message.clone(),
-        node_id: BROKER,
+        node_id,
         host: host.clone(),
-        port: port.into(),
+        port,
         coordinators: coordinators.collect(),
     }
 }

@@ -287,7 +287,8 @@ impl Core for Server {
 fn broker() -> Broker {
     let settings = Settings {
         cluster: 1,
-        address: ("localhost".to_owned(), 9092),
+        brokers: vec![("localhost".to_owned(), 9092)],
+        reached: None,
         client: "10.0.0.7".to_owned(),
         creates_topics: true,
         log_defaults: LogConfig::default(),

@@ -3,7 +3,7 @@
 //! A core gives each connection a [`Broker`], which turns requests into those of the native protocol and has the core carry them out.
 //! The members of consumer groups are in [`Groups`], on the core that owns their positions.
 //!
-//! Records are converted when they come and when they are read, so that every other part of the server knows one format.
+//! Batches are stored as they came and sent back as they are. Those of other producers are converted when they are read.
 
 #![forbid(unsafe_code)]
 
@@ -11,7 +11,6 @@ mod api;
 mod broker;
 mod brokers;
 mod codec;
-mod compression;
 mod configs;
 mod coordinator;
 mod error;
@@ -30,6 +29,6 @@ mod topics;
 mod transactions;
 
 pub use broker::{Answer, Broker, Core, Pending, Reply, Settings};
-pub use codec::Malformed;
+pub use codec::{Malformed, Pieces};
 pub use coordinator::{Command, Context, Groups, SESSION_TIMEOUT, Ticket, Topics};
 pub use transactions::{GroupMember, MayCommit, TransactionStatus, Transactions};

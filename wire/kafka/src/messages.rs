@@ -9,7 +9,7 @@ pub(crate) mod transactions;
 
 use bytes::Bytes;
 
-use crate::codec::messages;
+use crate::codec::{Pieces, messages};
 
 messages! {
     /// Who asks; the rest of the header is in [`crate::api`].
@@ -229,7 +229,7 @@ messages! {
         log_start_offset: i64 [5..] = -1,
         aborted_transactions: Option<Vec<AbortedTransaction>> [4..],
         preferred_read_replica: i32 [11..] = -1,
-        records: Option<Bytes> [4..] = Some(Bytes::new()),
+        records: Pieces [4..],
     }
 
     /// There is none yet.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use pyralog_formats::batch::kafka::{BadRecords, KafkaBatch, Producer};
 use pyralog_formats::ids::{LogId, PartitionId};
 use pyralog_wire::message::{Acks, Append, Appended, FetchFrom, FindOffset, ReadLevel};
 use pyralog_wire::{ErrorDetail, Response};
@@ -21,7 +22,7 @@ use crate::messages::{
     InitProducerIdRequest, InitProducerIdResponse, PartitionProduceData, PartitionProduceResponse,
     ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
-use crate::records::{BadRecords, Produced, Producer};
+use crate::records::claim;
 
 /// After so many records of a producer in a partition, Kafka's numbers begin again.
 const SEQUENCES: u64 = 1 << 31;
@@ -131,15 +132,17 @@ impl Begun {
         let bad = |bad: BadRecords| {
             let text = bad.to_string();
             broker.complain(&text);
-            (bad.code(), text)
+            (error::of_records(&bad), text)
         };
-        let checked = Produced::check(records).map_err(bad)?;
-        let (sequences, producer) = (Rc::clone(&broker.sequences), checked.producer);
+        // All clients send one batch to a partition at a time.
+        let batch = KafkaBatch::parse(records).map_err(bad)?;
+        let (sequences, producer) = (Rc::clone(&broker.sequences), batch.producer());
         let first_sequence = producer.map_or(0, |producer| {
             let ahead = sequences.borrow().get(&key(producer, &append)).copied().unwrap_or(0);
             ahead + u64::from(producer.first_sequence.unsigned_abs())
         });
-        let batches = checked.convert(first_sequence).map_err(bad)?;
+        let session = producer.map(|producer| claim(producer, first_sequence));
+        let batches = batch.keep(session).map_err(bad)?;
         let answer = broker.ask(append.into(), batches).await;
         Ok(Self { sequences, append, producer, first_sequence, answer })
     }

@@ -340,7 +340,7 @@ impl<S: Read + Write> Source<S> {
                         stable: offset(data.last_stable_offset),
                         high: offset(data.high_watermark),
                         aborted: data.aborted_transactions.unwrap_or_default(),
-                        records: data.records.unwrap_or_default(),
+                        records: data.records.joined(),
                     }),
                 });
             }

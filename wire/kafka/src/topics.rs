@@ -11,7 +11,7 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorReply, LogConfig, LogOptions, name};
 
-use crate::broker::{BROKER, Broker, ask, partition};
+use crate::broker::{Broker, ask, partition};
 use crate::limits::PARTITIONS_AT_ONCE;
 use crate::messages::admin::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
@@ -23,7 +23,7 @@ use crate::messages::{
     DeleteTopicsRequest, DeleteTopicsResponse, MetadataRequest, MetadataResponse,
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use crate::{configs, error};
+use crate::{brokers, configs, error};
 
 /// Where a partition ends, in a [`DeleteRecordsRequest`].
 const END: i64 = -1;
@@ -89,12 +89,15 @@ impl Broker {
     }
 
     fn describe_log(&self, topic: Topic) -> MetadataResponseTopic {
-        let partitions = (0..topic.partitions).map(|index| MetadataResponsePartition {
-            partition_index: index.cast_signed(),
-            leader_id: BROKER,
-            replica_nodes: vec![BROKER],
-            isr_nodes: vec![BROKER],
-            ..Default::default()
+        let partitions = (0..topic.partitions).map(|index| {
+            let leader_id = self.leader(topic.log, PartitionId::new(index));
+            MetadataResponsePartition {
+                partition_index: index.cast_signed(),
+                leader_id,
+                replica_nodes: vec![leader_id],
+                isr_nodes: vec![leader_id],
+                ..Default::default()
+            }
         });
         MetadataResponseTopic {
             is_internal: name::is_internal(&topic.name),
@@ -108,16 +111,11 @@ impl Broker {
 
 /// Tells where the brokers are, and the partitions of topics.
 pub(crate) async fn metadata(broker: Broker, request: MetadataRequest) -> MetadataResponse {
-    let (host, port) = broker.settings.address.clone();
+    let told = |(node_id, host, port)| MetadataResponseBroker { node_id, host, port, rack: None };
     let mut answer = MetadataResponse {
-        brokers: vec![MetadataResponseBroker {
-            node_id: BROKER,
-            host,
-            port: port.into(),
-            rack: None,
-        }],
+        brokers: broker.brokers().map(told).collect(),
         cluster_id: Some(broker.cluster_id()),
-        controller_id: BROKER,
+        controller_id: brokers::FIRST,
         ..Default::default()
     };
     let Some(mut topics) = request.topics else {

@@ -31,6 +31,11 @@ impl ArrowRows {
     /// As [`Batch::parse`], [`Decoder::body`] and [`Rows::open`].
     pub fn open(bytes: &Buffer, decoder: &mut Decoder) -> Result<Self, BatchError> {
         let batch = Batch::parse(bytes)?;
+        #[cfg(feature = "kafka")]
+        if batch.header().body_kind == super::BodyKind::Kafka {
+            let columns = super::kafka::to_columns(&batch, super::kafka::Packing::Plain)?;
+            return Self::open(&Buffer::from_slice_ref(&columns), decoder);
+        }
         let (header, body) = (*batch.header(), decoder.shared_body(&batch, bytes)?);
         let layout = Layout::check(&header, &body)?;
         Ok(Self { header, body, layout })

@@ -26,7 +26,7 @@ const PREFIX_BYTES: usize = HEADER_BYTES + 128;
 
 /// Bytes of a batch without records: the room in front, the padding of every column that a producer
 /// fills and the first offset of five columns of offsets.
-const EMPTY_BYTES: usize = PREFIX_BYTES + (COLUMNS - 1) * ALIGNMENT + 5 * 4;
+pub(super) const EMPTY_BYTES: usize = PREFIX_BYTES + (COLUMNS - 1) * ALIGNMENT + 5 * 4;
 
 const _: () = assert!(HEADER_BYTES + LENGTH_BYTES + DIRECTORY_BYTES_MAX == PREFIX_BYTES);
 const _: () = assert!(PREFIX_BYTES.is_multiple_of(ALIGNMENT), "value bytes start aligned");
@@ -375,7 +375,16 @@ fn append(extents: &mut Extents, body: &mut Vec<u8>, kind: ColumnKind, column: &
     extents.set(kind, start..start + column.len());
 }
 
+/// Checks a record against the limits of single records. Returns its share of [`RowsBuilder::bytes`] if other records have keys
+/// and headers.
+#[cfg(feature = "kafka")]
+#[inline]
+pub(super) fn most_growth(record: &Record<'_>) -> Result<usize, PushError> {
+    Ok(check_record(record)? + 4 + 4 + 1 + 4 + 4 + record.headers.len() * 9)
+}
+
 /// Checks a record against the limits of single records and returns its payload bytes.
+#[inline]
 fn check_record(record: &Record<'_>) -> Result<usize, PushError> {
     let at_most = |what, max, found| {
         if found <= max { Ok(found) } else { Err(PushError::TooLarge { what, max, found }) }

@@ -94,11 +94,17 @@ impl Decoder {
         outcome.map(|()| self.buffer.as_slice())
     }
 
-    /// The rows of a batch, over [`Decoder::body`]. Does not verify checksums.
+    /// The rows of a batch, over [`Decoder::body`]; a body of Kafka is converted first. Does not verify checksums.
     ///
     /// # Errors
     /// As [`Decoder::body`] and [`Rows::open`].
     pub fn rows<'s>(&'s mut self, batch: &Batch<'s>) -> Result<Rows<'s>, BatchError> {
+        #[cfg(feature = "kafka")]
+        if batch.header().body_kind == super::BodyKind::Kafka {
+            self.buffer = super::kafka::to_columns(batch, super::kafka::Packing::Plain)?;
+            let columns = Batch::parse(&self.buffer)?;
+            return Rows::open(columns.header(), columns.stored_body());
+        }
         Rows::open(batch.header(), self.body(batch)?)
     }
 

@@ -92,6 +92,8 @@ pub enum BodyKind {
     Rows = 0,
     /// An Arrow IPC stream of one record batch, typed by the schema id.
     Arrow = 1,
+    /// A record batch of Kafka as its producer sent it. Readers of the native protocol get it as [`Self::Rows`].
+    Kafka = 2,
 }
 
 impl BodyKind {
@@ -107,6 +109,7 @@ impl BodyKind {
         match code {
             0 => Some(Self::Rows),
             1 => Some(Self::Arrow),
+            2 => Some(Self::Kafka),
             _ => None,
         }
     }
@@ -430,6 +433,13 @@ pub fn seal_behind_gap(batch: &mut [u8], owner: Owner, gap_before: u64) {
 pub(super) fn sign(batch: &mut [u8]) {
     let crc = crc32c::crc32c(&batch[VERSION..]);
     batch[BODY_CRC..VERSION].copy_from_slice(&crc.to_le_bytes());
+}
+
+/// The same for a header alone. `sum` goes on from the checksum of the header to that with the body.
+#[cfg(feature = "kafka")]
+pub(super) fn sign_with(line: &mut [u8; HEADER_BYTES], sum: impl FnOnce(u32) -> u32) {
+    let crc = sum(crc32c::crc32c(&line[VERSION..]));
+    put(line, BODY_CRC, crc.to_le_bytes());
 }
 
 /// The header of a batch that was parsed, to be written.

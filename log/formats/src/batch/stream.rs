@@ -3,7 +3,7 @@
 //! Segments after their header, append payloads and fetch payloads are streams. The first four
 //! bytes of an item tell what it is. A mark is nothing but its place here; `mark` knows the rest.
 
-use super::{ALIGNMENT, BATCH_MAGIC, Batch, BatchError};
+use super::{ALIGNMENT, BATCH_MAGIC, Batch, BatchError, BodyKind};
 use crate::layout::u32_at;
 
 /// Magic at the start of a commit mark, as a little-endian number: `PYM1`.
@@ -110,3 +110,10 @@ impl<'a> Iterator for Items<'a> {
 }
 
 impl std::iter::FusedIterator for Items<'_> {}
+
+/// Whether a batch in a stream has a body of [`BodyKind::Kafka`].
+#[must_use]
+pub fn has_kafka_body(stream: &[u8]) -> bool {
+    let mut batches = Items::new(stream).batches().flatten();
+    batches.any(|batch| batch.header().body_kind == BodyKind::Kafka)
+}

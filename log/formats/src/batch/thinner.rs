@@ -1,6 +1,6 @@
 //! Rewriting a batch without some of its records, as compaction does.
 
-use super::{BatchHeader, BuilderConfig, Record, Rows, RowsBuilder, Session};
+use super::{BatchHeader, BodyKind, BuilderConfig, Codec, Record, Rows, RowsBuilder, Session};
 use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 
 /// Rewrites batches without some of their records. What stays keeps its offset, its create time, its headers, its sequence
@@ -49,7 +49,8 @@ impl Thinner {
         out: &mut Vec<u8>,
     ) -> bool {
         let config = BuilderConfig {
-            codec: header.codec,
+            // A body of Kafka may be compressed within.
+            codec: if header.body_kind == BodyKind::Kafka { Codec::Lz4 } else { header.codec },
             batch_bytes_max: BATCH_BYTES_MAX,
             records_max: RECORDS_PER_BATCH_MAX,
             schema_id: header.schema_id,

@@ -37,7 +37,7 @@ impl Entry {
                 let rows = decoder.rows(batch)?;
                 rows.iter().map(|row| record_hash(&row)).fold(0, u128::wrapping_add)
             }
-            BodyKind::Arrow => short(blake3::hash(batch.stored_body())),
+            BodyKind::Arrow | BodyKind::Kafka => short(blake3::hash(batch.stored_body())),
         };
         Ok(Self { leaf: leaf(hash, records), digest: Some(digest) })
     }

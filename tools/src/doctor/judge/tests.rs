@@ -12,6 +12,17 @@ fn limit(bytes: u64) -> ProcessLimit {
     ProcessLimit { soft: Some(bytes), hard: Some(bytes) }
 }
 
+fn kafka_at(listen: &str, advertised: &str) -> KafkaConfig {
+    KafkaConfig {
+        listen: listen.parse().unwrap(),
+        is_optional: false,
+        advertised: Some((advertised.to_owned(), 19_092)),
+        has_core_ports: true,
+        creates_topics: true,
+        session_timeout: Duration::from_secs(45),
+    }
+}
+
 fn good() -> Facts {
     Facts {
         kernel: Kernel { release: "6.18.44-generic".to_owned(), machine: "x86_64".to_owned() },
@@ -31,6 +42,7 @@ fn good() -> Facts {
         huge_pages: Some("always [madvise] never".to_owned()),
         clock: Clock { unix_seconds: NOW_SECONDS, source: Some("tsc".to_owned()) },
         segment_bytes: 1 << 30,
+        kafka: Some(kafka_at("127.0.0.1:9092", "localhost")),
         storage: Some(Storage {
             directory: "/data".into(),
             file_system: Ok("ext4".to_owned()),
@@ -150,4 +162,15 @@ fn the_clock_must_go_on_where_the_ids_ended() {
     assert_eq!(of(vec![at(NOW_SECONDS), mark(Err("damaged".to_owned()))]), Level::Fail);
     let unreadable = trouble(|facts| storage(facts).marks = Err("EACCES".to_owned()));
     assert_eq!(unreadable, "fail ids");
+}
+
+#[test]
+fn what_clients_of_kafka_are_told_is_named_and_doubted() {
+    let found = kafka(&kafka_at("0.0.0.0:9092", "logs.example.org"), 4).found;
+    let told = "logs.example.org, on the ports 19093 to 19096";
+    assert_eq!(found, format!("clients of 0.0.0.0:9092 are told to go on at {told}"));
+    for wrong in ["0.0.0.0", "localhost", "[::1]"] {
+        let config = kafka_at("0.0.0.0:9092", wrong);
+        assert_eq!(trouble(|facts| facts.kafka = Some(config)), "warn Kafka");
+    }
 }

@@ -8,8 +8,10 @@ use kafka_protocol::records::{
     Compression, Record as Theirs, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions,
     TimestampType,
 };
-use pyralog_formats::batch::{Batch, Owner, seal};
+use pyralog_formats::batch::kafka::{BadRecords, Packing, to_columns};
+use pyralog_formats::batch::{Codec, Owner, reflag, seal};
 use pyralog_formats::ids::Offset;
+use pyralog_formats::limits::BATCH_BYTES_MAX;
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use super::*;
@@ -56,20 +58,63 @@ fn append(batches: &mut [u8], mut next: u64) {
     }
 }
 
+/// What is appended for a batch of a producer.
+fn keep(bytes: &[u8]) -> Result<Vec<u8>, BadRecords> {
+    let batch = KafkaBatch::parse(bytes)?;
+    let first = |producer: Producer| producer.first_sequence.unsigned_abs().into();
+    batch.keep(batch.producer().map(|producer| claim(producer, first(producer))))
+}
+
+fn read(ours: &[u8]) -> Bytes {
+    for_readers(&ours.to_vec().into()).unwrap().joined()
+}
+
 #[test]
-fn records_come_back_as_they_were() {
-    let sent: Vec<_> = (0..200).map(|number| record(number, -1)).collect();
-    let mut ours = Produced::check(&encode(&sent)).unwrap().convert(0).unwrap();
-    append(&mut ours, 1000);
-    let mut back = Vec::new();
-    convert_back(&ours, &mut back).unwrap();
-    let found = RecordBatchDecoder::decode(&mut Bytes::from(back)).unwrap().records;
-    assert_eq!(found.len(), sent.len());
-    for (found, sent) in found.iter().zip(&sent) {
-        assert_eq!(found.offset, 1000 + sent.offset);
-        assert_eq!((&found.key, &found.value), (&sent.key, &sent.value));
-        assert_eq!((&found.headers, found.timestamp), (&sent.headers, sent.timestamp));
+fn batches_come_back_as_they_came_and_their_columns_say_the_same() {
+    for (codec, count) in [(0, 1), (0, 300), (1, 300), (2, 300), (3, 300), (4, 300)] {
+        let sent: Vec<_> = (0..count).map(|number| record(number, -1)).collect();
+        let mut bytes = encode(&sent);
+        let records = bytes.split_off(HEADER_BYTES);
+        bytes.extend(compress(codec, &records));
+        bytes[ATTRIBUTES_AT + 1] = codec;
+        sign(&mut bytes);
+        let mut ours = keep(&bytes).unwrap();
+        append(&mut ours, 1000);
+        assert_eq!(read(&ours), [&1000_i64.to_be_bytes(), &bytes[8..]].concat());
+
+        let columns = to_columns(&Batch::parse(&ours).unwrap(), Packing::AsBefore).unwrap();
+        let header = *Batch::parse(&columns).unwrap().verify().unwrap().header();
+        assert_eq!(header.codec == Codec::None, codec == 0);
+        let found = RecordBatchDecoder::decode(&mut read(&columns)).unwrap().records;
+        assert_eq!(found.len(), sent.len());
+        for (found, sent) in found.iter().zip(&sent) {
+            assert_eq!(found.offset, 1000 + sent.offset);
+            assert_eq!((&found.key, &found.value), (&sent.key, &sent.value));
+            assert_eq!((&found.headers, found.timestamp), (&sent.headers, sent.timestamp));
+        }
     }
+}
+
+#[test]
+fn records_that_name_other_offsets_get_those_that_follow_each_other() {
+    let mut ours = keep(&encode(
+        &[record(0, -1), record(7, -1)]
+            .map(|it| Theirs { sequence: i32::try_from(it.offset).unwrap() - 1, ..it }),
+    ))
+    .unwrap();
+    append(&mut ours, 10);
+    let found = RecordBatchDecoder::decode(&mut read(&ours)).unwrap().records;
+    assert_eq!(found.iter().map(|it| it.offset).collect::<Vec<_>>(), [10, 11]);
+}
+
+#[test]
+fn readers_get_nothing_of_an_aborted_batch() {
+    let mut ours = keep(&encode(&[record(0, 9), record(1, 9)])).unwrap();
+    reflag(&mut ours, Flags::CONTROL).unwrap();
+    append(&mut ours, 10);
+    let found = RecordBatchDecoder::decode(&mut read(&ours)).unwrap().records;
+    let found: Vec<_> = found.iter().map(|it| (it.offset, it.control)).collect();
+    assert_eq!(found, [(11, true)], "they go on behind it");
 }
 
 #[test]
@@ -78,9 +123,9 @@ fn times_that_are_far_apart_take_a_second_batch_of_the_same_producer() {
     sent[2].timestamp += 1000 * 3600 * 24;
     sent[3].timestamp += 1000 * 3600 * 24;
     let bytes = encode(&sent);
-    let produced = Produced::check(&bytes).unwrap();
-    assert_eq!(produced.producer, Some(Producer { id: 9, epoch: 3, first_sequence: 70 }));
-    let ours = produced.convert(70).unwrap();
+    let producer = KafkaBatch::parse(&bytes).unwrap().producer();
+    assert_eq!(producer, Some(Producer { id: 9, epoch: 3, first_sequence: 70 }));
+    let ours = keep(&bytes).unwrap();
     let sessions = Items::new(&ours).batches().map(|batch| {
         let header = *batch.unwrap().header();
         (header.session.unwrap().first_sequence, header.record_count)
@@ -91,34 +136,34 @@ fn times_that_are_far_apart_take_a_second_batch_of_the_same_producer() {
 #[test]
 fn what_changed_on_the_way_is_refused() {
     let sound = encode(&[record(1, -1), record(2, -1)]);
-    for at in ATTRIBUTES..sound.len() {
+    for at in ATTRIBUTES_AT..sound.len() {
         let mut changed = sound.clone();
         changed[at] ^= 4;
-        assert!(matches!(Produced::check(&changed), Err(BadRecords::Corrupt(_))), "{at}");
+        assert!(matches!(keep(&changed), Err(BadRecords::Corrupt(_))), "{at}");
     }
     for len in 0..sound.len() {
-        assert!(Produced::check(&sound[..len]).is_err(), "{len}");
+        assert!(keep(&sound[..len]).is_err(), "{len}");
     }
     let old = [&sound[..16], &[1], &sound[17..]].concat();
-    assert!(matches!(Produced::check(&old), Err(BadRecords::OldFormat)));
+    assert!(matches!(keep(&old), Err(BadRecords::OldFormat)));
 }
 
 /// Compresses as clients do.
-fn compress(compression: Compression, records: &[u8]) -> Vec<u8> {
-    match compression {
-        Compression::None => records.to_vec(),
-        Compression::Gzip => {
+fn compress(codec: u8, records: &[u8]) -> Vec<u8> {
+    match codec {
+        0 => records.to_vec(),
+        1 => {
             let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
             gzip.write_all(records).unwrap();
             gzip.finish().unwrap()
         }
-        Compression::Snappy => snap::raw::Encoder::new().compress_vec(records).unwrap(),
-        Compression::Lz4 => {
+        2 => snap::raw::Encoder::new().compress_vec(records).unwrap(),
+        3 => {
             let mut lz4 = lz4_flex::frame::FrameEncoder::new(Vec::new());
             lz4.write_all(records).unwrap();
             lz4.finish().unwrap()
         }
-        Compression::Zstd => zstd::encode_all(records, 1).unwrap(),
+        _ => zstd::encode_all(records, 1).unwrap(),
     }
 }
 
@@ -127,7 +172,8 @@ fn batch(codec: u8, count: i32, records: &[u8]) -> Vec<u8> {
     let mut batch = encode(&[record(1, -1)]);
     batch.truncate(HEADER_BYTES);
     batch.extend(records);
-    batch[ATTRIBUTES + 1] = codec;
+    batch[ATTRIBUTES_AT + 1] = codec;
+    batch[23..27].copy_from_slice(&count.wrapping_sub(1).to_be_bytes());
     batch[57..61].copy_from_slice(&count.to_be_bytes());
     sign(&mut batch);
     batch
@@ -136,20 +182,12 @@ fn batch(codec: u8, count: i32, records: &[u8]) -> Vec<u8> {
 fn sign(batch: &mut [u8]) {
     let len = i32::try_from(batch.len() - PREFIX_BYTES).unwrap();
     batch[8..12].copy_from_slice(&len.to_be_bytes());
-    let crc = crc32c::crc32c(&batch[ATTRIBUTES..]);
-    batch[CRC..ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
+    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
+    batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
 }
 
-const CODECS: [Compression; 5] = [
-    Compression::None,
-    Compression::Gzip,
-    Compression::Snappy,
-    Compression::Lz4,
-    Compression::Zstd,
-];
-
 #[test]
-fn a_producer_cannot_make_it_panic() {
+fn whatever_is_taken_can_be_read_over_both_protocols() {
     /// Records in which something may be wrong, before or after they were compressed.
     #[derive(Clone, Debug)]
     struct Forged(Vec<u8>);
@@ -170,7 +208,7 @@ fn a_producer_cannot_make_it_panic() {
             let mut records = encode(&sent)[HEADER_BYTES..].to_vec();
             change(&mut records, source);
             let codec = *source.choose(&[0_u8, 1, 2, 3, 4]).unwrap();
-            let mut records = compress(CODECS[usize::from(codec)], &records);
+            let mut records = compress(codec, &records);
             change(&mut records, source);
             let count = i32::try_from(count).unwrap();
             let count = *source.choose(&[count, count, count, count, -1, 0, i32::MAX]).unwrap();
@@ -187,12 +225,18 @@ fn a_producer_cannot_make_it_panic() {
 
     fn property(Forged(bytes): Forged) -> bool {
         // Err: as it should be, most of the time.
-        let converted = Produced::check(&bytes).and_then(|produced| produced.convert(0));
-        converted.is_err()
-            || converted.is_ok_and(|mut ours| {
-                append(&mut ours, 1000);
-                convert_back(&ours, &mut Vec::new()).is_ok()
-            })
+        let Ok(mut ours) = keep(&bytes) else { return true };
+        append(&mut ours, 1000);
+        let mut decoder = Decoder::new();
+        let mut rows = |batch| decoder.rows(&batch).unwrap().len();
+        let count: usize = Items::new(&ours).batches().map(|batch| rows(batch.unwrap())).sum();
+        let back = read(&ours);
+        // The other library is built without codecs, and takes no times that overflow.
+        let is_plain = back[ATTRIBUTES_AT + 1] & 7 == 0 && back[27..35] == bytes[27..35];
+        !is_plain || {
+            let sets = RecordBatchDecoder::decode_all(&mut { back }).unwrap();
+            sets.iter().map(|set| set.records.len()).sum::<usize>() == count
+        }
     }
     QuickCheck::new().tests(5000).quickcheck(property as fn(Forged) -> bool);
 }
@@ -201,8 +245,8 @@ fn a_producer_cannot_make_it_panic() {
 fn records_that_unpack_to_more_than_a_batch_are_refused() {
     let zeros = vec![0; 4 * BATCH_BYTES_MAX];
     for codec in 1..5 {
-        let bomb = batch(codec, 1, &compress(CODECS[usize::from(codec)], &zeros));
-        let refused = Produced::check(&bomb).unwrap().convert(0).unwrap_err().to_string();
+        let bomb = batch(codec, 1, &compress(codec, &zeros));
+        let refused = keep(&bomb).unwrap_err().to_string();
         assert!(refused.contains("more than"), "{refused}");
     }
 }

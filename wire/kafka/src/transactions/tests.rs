@@ -131,7 +131,8 @@ impl Core for Server {
 fn coordinator(disk: &Rc<Disk>) -> Transactions {
     let settings = Settings {
         cluster: 1,
-        address: (String::new(), 0),
+        brokers: vec![(String::new(), 0)],
+        reached: None,
         client: String::new(),
         creates_topics: false,
         log_defaults: LogConfig::default(),

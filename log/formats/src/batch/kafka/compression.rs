@@ -1,13 +1,13 @@
 //! Decompressing the records of a batch, with a limit on what they become.
 
+use std::borrow::Cow;
 use std::io::{self, Read};
 
-use pyralog_formats::batch::Codec;
-use pyralog_formats::limits::BATCH_BYTES_MAX;
+use crate::batch::Codec;
 
 /// How Kafka's clients compress. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Compression {
+pub(super) enum Compression {
     None,
     Gzip,
     Snappy,
@@ -20,14 +20,13 @@ const SNAPPY_STREAM: &[u8] = b"\x82SNAPPY\0";
 const SNAPPY_HEADER_BYTES: usize = 16;
 
 impl Compression {
-    /// That of the attributes of a batch.
-    pub(crate) fn of(attributes: i16) -> Option<Self> {
+    /// That of this number.
+    pub(super) fn of(number: i16) -> Option<Self> {
         let all = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
-        all.get(usize::from(attributes.unsigned_abs() & 7)).copied()
+        all.get(usize::try_from(number).ok()?).copied()
     }
 
-    /// What a batch is stored with whose producer compressed it so: as fast, and as small.
-    pub(crate) fn stored(self) -> Codec {
+    pub(super) fn ours(self) -> Codec {
         match self {
             Self::None => Codec::None,
             Self::Snappy | Self::Lz4 => Codec::Lz4,
@@ -38,23 +37,16 @@ impl Compression {
     /// Decompresses records.
     ///
     /// # Errors
-    /// If the bytes are not what the codec makes; [`io::ErrorKind::FileTooLarge`] if they become more than a batch may have.
-    pub(crate) fn open(self, bytes: &[u8]) -> io::Result<Vec<u8>> {
-        self.open_within(bytes, BATCH_BYTES_MAX)
-    }
-
-    /// The same with another limit.
-    ///
-    /// # Errors
-    /// If the bytes are not what the codec makes, or become more than `bytes_max`.
-    pub(crate) fn open_within(self, bytes: &[u8], bytes_max: usize) -> io::Result<Vec<u8>> {
-        match self {
-            Self::None => Ok(bytes.to_vec()),
+    /// If the bytes are not what the codec makes; [`io::ErrorKind::FileTooLarge`] if they become more than `bytes_max`.
+    pub(super) fn open(self, bytes: &[u8], bytes_max: usize) -> io::Result<Cow<'_, [u8]>> {
+        let opened = match self {
+            Self::None => return Ok(Cow::Borrowed(bytes)),
             Self::Gzip => read(flate2::read::GzDecoder::new(bytes), bytes_max),
             Self::Snappy => snappy(bytes, bytes_max),
             Self::Lz4 => read(lz4_flex::frame::FrameDecoder::new(bytes), bytes_max),
             Self::Zstd => read(zstd::stream::read::Decoder::with_buffer(bytes)?, bytes_max),
-        }
+        };
+        opened.map(Cow::Owned)
     }
 }
 
@@ -91,5 +83,5 @@ fn snappy(bytes: &[u8], bytes_max: usize) -> io::Result<Vec<u8>> {
         open(block)?;
         rest = others;
     }
-    Ok(records)
+    if rest.is_empty() { Ok(records) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }

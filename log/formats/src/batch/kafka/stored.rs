@@ -1,0 +1,208 @@
+//! A batch of Kafka as the body of one of ours, and as columns for readers that know no other body.
+//!
+//! Invariant of such a body: its records are those of exactly one batch of columns, at the offsets from the base on. So it can be
+//! converted whenever it is read, and offsets, sequence numbers and ids stay what they are.
+//!
+//! Keeping a batch takes one pass for its checksum, one step per record, and one copy. Our checksum follows from Kafka's.
+
+use std::mem;
+
+use super::{ATTRIBUTES_AT, BadRecords, CODEC, KafkaBatch, TRANSACTIONAL};
+use crate::batch::builder::{EMPTY_BYTES, most_growth};
+use crate::batch::{
+    Batch, BatchError, BatchHeader, BodyKind, BuilderConfig, Codec, Flags, HEADER_BYTES, Owner,
+    PushError, RowsBuilder, Session, header, seal_behind_gap,
+};
+use crate::ids::Timestamp;
+use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
+
+/// Whether columns are compressed if the records were.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Packing {
+    /// No: they are read at once.
+    Plain,
+    /// Yes: they are stored.
+    AsBefore,
+}
+
+impl KafkaBatch<'_> {
+    /// Checks what a producer sends, and makes what is appended: an unsealed batch with this one as its body. If its records do not
+    /// fit one batch of columns, or its header is not as readers expect it, they become columns at once, in as many batches as needed.
+    ///
+    /// # Errors
+    /// Why it is not taken.
+    pub fn keep(&self, session: Option<Session>) -> Result<Vec<u8>, BadRecords> {
+        let crc = self.verify()?;
+        if self.is_control() {
+            return Err(BadRecords::Invalid("only the server writes control batches".to_owned()));
+        }
+        let flags = if self.is_transactional() { Flags::TRANSACTIONAL } else { Flags::NONE };
+        let Some(header) = self.describe(flags, session)? else {
+            return self.columns(self.codec(), flags, session);
+        };
+        header.check_producer().map_err(invalid)?;
+        let mut line = [0; HEADER_BYTES];
+        header.write(&mut line);
+        let (front, summed) = self.0.split_at(ATTRIBUTES_AT);
+        header::sign_with(&mut line, |before| {
+            concatenated(crc32c::crc32c_append(before, front), crc, summed.len())
+        });
+        let mut batch = Vec::with_capacity(header.total_len());
+        batch.extend_from_slice(&line);
+        batch.extend_from_slice(self.0);
+        batch.resize(header.total_len(), 0);
+        Ok(batch)
+    }
+
+    /// Checks every record, and returns our header if the batch can be a body.
+    fn describe(
+        &self,
+        flags: Flags,
+        session: Option<Session>,
+    ) -> Result<Option<BatchHeader>, BadRecords> {
+        let (mut count, mut bytes, mut is_in_order) = (0, EMPTY_BYTES, true);
+        let (mut first, mut last) = (Timestamp::new(i64::MAX), Timestamp::new(i64::MIN));
+        self.each(BATCH_BYTES_MAX, |delta, record| {
+            let record = record?;
+            bytes += most_growth(record).map_err(too_large)?;
+            is_in_order &= delta == i64::from(count);
+            count += 1;
+            (first, last) = (first.min(record.create_time), last.max(record.create_time));
+            Ok::<_, BadRecords>(())
+        })?;
+        let fits = bytes.max(HEADER_BYTES + self.0.len()) <= BATCH_BYTES_MAX
+            && (1..=RECORDS_PER_BATCH_MAX).contains(&(count as usize))
+            && u32::try_from(last.since_us(first)).is_ok();
+        let is_usual = is_in_order
+            && i64::from(self.last_delta()) + 1 == i64::from(count)
+            && self.attributes() & !(CODEC | TRANSACTIONAL) == 0;
+        let len = u32::try_from(self.0.len()).ok().filter(|_| fits && is_usual);
+        Ok(len.map(|len| BatchHeader {
+            header_crc: 0,
+            owner: Owner::default(),
+            body_crc: 0,
+            codec: Codec::None,
+            body_kind: BodyKind::Kafka,
+            flags,
+            body_len: len,
+            uncompressed_len: len,
+            record_count: count,
+            schema_id: 0,
+            base_create_time: first,
+            max_create_time: last,
+            session,
+            gap_before: 0,
+            removed: 0,
+        }))
+    }
+
+    /// Its records in unsealed batches of columns.
+    fn columns(
+        &self,
+        codec: Codec,
+        flags: Flags,
+        mut session: Option<Session>,
+    ) -> Result<Vec<u8>, BadRecords> {
+        let batch_bytes_max = BATCH_BYTES_MAX;
+        let config = BuilderConfig { codec, batch_bytes_max, flags, ..BuilderConfig::default() };
+        let mut builder = RowsBuilder::new(config);
+        builder.reserve(self.0.len());
+        let (mut batches, mut batch) = (Vec::new(), Vec::new());
+        let mut finish = |builder: &mut RowsBuilder| {
+            let count = builder.len() as u64;
+            builder.finish_into(&mut batch, session).map_err(invalid)?;
+            if batches.is_empty() {
+                mem::swap(&mut batches, &mut batch); // mostly it is the only one
+            } else {
+                batches.extend_from_slice(&batch);
+            }
+            if let Some(session) = &mut session {
+                session.first_sequence += count;
+            }
+            Ok::<_, BadRecords>(())
+        };
+        self.each(BATCH_BYTES_MAX, |_delta, record| {
+            let record = record?;
+            match builder.push(record) {
+                Err(PushError::Full) => {
+                    finish(&mut builder)?;
+                    builder.push(record).map_err(too_large)
+                }
+                pushed => pushed.map_err(too_large),
+            }
+        })?;
+        finish(&mut builder)?;
+        Ok(batches)
+    }
+}
+
+/// The batch of columns that says the same as one whose body is of Kafka; sealed if that is. Does not verify checksums.
+///
+/// # Errors
+/// [`BatchError::BodyKind`] if the body is not what [`KafkaBatch::keep`] would have made.
+pub fn to_columns(batch: &Batch<'_>, packing: Packing) -> Result<Vec<u8>, BatchError> {
+    let header = batch.header();
+    let fault = BatchError::BodyKind { found: header.body_kind.code() };
+    let body = KafkaBatch::parse(batch.stored_body()).map_err(|_| fault)?;
+    let codec = if packing == Packing::AsBefore { body.codec() } else { Codec::None };
+    let mut columns = body.columns(codec, header.flags, header.session).map_err(|_| fault)?;
+    let count = Batch::parse(&columns).map_err(|_several| fault)?.header().record_count;
+    if count != header.record_count {
+        return Err(fault);
+    }
+    if header.is_sealed() {
+        seal_behind_gap(&mut columns, header.owner, header.gap_before);
+    }
+    Ok(columns)
+}
+
+fn invalid(error: BatchError) -> BadRecords {
+    BadRecords::Invalid(error.to_string())
+}
+
+fn too_large(error: PushError) -> BadRecords {
+    BadRecords::TooLarge(error.to_string())
+}
+
+/// The CRC32C of two pieces, from that of each and the length of the second: the first, times x to the bits of the second, plus the
+/// second. The function of the crate `crc32c` squares matrices for it, which takes longer than summing most batches.
+fn concatenated(first: u32, second: u32, second_len: usize) -> u32 {
+    /// x to the bits of 1, 2, 4, … bytes.
+    const POWERS: [u32; 32] = {
+        let (mut powers, mut at) = ([1 << (31 - 8); 32], 1);
+        while at < powers.len() {
+            powers[at] = product(powers[at - 1], powers[at - 1]);
+            at += 1;
+        }
+        powers
+    };
+    let powers = POWERS.iter().enumerate().filter(|(bit, _)| second_len >> bit & 1 == 1);
+    powers.fold(first, |crc, (_, power)| product(crc, *power)) ^ second
+}
+
+/// The product of two polynomials modulo that of CRC32C. The highest bit stands for x to the 0.
+const fn product(mut one: u32, mut other: u32) -> u32 {
+    const POLYNOMIAL: u32 = 0x82f6_3b78;
+    let mut product = 0;
+    while one != 0 {
+        product ^= other * (one >> 31);
+        other = (other >> 1) ^ (POLYNOMIAL * (other & 1));
+        one <<= 1;
+    }
+    product
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checksums_of_pieces_give_that_of_the_whole() {
+        let bytes: Vec<_> = (0..70_000_u32).map(|at| (at * 31).to_le_bytes()[1]).collect();
+        for cut in [0, 1, 81, 4464, 69_999, 70_000] {
+            let (first, second) = bytes.split_at(cut);
+            let sums = (crc32c::crc32c(first), crc32c::crc32c(second));
+            assert_eq!(concatenated(sums.0, sums.1, second.len()), crc32c::crc32c(&bytes), "{cut}");
+        }
+    }
+}
