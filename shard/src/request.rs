@@ -3,9 +3,11 @@
 
 use std::rc::Rc;
 
+use pyralog_kafka::members;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use crate::changes;
+use crate::kafka::transactions::broker;
 use crate::partitions::Owned;
 use crate::service::{CoreReply, Outcome, PendingRequest};
 use crate::shard::Shard;
@@ -86,6 +88,10 @@ pub(crate) async fn of_node(
         Request::DescribeLog(describe) => logs::describe(shard, &describe.name, is_from_node).await,
         Request::MeasureLogs(measure) => logs::measure(shard, &measure.names, is_from_node).await,
         Request::SealPartitions(seal) => Ok(replicas::sealed(shard.seal(seal.partitions).await)),
+        Request::GroupHeartbeat(heartbeat) => {
+            let assigned = Box::pin(members::heartbeat(&broker(shard), heartbeat)).await;
+            assigned.map(Response::GroupHeartbeat)
+        }
         Request::Stats(_) => node::stats(shard).await,
         Request::Health(_) => node::health(shard).await,
         Request::DealIds(deal) => shard.deal_ids(deal).await,

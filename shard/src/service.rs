@@ -129,6 +129,7 @@ impl<'r> Subject<'r> {
             | Request::ListLogs(_)
             | Request::MeasureLogs(_)
             | Request::FindReplicas(_)
+            | Request::GroupHeartbeat(_)
             | Request::DealIds(_)
             | Request::ListCounters(_)
             | Request::Beat(_)

@@ -224,6 +224,13 @@ codes! {
     LacksFinalRecords = 325, Never,
         "the leader lacks records that are final on the replica: choose another leader";
 
+    /// The consumer group has left the member out.
+    MemberFenced = 330, Never,
+        "the group has left this member out: join again";
+    /// The consumer group cannot take the member.
+    GroupRefused = 331, Never,
+        "the group is full, or its members use Kafka's classic protocol";
+
     /// The sequence number is above the next expected one: an earlier batch is missing.
     SequenceGap = 400, Same,
         "an earlier batch of the session is missing: resend from the expected sequence";

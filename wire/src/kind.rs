@@ -47,6 +47,8 @@ kinds! {
     FetchKey = 19,
     /// Has the coordinator of a consumer group answer the payload, a request of Kafka's protocol.
     AskCoordinator = 20,
+    /// A member of a consumer group joins, commits or leaves, and is told its partitions.
+    GroupHeartbeat = 21,
     /// Where the partitions of some logs live.
     Metadata = 32,
     /// Creates a log.

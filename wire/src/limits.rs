@@ -119,6 +119,9 @@ declare_limits! {
     pub const IDLE_TIMEOUT_MS: u32 = 300_000, "milliseconds";
     /// Milliseconds that a started frame may take to arrive whole: 17 MiB at 300 KB/s.
     pub const FRAME_TIMEOUT_MS: u32 = 60_000, "milliseconds";
+    /// Milliseconds that a member of a group may take for the records that it got, while it says that it lives: the default of
+    /// Kafka's `max.poll.interval.ms`.
+    pub const MEMBER_BUSY_MS_MAX: u32 = 300_000, "milliseconds";
     /// Requests in flight that a server grants to a connection unless set otherwise: 8 partitions with
     /// 8 batches each in flight, four times over.
     pub const CREDIT_REQUESTS: u32 = 256, "requests";

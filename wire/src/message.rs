@@ -10,6 +10,7 @@ mod check;
 pub mod cluster;
 pub mod counters;
 pub mod data;
+pub mod groups;
 pub mod handshake;
 pub mod ids;
 mod joining;
@@ -37,6 +38,7 @@ pub use data::{
     Append, Appended, AskCoordinator, CoordinatorAnswered, Fetch, FetchFrom, Fetched, FindOffset,
     OffsetFound, ReadLevel,
 };
+pub use groups::{GroupAssignment, GroupHeartbeat, GroupPosition, MemberIntent};
 pub use handshake::{ConnectionLimits, Hello, ShardAddress, Welcome};
 pub use ids::{DealIds, IdsDealt};
 pub use keys::{FetchKey, KeyFetched};
@@ -154,6 +156,7 @@ messages! {
     FindOffset => FindOffset, OffsetFound;
     FetchKey => FetchKey, KeyFetched;
     AskCoordinator => AskCoordinator, CoordinatorAnswered;
+    GroupHeartbeat => GroupHeartbeat, GroupAssignment;
     Metadata => Metadata, Routes;
     CreateLog => CreateLog, LogDescription;
     DescribeLog => DescribeLog, LogDescription;

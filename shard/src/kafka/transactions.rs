@@ -29,7 +29,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 const LEVEL_OF_TRANSACTIONS: u32 = 2;
 
 /// This core as a client of its own.
-fn broker(shard: &Rc<Shard>) -> Broker {
+pub(crate) fn broker(shard: &Rc<Shard>) -> Broker {
     let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     Broker::new(Rc::new(Here(Rc::clone(shard))), settings(shard, nowhere, "the server"))
 }

@@ -89,7 +89,7 @@ impl Broker {
         })
     }
 
-    async fn ask_coordinator(&self, frame: Vec<u8>) -> Result<Bytes, ErrorReply> {
+    pub(crate) async fn ask_coordinator(&self, frame: Vec<u8>) -> Result<Bytes, ErrorReply> {
         let (log, partition) = (self.positions().await?, PartitionId::ZERO);
         Ok(ask!(self, AskCoordinator, AskCoordinator { log, partition }, frame)?.1)
     }

@@ -1,6 +1,8 @@
-//! Who is in groups, for programs that ask their coordinator over another protocol.
+//! Members of groups, for programs that reach the coordinator over another protocol: who they are, and being one.
 //!
 //! The functions make requests and read answers of `AskCoordinator`, which are those of Kafka.
+
+mod heartbeat;
 
 use std::collections::BTreeMap;
 
@@ -10,6 +12,7 @@ use crate::messages::groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroupMember, ListGroupsRequest,
     ListGroupsResponse,
 };
+pub use heartbeat::heartbeat;
 
 /// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,11 +9,11 @@ use crate::kind::Kind;
 use crate::limits::{
     CLIENT_TEXT_BYTES_MAX, COUNTER_NAME_BYTES_MAX, IDS_PER_REQUEST_MAX, LIST_PAGE_COUNTERS_MAX,
     LIST_PAGE_LOGS_MAX, NAMES_PER_REQUEST_MAX, NODE_SHARDS_MAX, NODE_TEXT_BYTES_MAX,
-    NUMBERS_PER_REQUEST_MAX, PARTITIONS_PER_REQUEST_MAX, REPLICAS_MAX,
+    NUMBERS_PER_REQUEST_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, REPLICAS_MAX,
 };
 use crate::message::{
-    ClusterNode, ConnectionLimits, CopyTree, EpochBegan, Fetch, FollowLeader, Hello, ReadTree,
-    Request, SetReplicas,
+    ClusterNode, ConnectionLimits, CopyTree, EpochBegan, Fetch, FetchFrom, FollowLeader,
+    GroupHeartbeat, Hello, MemberIntent, ReadTree, Request, SetReplicas,
 };
 use crate::name::{self, NameError};
 
@@ -87,6 +87,7 @@ impl Request {
                 in_range("count", (*count).into(), 1, MERKLE_NODES_READ_MAX as u64)
             }
             Self::Fetch(fetch) => fetch.check(),
+            Self::GroupHeartbeat(heartbeat) => heartbeat.check(),
             Self::Metadata(metadata) => names(&metadata.names),
             Self::CreateLog(create) => {
                 name::check_new(&create.name)?;
@@ -135,6 +136,27 @@ impl Hello {
         let max = CLIENT_TEXT_BYTES_MAX as u64;
         in_range("bytes of client", self.client.len() as u64, 0, max)?;
         in_range("bytes of client_version", self.client_version.len() as u64, 0, max)
+    }
+}
+
+impl GroupHeartbeat {
+    fn check(&self) -> Result<(), ErrorReply> {
+        name::check(&self.group)
+            .map_err(|error| ErrorReply::new(ErrorCode::InvalidName, format!("group: {error}")))?;
+        name::check_existing(&self.name)?;
+        // The name of a client, and what tells its processes apart.
+        in_range("bytes of client", self.client.len() as u64, 0, 2 * CLIENT_TEXT_BYTES_MAX as u64)?;
+        // Kafka's numbers have a sign. Only a member that has joined has partitions.
+        let has_joined = self.intent == MemberIntent::Hold || !self.positions.is_empty();
+        in_range("epoch", self.epoch.into(), has_joined.into(), i32::MAX as u64)?;
+        in_range("number of positions", self.positions.len() as u64, 0, PARTITIONS_MAX.into())?;
+        for position in &self.positions {
+            in_range("position", position.next.get(), 0, i64::MAX as u64)?;
+        }
+        if matches!(self.from, FetchFrom::Earliest | FetchFrom::Latest) {
+            return Ok(());
+        }
+        Err(ErrorReply::new(ErrorCode::InvalidRequest, "from: allowed are earliest and latest"))
     }
 }
 

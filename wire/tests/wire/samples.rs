@@ -21,6 +21,26 @@ fn orders() -> String {
     "orders".to_owned()
 }
 
+fn heartbeat() -> GroupHeartbeat {
+    let GroupAssignment { member, epoch, positions, .. } = assignment();
+    GroupHeartbeat {
+        group: "reports".to_owned(),
+        name: orders(),
+        log: LOG,
+        member,
+        epoch,
+        intent: MemberIntent::Hold,
+        from: FetchFrom::Latest,
+        client: "example".to_owned(),
+        positions,
+    }
+}
+
+fn assignment() -> GroupAssignment {
+    let positions = vec![GroupPosition { partition: PARTITION, next: Offset::new(1000) }];
+    GroupAssignment { member: 0xabcd, epoch: 4, interval_ms: 5000, positions }
+}
+
 fn counter_config() -> CounterConfig {
     CounterConfig { mode: CounterMode::Group, ..CounterConfig::default() }
 }
@@ -103,6 +123,7 @@ pub(crate) fn requests() -> Vec<(&'static str, Request, u32)> {
         ("find-replicas", FindReplicas { log, partition }.into(), 0),
         ("find-file", FindFile { log, partition, offset }.into(), 0),
         ("ask-coordinator", AskCoordinator { log, partition }.into(), 40),
+        ("group-heartbeat", heartbeat().into(), 0),
     ]
     .into_iter()
     .chain(of_version_2())
@@ -208,6 +229,7 @@ pub(crate) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("replicas-found", Response::FindReplicas(ReplicasFound { shards: vec![1, 257, 513] }), 0),
         ("file-found", Response::FindFile(file_found()), 0),
         ("coordinator-answered", Response::AskCoordinator(CoordinatorAnswered {}), 40),
+        ("group-assignment", Response::GroupHeartbeat(assignment()), 0),
     ]
     .into_iter()
     .chain(cluster::responses())
