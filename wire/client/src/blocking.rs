@@ -160,6 +160,7 @@ types! {
     StoredReader;
     KeyReader;
     GroupMember;
+    GroupConsumer;
     /// One per program, cloned for every thread that mints.
     #[derive(Clone)]
     IdSource;
@@ -201,6 +202,7 @@ waits! { Client(&self) {
     raise_counter(counter: &str, value: u64) -> CounterInfo;
     counter(counter: &str, lease: CounterLease) -> Counter as Counter;
     join_group(group: &str, log: &str) -> GroupMember as GroupMember;
+    group_consumer(group: &str, log: &str, config: ConsumerConfig) -> GroupConsumer as GroupConsumer;
     groups() -> Vec<GroupProgress>;
     delete_group(group: &str) -> bool;
     ask_coordinator(request: Vec<u8>) -> Vec<u8>;
@@ -425,6 +427,34 @@ impl GroupMember {
     }
 
     /// See [`crate::GroupMember::leave`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn leave(self) -> Result<(), ClientError> {
+        self.engine.wait(self.inner.leave())
+    }
+}
+
+waits! { GroupConsumer(&mut self) {
+    #[expect(clippy::should_implement_trait, reason = "the async consumer has the same name")]
+    next() -> FetchedBatch;
+    commit() -> ();
+    seek(partition: impl Into<PartitionId>, to: StartFrom) -> ();
+} }
+tells! { GroupConsumer(&self) {
+    positions() -> Vec<(PartitionId, Offset)>;
+} }
+
+impl GroupConsumer {
+    /// See [`crate::GroupConsumer::next`]. Waits no longer than `after`; nothing is lost then.
+    ///
+    /// # Errors
+    /// As there, and [`ClientError::Timeout`].
+    pub fn next_timeout(&mut self, after: Duration) -> Result<FetchedBatch, ClientError> {
+        self.engine.wait_timeout("next", after, self.inner.next())
+    }
+
+    /// See [`crate::GroupConsumer::leave`].
     ///
     /// # Errors
     /// As there.
