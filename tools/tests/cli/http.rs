@@ -12,7 +12,7 @@ use crate::process::Served;
 /// An answer: status, the header `Pyralog-Next`, body.
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    next: String,
+    pub(crate) next: String,
     body: String,
 }
 
@@ -22,7 +22,7 @@ impl Answer {
     }
 
     /// Partition, offset and value of each record.
-    fn records(&self) -> Vec<(u64, u64, String)> {
+    pub(crate) fn records(&self) -> Vec<(u64, u64, String)> {
         assert_eq!(self.status, 200, "{}", self.body);
         let records = self.body.lines().map(|line| {
             let record: Value = serde_json::from_str(line).unwrap();
@@ -53,7 +53,7 @@ fn get(served: &Served, path: &str) -> Answer {
     request(served, &format!("GET {path} HTTP/1.1"), b"")
 }
 
-fn post(served: &Served, path: &str, body: &[u8]) -> Answer {
+pub(crate) fn post(served: &Served, path: &str, body: &[u8]) -> Answer {
     let head = format!("POST {path} HTTP/1.1\r\nContent-Type: application/x-ndjson");
     request(served, &head, body)
 }
@@ -84,13 +84,13 @@ fn the_commands_in_the_manual_work_as_they_stand() {
     let manual = manual.unwrap();
     let blocks = manual.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     let text: Vec<&str> = blocks.collect();
-    assert_eq!(text.len(), 2);
+    assert_eq!(text.len(), 3);
     let (served, place) = (Served::fresh(), tempfile::tempdir().unwrap());
     let said = script(&served, place.path(), "sh", &text.join("\n"));
     let lines = said.lines().filter_map(|line| serde_json::from_str(line).ok());
     let lines: Vec<Value> = lines.collect();
     assert_eq!(lines[0]["records"], 2, "{said}");
-    assert_eq!(lines.len(), 4, "an answer, the last record, both records: {said}");
+    assert_eq!(lines.len(), 6, "an answer, the last record, both records twice: {said}");
     assert!(lines[2..].contains(&lines[1]), "{said}");
 }
 

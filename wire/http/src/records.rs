@@ -5,6 +5,7 @@
 //! | `GET /logs` | names of the logs |
 //! | `POST /logs/{log}/records` | appends the lines of the body, see [`append`] |
 //! | `GET /logs/{log}/records` | reads records as lines, see [`read`] |
+//! | `POST`, `DELETE /logs/{log}/groups/{group}` | reads them as a member of a group, see [`read::group`] |
 
 mod append;
 pub(crate) mod read;
@@ -17,7 +18,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
-use axum::routing::get;
+use axum::routing::{get, post};
 use pyralog_formats::ids::Timestamp;
 use pyralog_wire::message::{ListLogs, LogRoute, Metadata, Ping};
 use pyralog_wire::{ErrorCode, ErrorReply, Service};
@@ -100,6 +101,7 @@ pub(crate) fn router(service: Arc<dyn Service>, config: HttpConfig) -> Router {
     Router::new()
         .route("/logs", get(list))
         .route("/logs/{log}/records", get(read::read).post(append::append))
+        .route("/logs/{log}/groups/{group}", post(read::group::read).delete(read::group::read))
         .with_state(Arc::clone(&records))
         .merge(registry::router(records))
 }

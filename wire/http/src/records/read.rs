@@ -10,6 +10,8 @@
 //! An answer ends at the end of the log or after [`ANSWER_BYTES`]. Its header [`NEXT`] is the `from` of the next request: the log, the
 //! partition if it was asked for one, and an offset for each, so that nothing is left out and nothing comes twice.
 
+pub(super) mod group;
+
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::ops::ControlFlow;
@@ -25,13 +27,14 @@ use pyralog_formats::scarab::ScarabId;
 use pyralog_wire::message::{Fetch, FetchFrom, FindOffset, LogRoute, OffsetFound, ReadLevel};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Service};
 use tokio::task::yield_now;
-use tokio::time::{Duration, Instant};
+use tokio::time::{Duration, Instant, sleep_until};
 
 use super::{Clock, Records, ask, no_partition, number, parameters, unknown};
 use crate::json_record::{JsonValue, OutRecord, write_record};
 use crate::limits::{ANSWER_BYTES, LAST_RECORDS_MAX, WAIT_MAX, WAIT_PARTITIONS_MAX};
 use crate::refusal::{Refusal, answer};
 use crate::start::Start;
+use group::Member;
 
 /// Header with the place where the next request goes on.
 const NEXT: HeaderName = HeaderName::from_static("pyralog-next");
@@ -44,20 +47,8 @@ pub(super) async fn read(
     let _permit = records.admit(request.headers())?;
     let question = Question::of(&request)?;
     let log = records.log(&log).await?;
-    let mut reader = Reader::start(&*records.service, log, &question).await?;
-    let deadline = Instant::now() + question.wait;
-    let mut left = question.max;
-    let mut text = Vec::new();
-    loop {
-        reader.fill(&mut left, &mut text).await?;
-        if !text.is_empty() || left == 0 || !reader.wait(deadline).await? {
-            break;
-        }
-    }
-    let next = HeaderValue::from_str(&reader.next(&reader.places)).expect("letters and digits");
-    let mut response = answer(StatusCode::OK, "application/x-ndjson", text);
-    response.headers_mut().insert(NEXT, next);
-    Ok(response)
+    let reader = Reader::start(&*records.service, log, &question).await?;
+    reader.answer(question.wait, question.max).await
 }
 
 /// Where reading begins.
@@ -65,6 +56,8 @@ enum From {
     Start(Start),
     /// Where an answer ended.
     Next(Ended),
+    /// Where an answer to a member of a group ended.
+    Member(Member),
 }
 
 /// The end of an answer, as its header tells it.
@@ -118,6 +111,10 @@ impl Question {
 }
 
 fn from(text: &str) -> Result<From, String> {
+    let expected = || "expected the header Pyralog-Next of an answer, as it is".to_owned();
+    if let Some(member) = text.strip_prefix("member:") {
+        return Member::parse(member).map(From::Member).ok_or_else(expected);
+    }
     let Some(place) = text.strip_prefix("next:") else {
         return match text.parse()? {
             Start::Last(count) if count > LAST_RECORDS_MAX => {
@@ -134,7 +131,14 @@ fn from(text: &str) -> Result<From, String> {
         let offsets = offsets.split(',').map(str::parse).collect::<Result<_, _>>().ok()?;
         Some(From::Next(Ended { log: log.parse().ok()?, partition, offsets }))
     });
-    ended.ok_or_else(|| "expected the header Pyralog-Next of an answer, as it is".to_owned())
+    ended.ok_or_else(expected)
+}
+
+/// Refuses a place in a log that had the name of this one.
+fn replaced(log: &LogRoute) -> Refusal {
+    let text =
+        format!("log {} was deleted and created again: from=earliest reads the new one", log.name);
+    Refusal::new(StatusCode::GONE, "LogReplaced", text)
 }
 
 /// Reads the partitions of a log from a place in each.
@@ -143,6 +147,8 @@ pub(crate) struct Reader<'s> {
     log: LogRoute,
     /// The partition that is asked for, if not all.
     only: Option<u32>,
+    /// The member of a group that the partitions are assigned to.
+    member: Option<Member>,
     partitions: Vec<u32>,
     /// The next offset to read of each.
     places: Vec<Offset>,
@@ -156,7 +162,15 @@ impl<'s> Reader<'s> {
     /// A reader of one partition.
     pub(crate) fn of_partition(service: &'s dyn Service, log: LogRoute, partition: u32) -> Self {
         let (only, partitions) = (Some(partition), vec![partition]);
-        Self { service, log, only, partitions, places: Vec::new(), decoder: Decoder::new() }
+        Self {
+            service,
+            log,
+            only,
+            member: None,
+            partitions,
+            places: Vec::new(),
+            decoder: Decoder::new(),
+        }
     }
 
     /// Shows the records of its first partition to `visit`, from `from` on up to the end as it is now. Returns the offset to go on with.
@@ -193,9 +207,14 @@ impl<'s> Reader<'s> {
         }
         let places = Vec::with_capacity(partitions.len());
         let (only, decoder) = (question.partition, Decoder::new());
-        let mut reader = Self { service, log, only, partitions, places, decoder };
+        let mut reader = Self { service, log, only, member: None, partitions, places, decoder };
         match &question.from {
             From::Next(ended) => reader.go_on(ended).await?,
+            From::Member(_) => {
+                let text =
+                    "from: it names a member of a group: POST it to /logs/{log}/groups/{group}";
+                return Err(Refusal::invalid(text));
+            }
             From::Start(Start::Last(count)) => reader.places = reader.newest(*count).await?,
             From::Start(start) => {
                 let now = Clock::ask(service).await?.now();
@@ -218,15 +237,27 @@ impl<'s> Reader<'s> {
         Ok(reader)
     }
 
+    /// At most `left` records, and where to go on behind them. Waits so long for the first.
+    async fn answer(mut self, wait: Duration, mut left: u64) -> Result<Response, Refusal> {
+        let deadline = Instant::now() + wait;
+        let mut text = Vec::new();
+        loop {
+            self.fill(&mut left, &mut text).await?;
+            if !text.is_empty() || left == 0 || !self.wait(deadline).await? {
+                break;
+            }
+        }
+        let next = HeaderValue::from_str(&self.next(&self.places)).expect("letters and digits");
+        let mut response = answer(StatusCode::OK, "application/x-ndjson", text);
+        response.headers_mut().insert(NEXT, next);
+        Ok(response)
+    }
+
     /// Goes on where an answer ended; partitions that were added since begin at their first record.
     async fn go_on(&mut self, ended: &Ended) -> Result<(), Refusal> {
         let offsets = &ended.offsets;
         if ended.log != self.log.id.get() {
-            let text = format!(
-                "log {} was deleted and created again: from=earliest reads the new one",
-                self.log.name
-            );
-            return Err(Refusal::new(StatusCode::GONE, "LogReplaced", text));
+            return Err(replaced(&self.log));
         }
         if offsets.len() > self.partitions.len() {
             return Err(Refusal::invalid("from: it has more offsets than there are partitions"));
@@ -241,6 +272,9 @@ impl<'s> Reader<'s> {
 
     /// The `from` of a request that goes on at these places.
     fn next(&self, places: &[Offset]) -> String {
+        if let Some(member) = &self.member {
+            return member.next(&self.partitions, places);
+        }
         let places: Vec<String> = places.iter().map(|place| place.get().to_string()).collect();
         let only = self.only.map(|partition| format!("{partition}:")).unwrap_or_default();
         format!("next:{}:{only}{}", self.log.id.get(), places.join(","))
@@ -383,7 +417,12 @@ impl<'s> Reader<'s> {
         if wait_ms == 0 {
             return Ok(false);
         }
-        let fetches = (0..self.partitions.len()).map(|index| {
+        if self.partitions.is_empty() {
+            sleep_until(deadline).await;
+            return Ok(false);
+        }
+        // A member of a group may have more. Its next request reads them.
+        let fetches = (0..self.partitions.len().min(WAIT_PARTITIONS_MAX)).map(|index| {
             let from = FetchFrom::Offset(self.places[index]);
             let (log, partition) = (self.log.id, self.partition(index));
             let fetch = Fetch {

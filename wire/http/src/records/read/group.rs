@@ -1,0 +1,107 @@
+//! `POST` and `DELETE /logs/{log}/groups/{group}`: reading as a member of a group in which the server assigns partitions.
+//!
+//! A request is a heartbeat and a read. Its `from` is the header of the last answer, which names the member, its epoch and an offset
+//! for each of its partitions. So sending it commits that answer, and the listener keeps nothing. `DELETE` commits and leaves.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Request, State};
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use pyralog_formats::batch::Decoder;
+use pyralog_formats::ids::{LogId, Offset, PartitionId};
+use pyralog_wire::ErrorCode;
+use pyralog_wire::message::{FetchFrom, GroupHeartbeat, GroupPosition, MemberIntent};
+use tokio::time::Duration;
+
+use super::{From, Question, Reader, replaced};
+use crate::records::{Records, ask};
+use crate::refusal::Refusal;
+use crate::start::Start;
+
+/// A member, as the header of an answer tells it: `member:NUMBER:EPOCH:LOG:PARTITION-OFFSET,…`.
+#[derive(Default)]
+pub(super) struct Member {
+    number: u64,
+    epoch: u32,
+    log: LogId,
+    positions: Vec<GroupPosition>,
+}
+
+impl Member {
+    /// Reads what is behind `member:`.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.splitn(4, ':');
+        let number = u64::from_str_radix(parts.next()?, 16).ok()?;
+        let (epoch, log) = (parts.next()?.parse().ok()?, LogId::new(parts.next()?.parse().ok()?));
+        let positions = parts.next()?.split_terminator(',').map(|position| {
+            let (partition, next) = position.split_once('-')?;
+            let partition = PartitionId::new(partition.parse().ok()?);
+            Some(GroupPosition { partition, next: Offset::new(next.parse().ok()?) })
+        });
+        Some(Self { number, epoch, log, positions: positions.collect::<Option<_>>()? })
+    }
+
+    /// The `from` of its next request, if it has read these partitions up to these places.
+    pub(super) fn next(&self, partitions: &[u32], places: &[Offset]) -> String {
+        let positions = partitions.iter().zip(places);
+        let positions: Vec<_> =
+            positions.map(|(id, next)| format!("{id}-{}", next.get())).collect();
+        let Self { number, epoch, log, .. } = self;
+        format!("member:{number:016x}:{epoch}:{}:{}", log.get(), positions.join(","))
+    }
+}
+
+pub(in crate::records) async fn read(
+    State(records): State<Arc<Records>>,
+    Path((log, group)): Path<(String, String)>,
+    request: Request,
+) -> Result<Response, Refusal> {
+    let _permit = records.admit(request.headers())?;
+    let question = Question::of(&request)?;
+    let leaves = request.method() == Method::DELETE;
+    let log = records.log(&log).await?;
+    let new = Member { log: log.id, ..Member::default() };
+    let (member, from) = match question.from {
+        _ if question.partition.is_some() => {
+            return Err(Refusal::invalid("partition: in a group the server assigns them"));
+        }
+        From::Member(member) if member.log != log.id => return Err(replaced(&log)),
+        From::Member(member) => (member, FetchFrom::Earliest),
+        From::Start(Start::Earliest) if !leaves => (new, FetchFrom::Earliest),
+        From::Start(Start::Latest) if !leaves => (new, FetchFrom::Latest),
+        _ => {
+            return Err(Refusal::invalid(
+                "from: expected the header Pyralog-Next of the member's last answer; or, to join with POST, earliest or latest",
+            ));
+        }
+    };
+    let heartbeat = GroupHeartbeat {
+        group,
+        name: log.name.clone(),
+        log: log.id,
+        member: member.number,
+        epoch: member.epoch,
+        intent: if leaves { MemberIntent::Leave } else { MemberIntent::Read },
+        from,
+        client: "HTTP".to_owned(),
+        positions: member.positions,
+    };
+    let (assigned, _) = ask!(records.service, GroupHeartbeat, heartbeat).map_err(|error| {
+        let is_fenced = error.is(ErrorCode::MemberFenced);
+        let refusal = Refusal::from(error);
+        if is_fenced { refusal.saying("a POST without `from` joins") } else { refusal }
+    })?;
+    if leaves {
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    }
+    let (partitions, places) =
+        assigned.positions.iter().map(|it| (it.partition.get(), it.next)).unzip();
+    let (number, epoch) = (assigned.member, assigned.epoch);
+    let member = Some(Member { number, epoch, log: log.id, positions: Vec::new() });
+    let (service, decoder) = (&*records.service, Decoder::new());
+    let reader = Reader { service, log, only: None, member, partitions, places, decoder };
+    // The next heartbeat is due then.
+    let wait = question.wait.min(Duration::from_millis(assigned.interval_ms.into()));
+    reader.answer(wait, question.max).await
+}
