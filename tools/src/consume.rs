@@ -3,16 +3,19 @@
 mod format;
 pub(crate) mod last;
 mod member;
+mod source;
 mod template;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pyralog_client::blocking::{Client, Consumer};
+use pyralog_client::blocking::Client;
 use pyralog_client::{
-    ClientError, ConsumerConfig, FetchedBatch, FetchedRecord, Integrity, Offset, PartitionId,
-    PublicKey, StartFrom, Stop, Timestamp, Verify,
+    ClientError, ConsumerConfig, ErrorCode, FetchedBatch, FetchedRecord, Integrity, Offset,
+    PartitionId, PublicKey, StartFrom, Stop, Timestamp, Verify,
 };
 use pyralog_http::start::Start;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -27,6 +30,7 @@ use crate::session::Session;
 
 use format::{Formatter, OutRecord};
 use member::Member;
+use source::Source;
 pub(crate) use template::Template;
 
 /// How long a look for records lasts, until the output, signals and the group are looked after.
@@ -37,7 +41,12 @@ const LOOK: Duration = Duration::from_millis(100);
 /// # Errors
 /// If the server cannot be reached, the start does not exist in a partition, or records were damaged and skipped; with exit
 /// code 4 if what the server sends is not what it has stated.
-pub(crate) fn run(session: &Session, args: ConsumeArgs) -> Result<(), Failure> {
+pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failure> {
+    args.follow |= args.split;
+    if args.split && !matches!(args.from, None | Some(Start::Earliest | Start::Latest)) {
+        return Err(Failure::usage("with --split, --from is earliest or latest")
+            .hint("`pyralog group reset GROUP LOG --to WHERE` sets other positions beforehand"));
+    }
     let keys = keys(&args)?;
     let connected = connect(session, &args.client)?;
     if args.verify != Verify::Off && keys.is_empty() {
@@ -45,6 +54,10 @@ pub(crate) fn run(session: &Session, args: ConsumeArgs) -> Result<(), Failure> {
     }
     let client = connected.client.with_read_level(args.newness.clone().into());
     let (consumer, member) = open(session.output, &client, &args, keys)?;
+    let interrupted = Arc::default();
+    if args.group.is_some() {
+        member::take_interrupts(&interrupted)?;
+    }
     let unread_hint = match &args.group {
         Some(group) => {
             format!("`pyralog group reset {group} {} --to WHERE` moves the group", args.log)
@@ -55,6 +68,7 @@ pub(crate) fn run(session: &Session, args: ConsumeArgs) -> Result<(), Failure> {
         output: session.output,
         consumer,
         member,
+        interrupted,
         formatter: Formatter::new(args.format, args.template),
         left: args.max.unwrap_or(u64::MAX),
         follow: args.follow,
@@ -65,12 +79,16 @@ pub(crate) fn run(session: &Session, args: ConsumeArgs) -> Result<(), Failure> {
         unread: Vec::new(),
     };
     let poured = work.pour();
-    let finished = work.member.take().map_or(Ok(()), Member::finish);
+    let verdict = work.verdict(&unread_hint);
+    let finished = match work.consumer {
+        Source::Chosen(_) => work.member.map_or(Ok(()), Member::finish),
+        Source::Assigned(consumer) => consumer.leave().map_err(|error| member::uncommitted(&error)),
+    };
     match poured {
         Err(failure) if failure.status() != Status::Ok => return Err(failure),
         poured => finished.and(poured)?,
     }
-    work.verdict(&unread_hint)
+    verdict
 }
 
 /// The keys that may have signed.
@@ -120,7 +138,7 @@ fn open(
     client: &Client,
     args: &ConsumeArgs,
     keys: Vec<PublicKey>,
-) -> Result<(Consumer, Option<Member>), Failure> {
+) -> Result<(Source, Option<Member>), Failure> {
     // A group is there to read everything once, so it begins at the beginning also if it follows.
     let is_tail = args.follow && args.group.is_none();
     let start = args.from.unwrap_or(if is_tail { Start::Latest } else { Start::Earliest });
@@ -142,8 +160,12 @@ fn open(
         let starts = newest().map_err(|error| explain(&error))?;
         let starts = starts.into_iter().map(|(partition, at)| (partition, StartFrom::Offset(at)));
         let consumer = client.consumer_at(&args.log, starts, config);
-        return Ok((consumer.map_err(|error| explain(&error))?, None));
+        return Ok((Source::Chosen(Box::new(consumer.map_err(|error| explain(&error))?)), None));
     };
+    if args.split {
+        let consumer = client.group_consumer(group, &args.log, config);
+        return Ok((Source::Assigned(Box::new(consumer.map_err(|error| explain(&error))?)), None));
+    }
     let mut member = client.join_group(group, &args.log).map_err(|error| explain(&error))?;
     if member.positions().is_empty() {
         newest().and_then(|starts| member.commit(starts)).map_err(|error| explain(&error))?;
@@ -156,7 +178,7 @@ fn open(
         ));
     }
     let consumer = member.consumer(config).map_err(|error| explain(&error))?;
-    Ok((consumer, Some(Member::new(member, &args.log, output)?)))
+    Ok((Source::Chosen(Box::new(consumer)), Some(Member::new(member, &args.log, output))))
 }
 
 /// Appends one record to `out`.
@@ -188,8 +210,11 @@ pub(crate) fn written(format: OutputFormat, partition: u32, record: &FetchedReco
 
 struct Work {
     output: Output,
-    consumer: Consumer,
+    consumer: Source,
+    /// The group, if this consumer reads the whole log for one.
     member: Option<Member>,
+    /// Whether Ctrl-C or SIGTERM has asked a consumer of a group to end.
+    interrupted: Arc<AtomicBool>,
     formatter: Formatter,
     /// Records that may still be written.
     left: u64,
@@ -208,7 +233,7 @@ struct Work {
 impl Work {
     fn pour(&mut self) -> Result<(), Failure> {
         while self.left > 0 {
-            match self.consumer.next_timeout(LOOK) {
+            match self.consumer.next(LOOK) {
                 Ok(Some(batch)) => self.write(&batch)?,
                 Ok(None) => break,
                 Err(ClientError::Timeout { operation: "next", .. }) => self.wait()?,
@@ -226,9 +251,8 @@ impl Work {
     }
 
     fn look_after_group(&mut self) -> Result<(), Failure> {
-        let Some(member) = &self.member else { return Ok(()) };
-        let is_interrupted = member.is_interrupted();
-        if !is_interrupted && !member.is_due() {
+        let is_interrupted = self.interrupted.load(Ordering::Relaxed);
+        if !is_interrupted && !self.member.as_ref().is_some_and(Member::is_due) {
             return Ok(());
         }
         self.flush()?;
@@ -239,7 +263,23 @@ impl Work {
         self.member.as_mut().map_or(Ok(()), Member::commit)
     }
 
+    const fn is_split(&self) -> bool {
+        matches!(self.consumer, Source::Assigned(_))
+    }
+
     fn write(&mut self, batch: &FetchedBatch) -> Result<(), Failure> {
+        let written = self.write_records(batch);
+        let end = *written.as_ref().unwrap_or(&batch.offsets().start);
+        if self.is_split() && end != batch.offsets().end {
+            // Leaving would commit the whole batch.
+            let back = self.consumer.seek(batch.partition(), StartFrom::Offset(end));
+            back.map_err(|error| explain(&error))?;
+        }
+        written.map(drop)
+    }
+
+    /// Returns the offset behind the last record that it took.
+    fn write_records(&mut self, batch: &FetchedBatch) -> Result<Offset, Failure> {
         let partition = batch.partition();
         let mut end = batch.offsets().end;
         for record in batch.records() {
@@ -255,7 +295,10 @@ impl Work {
         }
         self.gathered.insert(partition, end);
         // --follow shows a record when it arrives, not when a buffer is full.
-        if self.follow { self.flush() } else { Ok(()) }
+        if self.follow {
+            self.flush()?;
+        }
+        Ok(end)
     }
 
     /// Goes on behind records that cannot be read, and without partitions that do not have the start; any other error ends the
@@ -267,11 +310,11 @@ impl Work {
                 self.damaged += 1;
                 self.gathered.insert(*partition, offsets.end);
                 self.note("skipped:", &error.to_string());
-                self.consumer.skip(error)
+                self.consumer.seek(*partition, StartFrom::Offset(offsets.end))
             }
             // Of a group, retention was quicker.
             ClientError::OutOfRange { partition, asked: Some(asked), low, .. }
-                if self.member.is_some() && asked < low =>
+                if (self.member.is_some() || self.is_split()) && asked < low =>
             {
                 self.deleted += 1;
                 self.gathered.insert(*partition, *low);
@@ -286,6 +329,12 @@ impl Work {
                     self.note("not read:", &error.to_string()); // The end may never come.
                 }
                 self.unread.push(error.clone());
+                Ok(())
+            }
+            ClientError::Server(reply) if reply.is(ErrorCode::MemberFenced) => {
+                let text = "the group has left this consumer out, because it was silent or slow for too long, or the server was \
+                            restarted; it joins again, and some records may come twice";
+                self.note("note:", text);
                 Ok(())
             }
             _ => {

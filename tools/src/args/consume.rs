@@ -68,6 +68,7 @@ Examples:
   pyralog consume access --follow
   pyralog consume access --from last:10
   pyralog consume access --group reports --follow            goes on where it stopped
+  pyralog consume access --group workers --split             run several: each reads its part
   pyralog consume access --from 'time:1h ago' --max 100 --format json
   pyralog consume access --from time:2026-11-22T10:00:00Z
   pyralog consume access --from offset:1000 --partition 0
@@ -87,6 +88,10 @@ pub(crate) struct ConsumeArgs {
     /// server keeps the positions, see `pyralog group`
     #[arg(long, short = 'g', value_name = "NAME")]
     pub(crate) group: Option<String>,
+    /// Split the partitions with the other members of the group: consumers with --split, callers over HTTP, and clients of
+    /// Kafka with group.protocol=consumer. Implies --follow
+    #[arg(long, requires = "group", conflicts_with_all = ["partition", "trust"])]
+    pub(crate) split: bool,
     /// Read these partitions only (repeatable)
     #[arg(long, short = 'p', value_name = "N", value_delimiter = ',')]
     pub(crate) partition: Vec<u32>,

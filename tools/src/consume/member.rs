@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use pyralog_client::blocking::GroupMember;
-use pyralog_client::{Offset, PartitionId};
+use pyralog_client::{ClientError, Offset, PartitionId};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
@@ -26,14 +26,12 @@ pub(super) struct Member {
     committed: Stopwatch,
     /// The last commit found no server that takes it.
     is_behind: bool,
-    interrupted: Arc<AtomicBool>,
     output: Output,
 }
 
 impl Member {
-    /// Says what is worth knowing about the group, and takes the first Ctrl-C, so that what was written is committed then. A
-    /// second one ends the process.
-    pub(super) fn new(inner: GroupMember, log: &str, output: Output) -> Result<Self, Failure> {
+    /// Says what is worth knowing about the group.
+    pub(super) fn new(inner: GroupMember, log: &str, output: Output) -> Self {
         let note = |text: &str| {
             output.note(&format!("{} {text}", output.paint_note(Tone::Caution, "note:")));
         };
@@ -52,26 +50,13 @@ impl Member {
                 "when it crashed or stopped, the server lost records of `{log}` that the group had read: the group goes on at offset {offset} of partition {partition}"
             ));
         }
-        let interrupted = Arc::new(AtomicBool::new(false));
-        let failed = |error| Failure::failed(format!("cannot handle signals: {error}"));
-        for signal in [SIGINT, SIGTERM] {
-            let again = Arc::clone(&interrupted);
-            flag::register_conditional_shutdown(signal, Status::Interrupted as i32, again)
-                .map_err(failed)?;
-            flag::register(signal, Arc::clone(&interrupted)).map_err(failed)?;
-        }
         let (written, committed) = (BTreeMap::new(), Stopwatch::start());
-        Ok(Self { inner, written, committed, is_behind: false, interrupted, output })
+        Self { inner, written, committed, is_behind: false, output }
     }
 
     /// These records are written.
     pub(super) fn written(&mut self, positions: BTreeMap<PartitionId, Offset>) {
         self.written.extend(positions);
-    }
-
-    /// Whether Ctrl-C or SIGTERM has asked the command to end.
-    pub(super) fn is_interrupted(&self) -> bool {
-        self.interrupted.load(Ordering::Relaxed)
     }
 
     /// Whether it is time for a commit.
@@ -99,10 +84,25 @@ impl Member {
     /// Commits what is written, and leaves the group.
     pub(super) fn finish(mut self) -> Result<(), Failure> {
         let committed = self.inner.commit(self.written).and_then(|()| self.inner.leave());
-        committed.map_err(|error| {
-            let failure = explain(&error);
-            let text = format!("the last positions are not committed: {}", failure.message());
-            Failure::new(failure.status(), text).hint("the next run writes some records again")
-        })
+        committed.map_err(|error| uncommitted(&error))
     }
+}
+
+/// The last commit has failed.
+pub(super) fn uncommitted(error: &ClientError) -> Failure {
+    let failure = explain(error);
+    let text = format!("the last positions are not committed: {}", failure.message());
+    Failure::new(failure.status(), text).hint("the next run writes some records again")
+}
+
+/// Has the first Ctrl-C or SIGTERM set the flag, so that what was written is committed then. A second one ends the process.
+pub(super) fn take_interrupts(interrupted: &Arc<AtomicBool>) -> Result<(), Failure> {
+    let failed = |error| Failure::failed(format!("cannot handle signals: {error}"));
+    for signal in [SIGINT, SIGTERM] {
+        let again = Arc::clone(interrupted);
+        flag::register_conditional_shutdown(signal, Status::Interrupted as i32, again)
+            .map_err(failed)?;
+        flag::register(signal, Arc::clone(interrupted)).map_err(failed)?;
+    }
+    Ok(())
 }

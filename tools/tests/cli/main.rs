@@ -17,6 +17,7 @@ mod installation;
 mod levels;
 mod limits;
 mod logs;
+mod members;
 mod migration;
 mod outcomes;
 #[expect(dead_code, reason = "the tests of clusters need more of it")]
