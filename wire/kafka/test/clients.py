@@ -39,6 +39,7 @@ def server(program: str, folder: str) -> Iterator[tuple[str, str]]:
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         ready = json.loads(process.stdout.readline())
+        os.environ["PYRALOG__CLIENT__SERVERS"] = ready["listen"]  # for our own commands
         try:
             yield ready["kafka"], f"http://{ready['http']}"
         finally:
