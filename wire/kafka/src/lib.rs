@@ -18,6 +18,7 @@ mod fetch;
 mod groups;
 #[cfg(test)]
 mod hostile;
+mod journal;
 pub mod limits;
 pub mod members;
 mod messages;

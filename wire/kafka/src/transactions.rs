@@ -16,7 +16,7 @@ mod positions;
 mod state;
 mod status;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::poll_fn;
@@ -34,6 +34,7 @@ use crate::api::Head;
 use crate::broker::{Broker, ask, partition};
 use crate::codec::{Field, Malformed};
 use crate::error;
+use crate::journal::Journal;
 use crate::limits::{TRANSACTION_ID_UNUSED_MAX, TRANSACTION_IDS_MAX, TRANSACTION_MAX};
 use crate::messages::groups::{OffsetCommitRequest, OffsetFetchRequest};
 use crate::messages::transactions::{
@@ -60,29 +61,16 @@ pub type MayCommit<'a> = &'a dyn Fn(&GroupMember) -> i16;
 /// The transactions of a cluster, on the core that owns the log of positions.
 pub struct Transactions {
     broker: Broker,
-    log: AskCoordinator,
+    journal: Journal,
     all: RefCell<BTreeMap<String, Transaction>>,
     /// Those that somebody works at.
     busy: RefCell<BTreeSet<String>>,
     waiting: RefCell<Vec<Waker>>,
-    life: Cell<Life>,
-    epoch: Cell<u32>,
-    next_sequence: Cell<u64>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
-    New,
-    /// It reads what others have left.
-    Loading,
-    Ready,
-    /// There is another one.
-    Over,
 }
 
 impl fmt::Debug for Transactions {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Transactions").field("life", &self.life).finish_non_exhaustive()
+        formatter.debug_struct("Transactions").finish_non_exhaustive()
     }
 }
 
@@ -113,14 +101,14 @@ impl Transactions {
     #[must_use]
     pub fn new(broker: Broker, log: AskCoordinator) -> Self {
         let (all, busy, waiting) = Default::default();
-        let (life, epoch, next_sequence) = (Cell::new(Life::New), Cell::new(0), Cell::new(0));
-        Self { broker, log, all, busy, waiting, life, epoch, next_sequence }
+        let journal = Journal::new(broker.clone(), log, kept::COORDINATOR, state::key_of(""));
+        Self { broker, journal, all, busy, waiting }
     }
 
     /// Whether another one has taken its place.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.life.get() == Life::Over
+        self.journal.is_over()
     }
 
     /// Answers a request.
@@ -403,7 +391,7 @@ impl Transactions {
         }
         let session = session_of(transaction.producer_id);
         let epoch = transaction.epoch.unsigned_abs().into();
-        let marker = marker(session, epoch, outcome, (self.epoch.get(), self.broker.now()));
+        let marker = marker(session, epoch, outcome, (self.journal.epoch(), self.broker.now()));
         let told = transaction.places.iter().map(|place| self.mark(*place, &marker));
         join_all(told).await.into_iter().collect::<Result<(), i16>>()?;
         let positions = std::mem::take(&mut transaction.positions);
@@ -428,7 +416,7 @@ impl Transactions {
                 Some(
                     ErrorCode::UnknownLog | ErrorCode::UnknownPartition | ErrorCode::InvalidRequest,
                 ) => return Ok(()),
-                Some(ErrorCode::SessionFenced) => return Err(self.end_life()),
+                Some(ErrorCode::SessionFenced) => return Err(self.journal.end_life()),
                 Some(ErrorCode::DurabilityUnavailable) => {}
                 _ => {
                     tracing::warn!(%log, %partition, %refused, "a transaction cannot be ended yet");

@@ -80,7 +80,7 @@ impl Transactions {
             return Err(error::CONCURRENT_TRANSACTIONS);
         }
         tracing::warn!(producer_id, "aborting a transaction that no producer ends");
-        let now = (self.epoch.get(), self.broker.now());
+        let now = (self.journal.epoch(), self.broker.now());
         self.mark(place, &marker(session_of(producer_id), 0, Outcome::Aborted, now)).await
     }
 }

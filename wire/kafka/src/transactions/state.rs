@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use pyralog_formats::batch::Outcome;
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
-use pyralog_wire::positions::{PositionKey, Subject, encode_position};
+use pyralog_wire::positions::{METADATA, PositionKey, Subject, encode_position};
 
 use crate::codec::{Field, Malformed, Reader, Writer, messages};
+use crate::journal::Kept;
 use crate::messages::transactions::{
     AddPartitionsToTxnTopic, DescribedTransaction, ListTransactionsRequest, ListedTransaction,
 };
@@ -102,14 +103,6 @@ messages! {
     }
 }
 
-/// A record of the log of positions.
-#[derive(Debug, Default)]
-pub(super) struct Kept<'a> {
-    pub(super) key: Vec<u8>,
-    pub(super) value: Option<Vec<u8>>,
-    pub(super) metadata: &'a str,
-}
-
 /// A partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
@@ -140,13 +133,14 @@ impl Place {
 
 impl Position {
     /// The record that says it, as groups without transactions write it.
-    pub(super) fn record(&self) -> Kept<'_> {
+    pub(super) fn record(&self) -> Kept {
         let (log, partition) = self.place.ids();
         let key =
             PositionKey { group: self.group.clone(), subject: Subject::Position(log, partition) };
         let next = Offset::new(self.next.unsigned_abs());
         let value = Some(encode_position(next).to_vec());
-        Kept { key: key.encode(), value, metadata: &self.metadata }
+        let header = (!self.metadata.is_empty()).then(|| (METADATA, self.metadata.clone().into()));
+        Kept { key: key.encode(), value, header }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The coordinator on a server in memory, whose clock and disk do as they are told.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use futures_util::FutureExt;
