@@ -6,6 +6,7 @@
 pub(crate) mod bodies;
 pub(crate) mod complaints;
 pub(crate) mod coordinator;
+mod shares;
 pub(crate) mod transactions;
 
 use std::collections::VecDeque;

@@ -99,6 +99,8 @@ counters! {
     HealedRecords = "healed_records",
     /// Records that are not the same on this node and on another one.
     DifferingRecords = "replicas_differing_records",
+    /// Records that share groups have given up after their last attempt.
+    ShareRecordsGivenUp = "share_records_given_up",
 }
 
 const COUNTERS: usize = Counter::ALL.len();

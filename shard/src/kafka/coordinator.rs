@@ -4,7 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use pyralog_kafka::{Command, Context, Groups, SESSION_TIMEOUT, Ticket, Topics, Transactions};
+use pyralog_kafka::{
+    Command, Context, Groups, SESSION_TIMEOUT, Shares, Ticket, Topics, Transactions,
+};
 use pyralog_log::ids::{Epoch, LogId, Timestamp};
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::Monotonic;
@@ -14,7 +16,7 @@ use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use super::complaints::Complaints;
-use super::transactions;
+use super::{shares, transactions};
 use crate::catalog::Catalog;
 use crate::cluster::Reign;
 use crate::connection::unless;
@@ -28,6 +30,7 @@ use crate::slab::Slab;
 pub(crate) struct Coordinator {
     pub(super) groups: RefCell<Groups>,
     pub(super) transactions: RefCell<Option<Rc<Transactions>>>,
+    pub(super) shares: RefCell<Option<Rc<Shares>>>,
     /// The epoch in which this node leads the positions, if they have replicas.
     epoch: Cell<Option<Epoch>>,
     waiting: RefCell<Slab<PendingRequest>>,
@@ -35,6 +38,7 @@ pub(crate) struct Coordinator {
     changed: Event,
     is_watched: Cell<bool>,
     pub(super) has_watched_transactions: Cell<bool>,
+    pub(super) has_watched_shares: Cell<bool>,
     pub(super) complaints: Complaints,
     /// Open connections of Kafka's clients.
     pub(crate) connections: Cell<usize>,
@@ -53,6 +57,7 @@ impl Coordinator {
         if self.epoch.replace(epoch) != epoch {
             self.groups.take();
             self.transactions.take();
+            self.shares.take();
             // Their connections end.
             drop(self.waiting.take());
         }
@@ -71,6 +76,9 @@ pub(crate) fn answer(pending: PendingRequest, asked: AskCoordinator, request: Ve
     shard.coordinator.begin_anew(&shard, asked);
     if Transactions::handles(&request) {
         return spawn(transactions::answer(pending, asked, request)).detach(); // holds its request
+    }
+    if Shares::handles(&request) {
+        return spawn(shares::answer(pending, asked, request)).detach(); // holds its request
     }
     let coordinator = &shard.coordinator;
     let ticket = coordinator.waiting.borrow_mut().insert(pending);
@@ -138,11 +146,16 @@ fn carry_out(shard: &Rc<Shard>, positions: AskCoordinator, commands: Vec<Command
 fn finish(shard: &Shard, ticket: Ticket, answer: Result<Vec<u8>, ErrorReply>) {
     let pending = shard.coordinator.waiting.borrow_mut().remove(ticket);
     if let Some(pending) = pending {
-        pending.answer(answer.map(|frame| CoreReply {
-            response: Response::AskCoordinator(CoordinatorAnswered {}),
-            payload: Payload::Bytes(vec![frame.into()]),
-            held: None,
-        }));
+        pending.answer(answer.map(reply));
+    }
+}
+
+/// The reply that carries the frame of an answer.
+pub(super) fn reply(frame: Vec<u8>) -> CoreReply {
+    CoreReply {
+        response: Response::AskCoordinator(CoordinatorAnswered {}),
+        payload: Payload::Bytes(vec![frame.into()]),
+        held: None,
     }
 }
 

@@ -8,15 +8,15 @@ use pyralog_kafka::{Broker, GroupMember, Transactions};
 use pyralog_log::ids::Timestamp;
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::{spawn, time};
-use pyralog_wire::message::{AskCoordinator, CoordinatorAnswered};
-use pyralog_wire::{ErrorCode, ErrorReply, Response};
+use pyralog_wire::message::AskCoordinator;
+use pyralog_wire::{ErrorCode, ErrorReply};
 
-use super::coordinator::now;
+use super::coordinator::{now, reply};
 use super::{Here, settings};
 use crate::connection::unless;
 use crate::membership::FEATURE_LEVEL;
 use crate::partitions::Owned;
-use crate::service::{CoreReply, Payload, PendingRequest};
+use crate::service::PendingRequest;
 use crate::shard::{Phase, Shard};
 
 /// After so long a partition tells the coordinator of an open transaction.
@@ -58,11 +58,7 @@ pub(super) async fn answer(pending: PendingRequest, asked: AskCoordinator, reque
     let may_commit = |member: &GroupMember| groups.borrow_mut().may_commit_for(member, now());
     let answer = transactions.answer(request.into(), &may_commit).await;
     pending.answer(match answer {
-        Ok(frame) => Ok(CoreReply {
-            response: Response::AskCoordinator(CoordinatorAnswered {}),
-            payload: Payload::Bytes(vec![frame.into()]),
-            held: None,
-        }),
+        Ok(frame) => Ok(reply(frame)),
         Err(malformed) => Err(ErrorReply::new(ErrorCode::InvalidRequest, malformed.to_string())),
     });
     if !shard.coordinator.has_watched_transactions.replace(true) {

@@ -4,6 +4,7 @@
 //! client has reached it, or like one with a broker for each core. Every broker answers for all: the
 //! [`Service`](pyralog_wire::service) finds the core or node that has a partition.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use crate::codec::{Field, Malformed, Pieces, Reader};
 use crate::messages::groups::ListGroupsResponse;
 use crate::messages::transactions::ListTransactionsResponse;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, InitProducerIdRequest};
-use crate::{brokers, configs, error, fetch, groups, offsets, produce, topics};
+use crate::{brokers, configs, error, fetch, groups, offsets, produce, shares, topics};
 
 /// The answer to a [`Request`], and the records that belong to it.
 pub type Answer = LocalBoxFuture<'static, Result<(Response, Pieces), ErrorReply>>;
@@ -79,6 +80,7 @@ pub struct Broker {
     pub(crate) core: Rc<dyn Core>,
     pub(crate) settings: Rc<Settings>,
     pub(crate) sequences: Rc<produce::Sequences>,
+    pub(crate) share_session: Rc<RefCell<shares::session::Session>>,
 }
 
 /// Asks a core, and takes the answer of the same kind apart.
@@ -100,7 +102,12 @@ impl Broker {
     /// For one connection.
     #[must_use]
     pub fn new(core: Rc<dyn Core>, settings: Settings) -> Self {
-        Self { core, settings: Rc::new(settings), sequences: Rc::default() }
+        Self {
+            core,
+            settings: Rc::new(settings),
+            sequences: Rc::default(),
+            share_session: Rc::default(),
+        }
     }
 
     /// Begins what a request asks for; `frame` is without its length. Records that are to be appended are taken when this resolves,
@@ -122,7 +129,7 @@ impl Broker {
             1 => self.answer(head, reader, fetch::fetch),
             2 => self.answer(head, reader, offsets::list),
             3 => self.answer(head, reader, topics::metadata),
-            8 | 11..=14 | 24..=28 | 47 | 65 | 68 | 69 => Ok(self.coordinate(frame)),
+            8 | 11..=14 | 24..=28 | 47 | 65 | 68 | 69 | 76 | 91 | 92 => Ok(self.coordinate(frame)),
             9 => self
                 .answer(head, reader, |broker, request| groups::positions(broker, request, frame)),
             10 => self.answer(head, reader, groups::find),
@@ -156,6 +163,10 @@ impl Broker {
                 let none = head.answer(&ListTransactionsResponse::default());
                 Ok(self.if_coordinator(self.coordinate(frame), none))
             }
+            77 => self.answer(head, reader, shares::admin::describe),
+            78 => self.answer(head, reader, shares::session::fetch),
+            79 => self.answer(head, reader, shares::session::acknowledge),
+            90 => self.answer(head, reader, shares::admin::offsets),
             _ => unreachable!("the list of kinds has those above"),
         }
     }

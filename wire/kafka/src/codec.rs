@@ -224,6 +224,10 @@ const NULL: Malformed = Malformed("a field is null that must not be");
 impl Field for Option<String> {
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         let Some(len) = reader.length::<i16>()? else { return Ok(None) };
+        // As in Kafka. Versions that are not flexible, and the keys of positions, have 16 bits for a length.
+        if i16::try_from(len).is_err() {
+            return Err(Malformed("a text is too long"));
+        }
         let text = String::from_utf8(reader.take(len)?.into());
         text.map(Some).map_err(|_| Malformed("a text is not UTF-8"))
     }

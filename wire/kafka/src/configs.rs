@@ -17,16 +17,20 @@ use crate::messages::admin::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse, DescribeConfigsResult, IncrementalAlterConfigsRequest,
 };
+use crate::shares::admin::is_name;
+use crate::shares::settings::DEFAULTS;
 use crate::{error, source};
 
 // What has settings.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
 
 // Where a setting comes from.
 const OF_TOPIC: i8 = 1;
 const OF_SERVER: i8 = 4;
 const DEFAULT: i8 = 5;
+const OF_GROUP: i8 = 8;
 
 // What to do with a setting.
 const SET: i8 = 0;
@@ -309,6 +313,19 @@ impl Broker {
                 });
                 Ok(settings.into())
             }
+            GROUP if is_name(&resource.resource_name) => {
+                let set = self.share_settings(&resource.resource_name).await;
+                let set = set.map_err(|refused| (error::of(&refused), refused.message))?;
+                let settings =
+                    DEFAULTS.map(|(name, default, kind)| DescribeConfigsResourceResult {
+                        name: name.to_owned(),
+                        value: Some(set.get(name).map_or(default, String::as_str).to_owned()),
+                        config_source: if set.contains_key(name) { OF_GROUP } else { DEFAULT },
+                        config_type: kind,
+                        ..Default::default()
+                    });
+                Ok(settings.into())
+            }
             _ => Err(no_settings()),
         }
     }
@@ -320,7 +337,7 @@ impl Broker {
         logs.first().map(|log| log.config).ok_or_else(unknown)
     }
 
-    /// Changes the settings of a topic; `wanted` is as for [`changes`].
+    /// Changes the settings of a topic or group; `wanted` is as for [`changes`].
     async fn alter(
         &self,
         (kind, topic): (i8, String),
@@ -328,6 +345,9 @@ impl Broker {
         validate_only: bool,
     ) -> AlterConfigsResourceResponse {
         let altered = async {
+            if kind == GROUP {
+                return self.change_share_settings(&topic, &wanted, validate_only).await;
+            }
             if kind != TOPIC {
                 return Err(no_settings());
             }
@@ -357,7 +377,7 @@ impl Broker {
 }
 
 fn no_settings() -> (i16, String) {
-    let text = "only topics have settings that clients can change, and only topics and brokers some that can be read";
+    let text = "only topics and groups have settings that clients can change; those of brokers can be read";
     (error::INVALID_REQUEST, text.to_owned())
 }
 
@@ -369,7 +389,11 @@ pub(crate) async fn replace(broker: Broker, request: AlterConfigsRequest) -> Alt
         let given = resource.configs.iter().map(|it| (&*it.name, it.value.as_deref()));
         let mut wanted: Vec<_> = given.collect();
         let is_given = |name| resource.configs.iter().any(|it| it.name == name);
-        wanted.extend(SETTINGS.iter().filter(|it| !is_given(it.0)).map(|it| (it.0, None)));
+        let names: Vec<_> = match of.0 {
+            GROUP => DEFAULTS.iter().map(|it| it.0).collect(),
+            _ => SETTINGS.iter().map(|it| it.0).collect(),
+        };
+        wanted.extend(names.into_iter().filter(|name| !is_given(*name)).map(|name| (name, None)));
         answer.responses.push(broker.alter(of, wanted, request.validate_only).await);
     }
     answer

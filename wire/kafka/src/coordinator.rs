@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::api::Head;
-use crate::codec::{Field, Malformed};
+use crate::codec::{Field, Malformed, Reader};
 use crate::error;
 use crate::limits::{GROUPS_MAX, MEMBERS_MAX, SESSION_MAX};
 use crate::messages::groups::{
@@ -29,10 +29,11 @@ use crate::messages::groups::{
     JoinGroupResponse, JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse,
     MemberIdentity, MemberResponse, OffsetCommitRequest, SyncGroupRequest, SyncGroupResponse,
 };
-use crate::messages::modern::ConsumerGroupHeartbeatRequest;
 use crate::transactions::GroupMember;
 pub use context::{Context, SESSION_TIMEOUT, Topics};
-use modern::ModernGroup;
+pub(crate) use modern::ModernGroup;
+pub(crate) use modern::assignors::Place;
+pub(crate) use modern::shared::Kind;
 
 /// Names a request to the shell, which has its answer to send.
 pub type Ticket = u64;
@@ -134,9 +135,8 @@ impl Groups {
                     request.member_id = format!("{:016x}", context.random);
                 }
                 let member_id = request.member_id.clone();
-                let host = String::from_utf8_lossy(&reader.rest()).into_owned();
-                let arrival =
-                    Arrival { waiting, now: context.now, client: Head::client(whole)?, host };
+                let (client, host) = client(whole, reader)?;
+                let arrival = Arrival { waiting, now: context.now, client, host };
                 // A member that gives up before it has its number would be waited for.
                 let joined = if is_new && request.group_instance_id.is_none() && head.version >= 4 {
                     Err(error::MEMBER_ID_REQUIRED)
@@ -166,10 +166,12 @@ impl Groups {
                 }
             }
             68 => {
-                let request = ConsumerGroupHeartbeatRequest::read(&mut reader)?;
-                let host = String::from_utf8_lossy(&reader.rest()).into_owned();
-                let answer = self.heartbeat(request, (Head::client(whole)?, host), context);
-                waiting.answer(&answer, commands);
+                let (request, client) = (Field::read(&mut reader)?, client(whole, reader)?);
+                waiting.answer(&self.heartbeat(Kind::Consumer, request, client, context), commands);
+            }
+            76 => {
+                let (request, client) = (Field::read(&mut reader)?, client(whole, reader)?);
+                waiting.answer(&self.share_heartbeat(request, client, context), commands);
             }
             _ => self.administer(head, reader, context, commands)?,
         }
@@ -565,6 +567,11 @@ impl Waiting {
             self.answer(&SyncGroupResponse { error_code, ..Default::default() }, commands);
         }
     }
+}
+
+/// The name that a member gives itself in a request, and its address, which is the `rest` behind the message.
+fn client(request: Bytes, rest: Reader) -> Result<(String, String), Malformed> {
+    Ok((Head::client(request)?, String::from_utf8_lossy(&rest.rest()).into_owned()))
 }
 
 #[cfg(test)]

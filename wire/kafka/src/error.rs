@@ -59,7 +59,11 @@ pub(crate) const UNRELEASED_INSTANCE: i16 = 111;
 pub(crate) const UNSUPPORTED_ASSIGNOR: i16 = 112;
 pub(crate) const STALE_MEMBER_EPOCH: i16 = 113;
 pub(crate) const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
+pub(crate) const INVALID_RECORD_STATE: i16 = 121;
+pub(crate) const SHARE_SESSION_NOT_FOUND: i16 = 122;
+pub(crate) const INVALID_SHARE_SESSION_EPOCH: i16 = 123;
 pub(crate) const INVALID_REGULAR_EXPRESSION: i16 = 128;
+pub(crate) const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 
 /// The code that has clients do what the error calls for.
 pub(crate) fn of(error: &ErrorReply) -> i16 {

@@ -104,6 +104,17 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
     answer
 }
 
+/// [`read`] for those who answer another request.
+pub(crate) async fn read_from(
+    broker: &Broker,
+    (log, index): (LogId, i32),
+    offset: i64,
+    bytes_max: u32,
+    wait_ms: u32,
+) -> PartitionData {
+    read(broker, Wanted { place: (0, 0), log: Ok(log), index, offset, bytes_max }, wait_ms).await
+}
+
 /// What a partition has from an offset on, or will have soon.
 async fn read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> PartitionData {
     match try_read(broker, wanted, wait_ms).await {

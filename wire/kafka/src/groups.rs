@@ -23,6 +23,7 @@ use crate::messages::groups::{
     OffsetFetchResponsePartition, OffsetFetchResponseTopic,
 };
 use crate::messages::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
+use crate::shares::queue::{self, Queue};
 pub(crate) use admin::{delete, describe, list};
 
 /// Keys of a [`FindCoordinatorRequest`] up to this are names of groups or transactional ids.
@@ -35,7 +36,8 @@ pub(crate) async fn find(
 ) -> FindCoordinatorResponse {
     let is_known = request.key_type <= TRANSACTION;
     let error_code = if is_known { error::NONE } else { error::INVALID_REQUEST };
-    let error_message = (!is_known).then(|| "share groups are not supported yet".to_owned());
+    let error_message =
+        (!is_known).then(|| "only groups and transactions have a coordinator".to_owned());
     // Without the log any broker does: it asks the coordinator.
     let leader = broker.positions().await.map(|log| broker.leader(log, PartitionId::ZERO));
     let told = broker.brokers().find(|(id, ..)| leader.as_ref().map_or(true, |it| it == id));
@@ -61,7 +63,7 @@ pub(crate) async fn find(
 
 impl Broker {
     /// The log of positions, which is made when it is first needed.
-    async fn positions(&self) -> Result<LogId, ErrorReply> {
+    pub(crate) async fn positions(&self) -> Result<LogId, ErrorReply> {
         let names = || vec![POSITIONS_LOG.to_owned()];
         if let Some(log) = self.logs(names()).await?.first() {
             return Ok(log.id);
@@ -128,7 +130,7 @@ impl Broker {
         Ok(found)
     }
 
-    async fn position(
+    pub(crate) async fn position(
         &self,
         positions: LogId,
         group: &str,
@@ -136,6 +138,16 @@ impl Broker {
     ) -> Result<Option<Committed>, ErrorReply> {
         let subject = Subject::Position(log, partition);
         let key = PositionKey { group: group.to_owned(), subject }.encode();
+        self.kept(positions, key, Committed::of).await
+    }
+
+    /// What `read` makes of the newest record with a key in the log of positions.
+    pub(crate) async fn kept<T>(
+        &self,
+        positions: LogId,
+        key: Vec<u8>,
+        read: impl FnOnce(&RecordView<'_>) -> Option<T>,
+    ) -> Result<Option<T>, ErrorReply> {
         let fetch = FetchKey {
             log: positions,
             partition: PartitionId::ZERO,
@@ -147,12 +159,12 @@ impl Broker {
         let batch = Items::new(&records).batches().flatten().next();
         let rows = batch.as_ref().and_then(|batch| decoder.rows(batch).ok());
         let row = rows.filter(|_| fetched.found).and_then(|rows| rows.at(fetched.offset));
-        Ok(row.and_then(|row| Committed::of(&row)))
+        Ok(row.and_then(|row| read(&row)))
     }
 
     /// What the log of positions, which is compacted, has about the groups that are `wanted`. The readers of
     /// `pyralog consume --group` have no position themselves.
-    async fn records(
+    pub(crate) async fn records(
         &self,
         positions: LogId,
         wanted: impl Fn(&str) -> bool,
@@ -222,16 +234,19 @@ impl Broker {
 }
 
 /// What a group has committed of a partition.
-struct Committed {
-    next: Offset,
+pub(crate) struct Committed {
+    pub(crate) next: Offset,
     metadata: String,
+    /// That of a share group.
+    pub(crate) queue: Option<Queue>,
 }
 
 impl Committed {
     fn of(row: &RecordView<'_>) -> Option<Self> {
         let metadata = row.headers.first(METADATA).flatten().unwrap_or_default();
         let metadata = String::from_utf8_lossy(metadata).into_owned();
-        Some(Self { next: decode_position(row.value?)?, metadata })
+        let queue = row.headers.first(queue::HEADER).flatten().and_then(Queue::decode);
+        Some(Self { next: decode_position(row.value?)?, metadata, queue })
     }
 
     fn told(self, partition_index: i32) -> OffsetFetchResponsePartition {

@@ -41,6 +41,21 @@ declare_limits! {
     /// Memory that a compiled one may take: 64 bytes for each letter, and as much for repetitions. `orders-.*` takes 1 KiB.
     pub const PATTERN_MEMORY_MAX: usize = 128 << 10, "bytes";
 
+    /// Partitions that share groups read, counted once for each group. One takes 100 bytes, and 40 more for each open record.
+    pub const SHARE_QUEUES_MAX: usize = 10_000, "partitions";
+
+    /// Open records that a share group may allow in a partition, as in Kafka. Stored, they take at most 48 KB.
+    pub const SHARE_WINDOW_MAX: usize = 4000, "records";
+
+    /// Attempts that a share group may allow for a record: ten times what Kafka does.
+    pub const SHARE_ATTEMPTS_MAX: u16 = 100, "attempts";
+
+    /// Longest lock on a record, as the longest that Kafka can be set to.
+    pub const SHARE_LOCK_MAX: Duration = Duration::from_hours(1), "ms";
+
+    /// Longest name of a share group or of its member: four names of logs.
+    pub const SHARE_NAME_BYTES_MAX: usize = 1024, "bytes";
+
     /// Transactional ids that are known, each of some hundred bytes.
     pub const TRANSACTION_IDS_MAX: usize = 100_000, "ids";
 

@@ -5,6 +5,7 @@
 pub(crate) mod admin;
 pub(crate) mod groups;
 pub(crate) mod modern;
+pub(crate) mod shares;
 pub(crate) mod transactions;
 
 use bytes::Bytes;

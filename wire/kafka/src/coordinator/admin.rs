@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::modern::{self, ModernGroup};
-use super::{Command, Context, Group, Groups, State};
+use super::{Command, Context, Group, Groups, Kind, State};
 use crate::api::Head;
 use crate::codec::{Field, Malformed, Reader};
 use crate::error;
@@ -13,6 +13,7 @@ use crate::messages::groups::{
     ListGroupsResponse, ListedGroup, OffsetDeleteRequest,
 };
 use crate::messages::modern::{ConsumerGroupDescribeResponse, GroupDescribeRequest};
+use crate::messages::shares::ShareGroupDescribeResponse;
 
 impl Groups {
     /// Takes a request about groups.
@@ -43,14 +44,7 @@ impl Groups {
             }
             16 => {
                 ListGroupsRequest::read(&mut reader)?;
-                let classic = self.present().map(|(name, group)| ListedGroup {
-                    group_id: name.clone(),
-                    protocol_type: group.kind.clone(),
-                    group_state: group.state.name().to_owned(),
-                    group_type: "classic".to_owned(),
-                });
-                let modern = self.present_modern().map(|(name, group)| group.listed(name));
-                let groups = classic.chain(modern);
+                let groups = self.listed();
                 let answer = ListGroupsResponse { groups: groups.collect(), ..Default::default() };
                 commands.push(Command::Answer(ticket, head.answer(&answer)));
             }
@@ -66,9 +60,7 @@ impl Groups {
                         ..Default::default()
                     })
                 };
-                let modern = self.present_modern().map(|(name, _)| name);
-                let mut present = self.present().map(|(name, _)| name).chain(modern);
-                commands.push(if present.any(|name| names.contains(name)) {
+                commands.push(if names.iter().any(|name| self.has_members(name)) {
                     Command::Answer(ticket, answer(error::NON_EMPTY_GROUP))
                 } else if records.is_empty() {
                     Command::Answer(ticket, answer(error::GROUP_ID_NOT_FOUND))
@@ -81,16 +73,42 @@ impl Groups {
             69 => {
                 let groups = GroupDescribeRequest::read(&mut reader)?.group_ids.into_iter();
                 let groups = groups.map(|name| match self.modern.get(&name) {
-                    Some(group) if !group.is_empty() => group.detailed(name, context.cluster),
+                    Some(group) if !group.is_empty() && group.kind == Kind::Consumer => {
+                        group.detailed(name, context.cluster)
+                    }
                     _ => modern::missing(name),
                 });
                 let groups = groups.collect();
                 let answer = ConsumerGroupDescribeResponse { groups, ..Default::default() };
                 commands.push(Command::Answer(ticket, head.answer(&answer)));
             }
+            77 => {
+                let names = GroupDescribeRequest::read(&mut reader)?.group_ids.into_iter();
+                let groups = names.map(|it| self.described_share_group(it, context.cluster));
+                let answer =
+                    ShareGroupDescribeResponse { throttle_time_ms: 0, groups: groups.collect() };
+                commands.push(Command::Answer(ticket, head.answer(&answer)));
+            }
             _ => return Err(Malformed("not about groups")),
         }
         Ok(())
+    }
+
+    fn listed(&self) -> impl Iterator<Item = ListedGroup> {
+        let classic = self.present().map(|(name, group)| ListedGroup {
+            group_id: name.clone(),
+            protocol_type: group.kind.clone(),
+            group_state: group.state.name().to_owned(),
+            group_type: "classic".to_owned(),
+        });
+        let modern = self.present_modern().map(|(name, group)| group.listed(name));
+        classic.chain(modern)
+    }
+
+    /// Whether a group of any type has members.
+    pub(crate) fn has_members(&self, name: &str) -> bool {
+        self.groups.get(name).is_some_and(|group| !group.members.is_empty())
+            || self.modern.get(name).is_some_and(|group| !group.is_empty())
     }
 
     /// The groups that have members.

@@ -11,6 +11,7 @@
 
 pub(super) mod assignors;
 mod described;
+pub(super) mod shared;
 
 pub(super) use described::missing;
 
@@ -30,6 +31,7 @@ use crate::messages::modern::{
     ConsumerGroupHeartbeatRequest, GroupHeartbeatResponse, HeartbeatAssignment, TopicPartitions,
 };
 use assignors::{Assignor, Place, Reader};
+use shared::Kind;
 
 /// The epoch of a member that joins.
 const JOINS: i32 = 0;
@@ -80,7 +82,9 @@ struct Member {
 
 /// A group in which the server assigns partitions.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ModernGroup {
+pub(crate) struct ModernGroup {
+    pub(super) kind: Kind,
+    life: u64,
     epoch: i32,
     assignor: Assignor,
     /// The version of the topics that the targets are for; `None` if they are to be found anew.
@@ -94,6 +98,7 @@ impl Groups {
     /// Takes a sign of life. `client` and `host` are for people.
     pub(super) fn heartbeat(
         &mut self,
+        kind: Kind,
         mut request: ConsumerGroupHeartbeatRequest,
         (client, host): (String, String),
         context: Context<'_>,
@@ -102,7 +107,7 @@ impl Groups {
             request.member_id = format!("{:016x}", context.random);
         }
         let member_id = request.member_id.clone();
-        let group = self.modern_group(&request);
+        let group = self.modern_group(kind, &request, context.random);
         let answer = group.and_then(|group| group.heartbeat(request, (client, host), context));
         answer.unwrap_or_else(|(error_code, text)| GroupHeartbeatResponse {
             error_code,
@@ -115,7 +120,9 @@ impl Groups {
     /// The group of a member, which is made for the first.
     fn modern_group(
         &mut self,
+        kind: Kind,
         request: &ConsumerGroupHeartbeatRequest,
+        random: u64,
     ) -> Result<&mut ModernGroup, Refusal> {
         let (name, id) = (&request.group_id, &request.member_id);
         if name.is_empty() || id.is_empty() {
@@ -139,6 +146,15 @@ impl Groups {
             return Err((error::COORDINATOR_NOT_AVAILABLE, text));
         }
         let group = self.modern.entry(name.clone()).or_default();
+        if group.is_empty() {
+            (group.kind, group.life) = (kind, random);
+        } else if group.kind != kind {
+            let text = format!(
+                "{name} is a {} group: stop its members first, or take another name",
+                group.kind.name()
+            );
+            return Err((error::GROUP_ID_NOT_FOUND, text));
+        }
         if group.members.len() >= MEMBERS_MAX && !group.members.contains_key(id) {
             return Err((error::GROUP_IS_FULL, format!("{name} has {MEMBERS_MAX} members")));
         }
@@ -308,7 +324,10 @@ impl ModernGroup {
             *votes.entry(assignor).or_insert(0) += 1;
         }
         let most = votes.into_iter().max_by_key(|(_, count)| *count);
-        self.assignor = most.map(|(assignor, _)| assignor).unwrap_or_default();
+        self.assignor = match self.kind {
+            Kind::Consumer => most.map(|(assignor, _)| assignor).unwrap_or_default(),
+            Kind::Share => Assignor::Everything,
+        };
         // A member with a name of its own keeps its place when it comes back.
         let mut members: Vec<_> = self.members.iter_mut().collect();
         members
@@ -351,8 +370,10 @@ impl ModernGroup {
             } else {
                 member.epoch = group_epoch;
                 let new = member.target.iter().filter(|place| !member.has.contains_key(place));
-                let is_free =
-                    |place: &&Place| !self.members.values().any(|other| other.holds(place));
+                let is_free = |place: &&Place| {
+                    self.kind == Kind::Share
+                        || !self.members.values().any(|other| other.holds(place))
+                };
                 let new: Vec<Place> = new.filter(is_free).copied().collect();
                 has_changed |= !new.is_empty();
                 member.has.extend(new.into_iter().map(|place| (place, group_epoch)));

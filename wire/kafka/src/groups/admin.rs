@@ -1,6 +1,6 @@
 //! What administrators ask about groups: their members are with the coordinator, and those without members have positions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pyralog_formats::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_formats::ids::Timestamp;
@@ -9,6 +9,7 @@ use pyralog_wire::{ErrorCode, ErrorReply};
 use crate::api::{self, Api, Head};
 use crate::broker::Broker;
 use crate::codec::Field;
+use crate::coordinator::Kind;
 use crate::error;
 use crate::messages::groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
@@ -19,12 +20,10 @@ use crate::messages::groups::{
 const EMPTY: &str = "Empty";
 /// That of one which is not known.
 const DEAD: &str = "Dead";
-/// What groups are for that read topics.
-const CONSUMER: &str = "consumer";
 
 impl Broker {
     /// Asks the coordinator; `rest` is what it needs besides.
-    async fn consult<A: Field>(
+    pub(crate) async fn consult<A: Field>(
         &self,
         api: &'static Api,
         request: &impl Field,
@@ -36,18 +35,32 @@ impl Broker {
         answer.map_err(|bad| ErrorReply::new(ErrorCode::Internal, bad.to_string()))
     }
 
+    /// The groups with positions that are `wanted`, and of which kind they were last.
+    async fn kinds(
+        &self,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Result<BTreeMap<String, Kind>, ErrorReply> {
+        let mut kinds = BTreeMap::new();
+        for (key, committed) in self.records(self.positions().await?, wanted).await? {
+            let kind = kinds.entry(key.group).or_default();
+            if committed.is_some_and(|committed| committed.queue.is_some()) {
+                *kind = Kind::Share;
+            }
+        }
+        Ok(kinds)
+    }
+
     async fn listed_groups(&self) -> Result<Vec<ListedGroup>, ErrorReply> {
         let request = ListGroupsRequest::default();
         let present: ListGroupsResponse = self.consult(&api::LIST_GROUPS, &request, &[]).await?;
         let mut groups = present.groups;
         let names: BTreeSet<_> = groups.iter().map(|group| group.group_id.clone()).collect();
-        let records = self.records(self.positions().await?, |group| !names.contains(group));
-        let empty: BTreeSet<_> = records.await?.into_keys().map(|key| key.group).collect();
-        groups.extend(empty.into_iter().map(|group_id| ListedGroup {
+        let empty = self.kinds(|group| !names.contains(group)).await?;
+        groups.extend(empty.into_iter().map(|(group_id, kind)| ListedGroup {
             group_id,
-            protocol_type: CONSUMER.to_owned(),
+            protocol_type: kind.name().to_owned(),
             group_state: EMPTY.to_owned(),
-            group_type: "classic".to_owned(),
+            group_type: if kind == Kind::Share { kind.name() } else { "classic" }.to_owned(),
         }));
         Ok(groups)
     }
@@ -61,14 +74,13 @@ impl Broker {
         let is_dead = |name: &str| {
             groups.iter().any(|group| group.group_state == DEAD && group.group_id == name)
         };
-        let mut empty = BTreeSet::new();
-        if groups.iter().any(|group| group.group_state == DEAD) {
-            let records = self.records(self.positions().await?, is_dead).await?;
-            empty.extend(records.into_keys().map(|key| key.group));
-        }
-        for group in groups.iter_mut().filter(|group| empty.contains(&group.group_id)) {
-            EMPTY.clone_into(&mut group.group_state);
-            CONSUMER.clone_into(&mut group.protocol_type);
+        let has_dead = groups.iter().any(|group| group.group_state == DEAD);
+        let empty = if has_dead { self.kinds(is_dead).await? } else { BTreeMap::new() };
+        for group in &mut groups {
+            if let Some(kind) = empty.get(&group.group_id) {
+                EMPTY.clone_into(&mut group.group_state);
+                kind.name().clone_into(&mut group.protocol_type);
+            }
         }
         Ok(groups)
     }

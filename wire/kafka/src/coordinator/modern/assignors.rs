@@ -19,6 +19,8 @@ pub(super) enum Assignor {
     Uniform,
     /// Each has a range of every topic: the same ranges of topics with as many partitions.
     Range,
+    /// Each has all partitions of its topics. Only for share groups.
+    Everything,
 }
 
 /// A member, as far as assignments go.
@@ -31,6 +33,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl Assignor {
+    /// Those that members can ask for.
     pub(super) const ALL: [(Self, &'static str); 2] =
         [(Self::Uniform, "uniform"), (Self::Range, "range")];
 
@@ -39,14 +42,21 @@ impl Assignor {
     }
 
     pub(super) fn name(self) -> &'static str {
-        Self::ALL.iter().find(|(known, _)| *known == self).expect("all are in the list").1
+        Self::ALL.iter().find(|(known, _)| *known == self).map_or("simple", |(_, name)| name)
     }
 
-    /// Gives every partition of these topics to one of the members that read the topic.
+    /// Gives every partition of these topics to members that read the topic.
     pub(super) fn assign(self, readers: &mut [Reader<'_>], topics: &BTreeMap<LogId, u32>) {
         match self {
             Self::Uniform => uniform(readers, topics),
             Self::Range => range(readers, topics),
+            Self::Everything => {
+                for Reader { reads, has } in readers {
+                    let topics = topics.iter().filter(|(log, _)| reads.contains(log));
+                    *has =
+                        topics.flat_map(|(log, count)| (0..*count).map(|it| (*log, it))).collect();
+                }
+            }
         }
     }
 }

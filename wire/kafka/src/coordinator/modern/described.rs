@@ -1,6 +1,6 @@
 //! What administrators are told of groups in which the server assigns partitions.
 
-use super::{Member, ModernGroup, by_topic};
+use super::{Kind, Member, ModernGroup, by_topic};
 use crate::broker::topic_id;
 use crate::codec::{Field, Writer};
 use crate::error;
@@ -10,13 +10,12 @@ use crate::messages::modern::{
     ConsumerGroupMember, DescribedAssignment, DescribedTopicPartitions, ModernDescribedGroup,
 };
 
-/// The type of these groups, and of their metadata.
-const CONSUMER: &str = "consumer";
-
 impl ModernGroup {
     /// Kafka's name for the state.
     fn state(&self) -> &'static str {
-        if self.seen.is_none() {
+        if self.kind == Kind::Share {
+            "Stable" // nobody waits for another
+        } else if self.seen.is_none() {
             "Assigning"
         } else if self.members.values().all(|member| self.has_followed(member)) {
             "Stable"
@@ -28,9 +27,9 @@ impl ModernGroup {
     pub(in crate::coordinator) fn listed(&self, name: &str) -> ListedGroup {
         ListedGroup {
             group_id: name.to_owned(),
-            protocol_type: CONSUMER.to_owned(),
+            protocol_type: self.kind.name().to_owned(),
             group_state: self.state().to_owned(),
-            group_type: CONSUMER.to_owned(),
+            group_type: self.kind.name().to_owned(),
         }
     }
 
@@ -47,7 +46,7 @@ impl ModernGroup {
         DescribedGroup {
             group_id: name,
             group_state: self.state().to_owned(),
-            protocol_type: CONSUMER.to_owned(),
+            protocol_type: self.kind.name().to_owned(),
             protocol_data: self.assignor.name().to_owned(),
             members: members.collect(),
             ..Default::default()

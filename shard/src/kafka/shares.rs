@@ -1,0 +1,51 @@
+//! The coordinator of share groups, on the core that owns the positions.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use pyralog_kafka::Shares;
+use pyralog_runtime::{spawn, time};
+use pyralog_wire::message::AskCoordinator;
+use pyralog_wire::{ErrorCode, ErrorReply};
+
+use super::coordinator::{now, reply};
+use super::transactions::broker;
+use crate::connection::unless;
+use crate::metrics::Counter;
+use crate::service::PendingRequest;
+use crate::shard::{Phase, Shard};
+
+/// How late an expired lock is written down if no member asks for its partition.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Answers the connection of a member, or a tool.
+pub(super) async fn answer(pending: PendingRequest, asked: AskCoordinator, request: Vec<u8>) {
+    let shard = Rc::clone(pending.shard());
+    let coordinator = &shard.coordinator;
+    let known = coordinator.shares.take().filter(|shares| !shares.is_over());
+    let shares = known.unwrap_or_else(|| Rc::new(Shares::new(broker(&shard), asked)));
+    coordinator.shares.replace(Some(Rc::clone(&shares)));
+    let answer = shares.answer(request.into(), &coordinator.groups, now()).await;
+    shard.metrics.add(Counter::ShareRecordsGivenUp, shares.take_given_up());
+    let refused = |malformed| ErrorReply::new(ErrorCode::InvalidRequest, format!("{malformed}"));
+    pending.answer(answer.map(reply).map_err(refused));
+    if !coordinator.has_watched_shares.replace(true) {
+        spawn(watch(shard)).detach(); // ends without queues, or when the core is quiet
+    }
+}
+
+/// Ends locks that have expired, while there are queues.
+async fn watch(shard: Rc<Shard>) {
+    let coordinator = &shard.coordinator;
+    loop {
+        unless(shard.phase_changed(), time::sleep(LOOK_EVERY)).await;
+        let known = coordinator.shares.borrow().clone();
+        let Some(shares) = known.filter(|_| shard.phase() < Phase::Quiet) else { break };
+        let has_queues = shares.look_after(&coordinator.groups, now()).await;
+        shard.metrics.add(Counter::ShareRecordsGivenUp, shares.take_given_up());
+        if !has_queues {
+            break;
+        }
+    }
+    coordinator.has_watched_shares.set(false);
+}

@@ -1,0 +1,380 @@
+//! What the connection of a member does for `ShareFetch` and `ShareAcknowledge`.
+//!
+//! It asks the partitions how far they are, has the coordinator lock offsets, and reads these. What does not fit into the answer it
+//! gives back, and it reports offsets that have no records.
+//!
+//! A *session* is the partitions that a member reads over this connection. Its epochs are not compared: franz-go acknowledges over
+//! another connection, which counts them too, and the locks decide whose acknowledgement counts anyway.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, stream};
+use pyralog_wire::ErrorReply;
+use pyralog_wire::message::{FetchFrom, FindOffset, OffsetFound, ReadLevel};
+
+use super::exchange::{Exchange, Exchanged, Extent, Ranges};
+use super::queue::{extend, offsets};
+use crate::broker::{Broker, ask};
+use crate::codec::Pieces;
+use crate::coordinator::Place;
+use crate::fetch::read_from;
+use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE, SHARE_QUEUES_MAX, WAIT_MAX};
+use crate::messages::shares::{
+    AcknowledgedTopic, AcquiredRecords, ShareAcknowledgePartition, ShareAcknowledgeRequest,
+    ShareAcknowledgeResponse, ShareAcknowledgeTopic, ShareFetchPartition, ShareFetchRequest,
+    ShareFetchResponse, ShareFetchTopic,
+};
+use crate::{api, error};
+
+/// The epoch that opens a session.
+const OPENS: i32 = 0;
+/// The one that closes it.
+const CLOSES: i32 = -1;
+
+/// How soon the coordinator is asked again while other members have the records.
+const AGAIN_MS: i64 = 50;
+/// How often a request asks it. Then the member is answered, because it may itself have what fills the window, and cannot acknowledge
+/// while it waits.
+const ROUNDS: usize = 4;
+/// The first read of a partition. Each further one is twice as long: how long the records are is not known before.
+const READ_BYTES: u32 = 64 << 10;
+
+/// A partition as clients name it: the id of its topic, and its number.
+type Named = (u128, i32);
+
+/// What a member reads over a connection.
+#[derive(Debug, Default)]
+pub(crate) struct Session {
+    /// Group and member.
+    of: (String, String),
+    partitions: BTreeSet<Named>,
+    /// Counts requests, so that the partitions take turns to be first.
+    fetches: usize,
+}
+
+/// The answer that is being made.
+struct Delivery {
+    partitions: BTreeMap<Named, ShareFetchPartition>,
+    bytes_left: usize,
+    lock_ms: i32,
+}
+
+/// What the header of a batch in Kafka's format says.
+struct Batch {
+    bytes: Bytes,
+    offsets: Range<u64>,
+    has_records: bool,
+}
+
+/// Takes acknowledgements, and answers with records that are locked for the member.
+pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFetchResponse {
+    let epoch = request.share_session_epoch;
+    let begun = broker.exchange_for(request.group_id.as_ref(), request.member_id.as_ref());
+    let begun = begun.and_then(|member| Ok((broker.session(&request, &member)?, member)));
+    let (mut wanted, member) = match begun {
+        Ok(begun) => begun,
+        Err(error_code) => return ShareFetchResponse { error_code, ..Default::default() },
+    };
+    if request.is_renew_ack || request.max_records <= 0 {
+        wanted.clear();
+    }
+    let bytes = usize::try_from(request.max_bytes).unwrap_or(0).clamp(1, ANSWER_BYTES_MAX);
+    let mut delivery = Delivery::new(&request.topics, bytes);
+    let wait_max_ms = i64::try_from(WAIT_MAX.as_millis()).unwrap_or(i64::MAX);
+    let wait_ms = i64::from(request.max_wait_ms).clamp(0, wait_max_ms);
+    let deadline_ms = broker.now_ms() + wait_ms;
+    // A new session knows nothing of what the one before had.
+    let mut exchange =
+        Exchange { acknowledged: request.topics, ends_session: epoch <= OPENS, ..member.clone() };
+    for _ in 0..ROUNDS {
+        exchange.wanted = broker.extents(&wanted, &mut delivery).await;
+        exchange.records_max = request.max_records;
+        let answer = broker.exchange(&exchange, &mut delivery).await;
+        let mut returned = member.clone();
+        for acquired in &answer.acquired {
+            broker.deliver(acquired, &mut delivery, &mut returned).await;
+        }
+        if returned != member {
+            // If this fails, the locks expire.
+            broker.exchange(&returned, &mut delivery).await;
+        }
+        let left_ms = (deadline_ms - broker.now_ms()).min(wait_ms);
+        if delivery.bytes_left < bytes || exchange.wanted.is_empty() || left_ms <= 0 {
+            break;
+        }
+        if returned.gaps.is_empty() {
+            let is_busy = answer.is_busy || exchange.wanted.len() < wanted.len();
+            broker
+                .wait(&exchange.wanted, if is_busy { left_ms.min(AGAIN_MS) } else { left_ms })
+                .await;
+        }
+        exchange = member.clone();
+    }
+    ShareFetchResponse {
+        acquisition_lock_timeout_ms: delivery.lock_ms,
+        responses: delivery
+            .by_topic(|topic_id, partitions| ShareFetchTopic { topic_id, partitions }),
+        ..Default::default()
+    }
+}
+
+/// Takes acknowledgements, and answers when they are durable.
+pub(crate) async fn acknowledge(
+    broker: Broker,
+    request: ShareAcknowledgeRequest,
+) -> ShareAcknowledgeResponse {
+    let epoch = request.share_session_epoch;
+    let member = broker.exchange_for(request.group_id.as_ref(), request.member_id.as_ref());
+    let member = match member {
+        Ok(member) if epoch > OPENS || epoch == CLOSES => member,
+        refused => {
+            let error_code = refused.err().unwrap_or(error::INVALID_SHARE_SESSION_EPOCH);
+            return ShareAcknowledgeResponse { error_code, ..Default::default() };
+        }
+    };
+    let mut delivery = Delivery::new(&request.topics, 0);
+    let exchange =
+        Exchange { acknowledged: request.topics, ends_session: epoch == CLOSES, ..member };
+    broker.exchange(&exchange, &mut delivery).await;
+    let told = |partition: ShareFetchPartition| ShareAcknowledgePartition {
+        partition_index: partition.partition_index,
+        error_code: partition.acknowledge_error_code,
+        ..Default::default()
+    };
+    ShareAcknowledgeResponse {
+        acquisition_lock_timeout_ms: delivery.lock_ms,
+        responses: delivery.by_topic(|topic_id, partitions| ShareAcknowledgeTopic {
+            topic_id,
+            partitions: partitions.into_iter().map(told).collect(),
+        }),
+        ..Default::default()
+    }
+}
+
+impl Broker {
+    /// An exchange that says who asks, and nothing else.
+    fn exchange_for(
+        &self,
+        group: Option<&String>,
+        member: Option<&String>,
+    ) -> Result<Exchange, i16> {
+        let name = |name: Option<&String>| {
+            name.filter(|it| super::admin::is_name(it)).cloned().ok_or(error::INVALID_REQUEST)
+        };
+        let broker = self.settings.reached.and_then(|it| it.try_into().ok()).unwrap_or(-1);
+        Ok(Exchange { group: name(group)?, member: name(member)?, broker, ..Default::default() })
+    }
+
+    /// Opens, changes or closes the session. Returns its partitions, in the order in which they are to be served.
+    fn session(&self, request: &ShareFetchRequest, member: &Exchange) -> Result<Vec<Named>, i16> {
+        let of = (member.group.clone(), member.member.clone());
+        let mut session = self.share_session.take();
+        match request.share_session_epoch {
+            CLOSES => return Ok(Vec::new()),
+            OPENS => session = Session { of, ..Default::default() },
+            ..CLOSES => return Err(error::INVALID_SHARE_SESSION_EPOCH),
+            _ if session.of != of => return Err(error::SHARE_SESSION_NOT_FOUND),
+            _ => {}
+        }
+        session.partitions.extend(named(&request.topics));
+        for topic in &request.forgotten_topics_data {
+            for partition in &topic.partitions {
+                session.partitions.remove(&(topic.topic_id, *partition));
+            }
+        }
+        if session.partitions.len() > SHARE_QUEUES_MAX {
+            return Err(error::SHARE_SESSION_LIMIT_REACHED);
+        }
+        let mut partitions: Vec<Named> = session.partitions.iter().copied().collect();
+        session.fetches = (session.fetches + 1) % partitions.len().max(1);
+        partitions.rotate_left(session.fetches);
+        self.share_session.replace(session);
+        Ok(partitions)
+    }
+
+    /// The offset that a position stands for, and which offsets its partition has.
+    pub(super) async fn find_offset(
+        &self,
+        (log, partition): Place,
+        at: FetchFrom,
+    ) -> Result<OffsetFound, ErrorReply> {
+        let find = FindOffset { log, partition: partition.into(), at, level: ReadLevel::default() };
+        Ok(ask!(self, FindOffset, find)?.0)
+    }
+
+    /// The offsets that these partitions have. Those that cannot tell get an error.
+    async fn extents(&self, wanted: &[Named], delivery: &mut Delivery) -> Vec<Extent> {
+        let extent = async |(topic_id, partition): Named| {
+            let log = self.log_of_id(topic_id).ok_or(error::UNKNOWN_TOPIC_ID)?;
+            let number = crate::broker::partition(partition)?.get();
+            let found = self.find_offset((log, number), FetchFrom::Latest).await;
+            let OffsetFound { low, high, .. } = found.map_err(|refused| error::of(&refused))?;
+            let (low, high) = (low.get().cast_signed(), high.get().cast_signed());
+            Ok(Extent { topic_id, partition, low, high })
+        };
+        let found = stream::iter(wanted.iter().copied()).map(extent).buffered(PARTITIONS_AT_ONCE);
+        let found: Vec<Result<Extent, i16>> = found.collect().await;
+        let found = wanted.iter().zip(found);
+        found
+            .filter_map(|(named, found)| found.map_err(|code| delivery.fail(*named, code)).ok())
+            .collect()
+    }
+
+    /// Asks the coordinator, and puts into the answer what became of the acknowledgements.
+    async fn exchange(&self, exchange: &Exchange, delivery: &mut Delivery) -> Exchanged {
+        match self.consult::<Exchanged>(&api::SHARE_FETCH, exchange, &[]).await {
+            Ok(answer) if answer.error_code == error::NONE => {
+                for refused in &answer.refused {
+                    let partition = delivery.partition((refused.topic_id, refused.partition));
+                    partition.acknowledge_error_code = refused.error_code;
+                }
+                delivery.lock_ms = answer.lock_ms;
+                answer
+            }
+            failed => {
+                tracing::debug!(?failed, "no answer of the coordinator of share groups");
+                for topic in &exchange.acknowledged {
+                    for it in topic.partitions.iter().filter(|it| !it.batches.is_empty()) {
+                        // With this code clients expect the records to come again.
+                        delivery
+                            .partition((topic.topic_id, it.partition_index))
+                            .acknowledge_error_code = error::NOT_LEADER;
+                    }
+                }
+                Exchanged { is_busy: true, ..Default::default() }
+            }
+        }
+    }
+
+    /// Puts the batches with the acquired records into the answer, as far as they fit, and the other offsets into `returned`.
+    async fn deliver(&self, acquired: &Ranges, delivery: &mut Delivery, returned: &mut Exchange) {
+        let Ranges { topic_id, partition, .. } = *acquired;
+        let Some(log) = self.log_of_id(topic_id) else { return };
+        let each = |it: &AcquiredRecords| {
+            offsets(it.first_offset, it.last_offset).zip(std::iter::repeat(it.delivery_count))
+        };
+        let mut left: VecDeque<(u64, i16)> = acquired.offsets.iter().flat_map(each).collect();
+        let (mut records, mut sent, mut gaps, mut bytes_max) =
+            (Vec::new(), Vec::new(), Vec::new(), READ_BYTES);
+        while let Some(&(from, _)) = left.front().filter(|_| delivery.bytes_left > 0) {
+            let data = read_from(self, (log, partition), from.cast_signed(), bytes_max, 0).await;
+            let (count, mut rest) = (left.len(), data.records.joined());
+            while let Some(&(next, _)) = left.front().filter(|_| delivery.bytes_left > 0)
+                && let Some(batch) = Batch::take(&mut rest)
+            {
+                // A gap is reported to its end, so that the queue leaps over a long one.
+                let gap_end =
+                    if batch.has_records { batch.offsets.start } else { batch.offsets.end };
+                if next < gap_end {
+                    let (first_offset, last_offset) =
+                        (next.cast_signed(), gap_end.cast_signed() - 1);
+                    gaps.push(AcquiredRecords { first_offset, last_offset, delivery_count: 0 });
+                    left.drain(..left.partition_point(|(offset, _)| *offset < gap_end));
+                }
+                let within = left.partition_point(|(offset, _)| *offset < batch.offsets.end);
+                if within > 0 {
+                    left.drain(..within)
+                        .for_each(|(offset, count)| extend(&mut sent, offset, count));
+                    delivery.bytes_left = delivery.bytes_left.saturating_sub(batch.bytes.len());
+                    records.push(batch.bytes);
+                }
+            }
+            if left.len() == count {
+                // Out of range: retention was faster, and the coordinator hears of that with the next request.
+                if sent.is_empty()
+                    && !matches!(data.error_code, error::NONE | error::OFFSET_OUT_OF_RANGE)
+                {
+                    delivery.fail((topic_id, partition), data.error_code);
+                }
+                break;
+            }
+            bytes_max = bytes_max
+                .saturating_mul(2)
+                .min(u32::try_from(delivery.bytes_left).unwrap_or(u32::MAX));
+        }
+        let mut unsent = Vec::new();
+        for (offset, _) in left {
+            extend(&mut unsent, offset, 0);
+        }
+        let ranges = |ranges: Vec<_>| {
+            (!ranges.is_empty()).then_some(Ranges { topic_id, partition, offsets: ranges })
+        };
+        returned.unsent.extend(ranges(unsent));
+        returned.gaps.extend(ranges(gaps));
+        if !sent.is_empty() {
+            let answer = delivery.partition((topic_id, partition));
+            answer.error_code = error::NONE;
+            (answer.records, answer.acquired_records) = (Pieces(records), sent);
+        }
+    }
+
+    /// Waits until one of the partitions has grown, at most for so long.
+    async fn wait(&self, extents: &[Extent], wait_ms: i64) {
+        let wait_ms = u32::try_from(wait_ms).unwrap_or(0);
+        let grown = extents.iter().filter_map(|it| {
+            Some(read_from(self, (self.log_of_id(it.topic_id)?, it.partition), it.high, 1, wait_ms))
+        });
+        grown.collect::<FuturesUnordered<_>>().next().await;
+    }
+}
+
+impl Delivery {
+    /// Clients expect to hear of every partition that they have named.
+    fn new(topics: &[AcknowledgedTopic], bytes_left: usize) -> Self {
+        let lock = super::Settings::default().lock;
+        let lock_ms = i32::try_from(lock.as_millis()).unwrap_or(i32::MAX);
+        let mut delivery = Self { partitions: BTreeMap::new(), bytes_left, lock_ms };
+        for named in named(topics) {
+            delivery.partition(named);
+        }
+        delivery
+    }
+
+    fn partition(&mut self, named: Named) -> &mut ShareFetchPartition {
+        let new = || ShareFetchPartition { partition_index: named.1, ..Default::default() };
+        self.partitions.entry(named).or_insert_with(new)
+    }
+
+    fn fail(&mut self, named: Named, code: i16) {
+        self.partition(named).error_code = match code {
+            error::UNKNOWN_TOPIC_ID
+            | error::UNKNOWN_TOPIC_OR_PARTITION
+            | error::CORRUPT_MESSAGE => code,
+            // Java's client takes most other codes for a bug.
+            _ => error::STORAGE_ERROR,
+        };
+    }
+
+    fn by_topic<T>(self, topic: impl Fn(u128, Vec<ShareFetchPartition>) -> T) -> Vec<T> {
+        let mut topics: BTreeMap<u128, Vec<_>> = BTreeMap::new();
+        for ((topic_id, _), partition) in self.partitions {
+            topics.entry(topic_id).or_default().push(partition);
+        }
+        topics.into_iter().map(|(topic_id, partitions)| topic(topic_id, partitions)).collect()
+    }
+}
+
+impl Batch {
+    /// Takes the first batch off, if it is whole.
+    fn take(batches: &mut Bytes) -> Option<Self> {
+        const CONTROL: u8 = 32;
+        let header: [u8; 61] = *batches.first_chunk()?;
+        let number = |at: usize| header[at..].first_chunk().copied().map(u32::from_be_bytes);
+        let first = u64::from_be_bytes(*header.first_chunk()?);
+        let len = usize::try_from(number(8)?).ok()? + 12;
+        Some(Self {
+            offsets: first..first + u64::from(number(23)?) + 1,
+            has_records: number(57)? > 0 && header[22] & CONTROL == 0,
+            bytes: (len <= batches.len()).then(|| batches.split_to(len))?,
+        })
+    }
+}
+
+fn named(topics: &[AcknowledgedTopic]) -> impl Iterator<Item = Named> {
+    topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|it| (topic.topic_id, it.partition_index)))
+}

@@ -1,0 +1,138 @@
+//! The settings of a share group, under Kafka's names, and how the log of positions keeps those that were set.
+//!
+//! ```text
+//! key      0 version u8 = 1 | 1 kind u8 = 4 | 2 name of the group, empty for the epoch of the coordinator
+//! value    lines `name=value`, or the epoch: u32, little-endian
+//! ```
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+use std::time::Duration;
+
+use pyralog_wire::ErrorReply;
+
+use crate::broker::Broker;
+use crate::journal::Kept;
+use crate::limits::{SHARE_ATTEMPTS_MAX, SHARE_LOCK_MAX, SHARE_WINDOW_MAX};
+
+const RESET: &str = "share.auto.offset.reset";
+const LOCK: &str = "share.record.lock.duration.ms";
+const ATTEMPTS: &str = "share.delivery.count.limit";
+const WINDOW: &str = "share.partition.max.record.locks";
+const ISOLATION: &str = "share.isolation.level";
+
+/// The name of each setting, its default, and Kafka's number for the type of its values. The defaults are Kafka's, except that every
+/// reader gets committed records only.
+pub(crate) const DEFAULTS: [(&str, &str, i8); 5] = [
+    (RESET, "latest", 2),
+    (LOCK, "30000", 3),
+    (ATTEMPTS, "5", 3),
+    (WINDOW, "2000", 3),
+    (ISOLATION, "read_committed", 2),
+];
+
+/// The settings that differ from their defaults, by name.
+pub(crate) type Set = BTreeMap<String, String>;
+
+/// Where a group begins in a partition that it has never read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Begin {
+    Earliest,
+    Latest,
+    Ago(Duration),
+}
+
+/// How a group works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Settings {
+    pub(super) begin: Begin,
+    /// How long a member may take for a record.
+    pub(super) lock: Duration,
+    /// How often a record is delivered before it is given up.
+    pub(super) attempts: u16,
+    /// How many records of a partition may be open.
+    pub(super) window: usize,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self::of(&Set::new()).expect("the defaults are sound")
+    }
+}
+
+impl Settings {
+    /// # Errors
+    /// What is wrong with them, for people.
+    pub(super) fn of(set: &Set) -> Result<Self, String> {
+        let begin = match value(set, RESET) {
+            "earliest" => Some(Begin::Earliest),
+            "latest" => Some(Begin::Latest),
+            other => other.strip_prefix("by_duration:").and_then(duration).map(Begin::Ago),
+        };
+        if value(set, ISOLATION) != "read_committed" {
+            return Err(format!("{ISOLATION} is always read_committed: leave it out"));
+        }
+        let lock_max = u64::try_from(SHARE_LOCK_MAX.as_millis()).unwrap_or(u64::MAX);
+        Ok(Self {
+            begin: begin
+                .ok_or(format!("{RESET} must be earliest, latest, or such as by_duration:PT12H"))?,
+            lock: Duration::from_millis(number(set, LOCK, 1000..=lock_max)?),
+            attempts: number(set, ATTEMPTS, 1..=SHARE_ATTEMPTS_MAX)?,
+            window: number(set, WINDOW, 1..=SHARE_WINDOW_MAX)?,
+        })
+    }
+}
+
+impl Broker {
+    /// The settings that were set for a group.
+    pub(crate) async fn share_settings(&self, group: &str) -> Result<Set, ErrorReply> {
+        let found = self.kept(self.positions().await?, key_of(group), |row| {
+            let lines = str::from_utf8(row.value?).ok()?.lines();
+            let pairs = lines.filter_map(|line| line.split_once('='));
+            Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        });
+        Ok(found.await?.unwrap_or_default())
+    }
+}
+
+pub(super) fn key_of(group: &str) -> Vec<u8> {
+    [&[1, 4], group.as_bytes()].concat()
+}
+
+/// The record that keeps the settings of a group.
+pub(super) fn record(group: &str, set: &Set) -> Kept {
+    let lines: Vec<_> = set.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    Kept {
+        key: key_of(group),
+        value: (!set.is_empty()).then(|| lines.join("\n").into()),
+        header: None,
+    }
+}
+
+fn value<'a>(set: &'a Set, name: &str) -> &'a str {
+    let default = DEFAULTS.iter().find(|(known, ..)| *known == name).map_or("", |found| found.1);
+    set.get(name).map_or(default, String::as_str)
+}
+
+fn number<T>(set: &Set, name: &str, allowed: RangeInclusive<T>) -> Result<T, String>
+where
+    T: FromStr + PartialOrd + std::fmt::Display,
+{
+    let number = value(set, name).parse().ok().filter(|number| allowed.contains(number));
+    number.ok_or_else(|| format!("{name} must be from {} to {}", allowed.start(), allowed.end()))
+}
+
+/// Days, hours, minutes and seconds as ISO 8601 has them: `P1DT12H`.
+fn duration(text: &str) -> Option<Duration> {
+    let text = text.strip_prefix('P').filter(|text| text.ends_with(['D', 'H', 'M', 'S']))?;
+    let (mut days, mut time) = text.split_once('T').unwrap_or((text, ""));
+    let take = |text: &mut &str, unit: char| {
+        let Some((count, rest)) = text.split_once(unit) else { return Some(0) };
+        *text = rest;
+        count.parse::<u32>().ok().map(u64::from)
+    };
+    let hours = 24 * take(&mut days, 'D')? + take(&mut time, 'H')?;
+    let seconds = 3600 * hours + 60 * take(&mut time, 'M')? + take(&mut time, 'S')?;
+    (days.is_empty() && time.is_empty()).then(|| Duration::from_secs(seconds))
+}
