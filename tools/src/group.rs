@@ -87,10 +87,15 @@ impl Reading {
         self.progress.as_ref()?.reader.as_ref()
     }
 
-    /// The client of Kafka that reads a partition.
+    /// Whether all members read all partitions, as a queue.
+    fn is_shared(&self) -> bool {
+        self.group_type.as_deref() == Some("share")
+    }
+
+    /// The client of Kafka that reads a partition alone.
     fn member(&self, info: &PartitionInfo) -> Option<&Member> {
         let is_it = |number: &i32| u32::try_from(*number) == Ok(info.partition.get());
-        self.members.iter().find(|member| {
+        self.members.iter().filter(|_| !self.is_shared()).find(|member| {
             let reads = member.reads.iter().filter(|(log, _)| *log == self.log_name);
             reads.flat_map(|(_, partitions)| partitions).any(is_it)
         })
@@ -241,7 +246,7 @@ fn print(output: Output, reading: &Reading) -> Result<(), Failure> {
             count_human(lag(info, committed)),
             time.map_or_else(|| "-".to_owned(), |time| time[..19].replace('T', " ")),
         ];
-        if !reading.members.is_empty() {
+        if !reading.members.is_empty() && !reading.is_shared() {
             let name = |member: &Member| plain(&format!("{} {}", member.client, member.host));
             row.push(reading.member(info).map_or_else(|| "-".to_owned(), name));
         }

@@ -16,13 +16,18 @@ use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use crate::api::{self, Api};
-use crate::codec::{Field, Writer};
+use crate::codec::{Field, Nullable, Writer};
 use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE};
 use crate::messages::admin::*;
 use crate::messages::groups::*;
+use crate::messages::modern::*;
+use crate::messages::shares::*;
 use crate::messages::transactions::*;
 use crate::messages::*;
-use crate::{Answer, Broker, Command, Context, Core, Groups, Reply, Settings, Transactions};
+use crate::shares::tests as shares;
+use crate::{
+    Answer, Broker, Command, Context, Core, Groups, Reply, Settings, Topics, Transactions,
+};
 
 /// A value that dice have made: often a plausible one.
 pub(crate) trait Thrown: Sized {
@@ -40,7 +45,15 @@ macro_rules! numbers {
     )+};
 }
 
-numbers! { i8 i16 i32 i64 u128 }
+numbers! { i8 i16 i32 i64 }
+
+/// The id of a topic.
+impl Thrown for u128 {
+    fn thrown(dice: &mut Gen) -> Self {
+        let any = Self::arbitrary(dice);
+        *dice.choose(&[0, 0, shares::TOPIC, shares::TOPIC, shares::TOPIC, Self::MAX, any]).unwrap()
+    }
+}
 
 impl Thrown for bool {
     fn thrown(dice: &mut Gen) -> Self {
@@ -65,6 +78,12 @@ impl Thrown for Bytes {
 impl<T: Thrown> Thrown for Option<T> {
     fn thrown(dice: &mut Gen) -> Self {
         (u8::arbitrary(dice) > 40).then(|| T::thrown(dice))
+    }
+}
+
+impl<T: Thrown> Thrown for Nullable<T> {
+    fn thrown(dice: &mut Gen) -> Self {
+        Self(Option::thrown(dice))
     }
 }
 
@@ -134,6 +153,15 @@ requests! {
     DESCRIBE_CLUSTER DescribeClusterRequest;
     DESCRIBE_TRANSACTIONS DescribeTransactionsRequest;
     LIST_TRANSACTIONS ListTransactionsRequest;
+    CONSUMER_GROUP_HEARTBEAT ConsumerGroupHeartbeatRequest;
+    CONSUMER_GROUP_DESCRIBE GroupDescribeRequest;
+    SHARE_GROUP_HEARTBEAT ShareGroupHeartbeatRequest;
+    SHARE_GROUP_DESCRIBE GroupDescribeRequest;
+    SHARE_FETCH ShareFetchRequest;
+    SHARE_ACKNOWLEDGE ShareAcknowledgeRequest;
+    DESCRIBE_SHARE_GROUP_OFFSETS DescribeShareGroupOffsetsRequest;
+    ALTER_SHARE_GROUP_OFFSETS AlterShareGroupOffsetsRequest;
+    DELETE_SHARE_GROUP_OFFSETS DeleteShareGroupOffsetsRequest;
 }
 
 /// What a client sends over one connection.
@@ -225,6 +253,20 @@ fn carry_out(request: Request, payload: &[u8]) -> Result<Response, ErrorReply> {
     })
 }
 
+impl Topics for Server {
+    fn version(&self) -> u64 {
+        1
+    }
+
+    fn find(&self, name: &str) -> Option<(LogId, u32)> {
+        (name.len() == 1).then_some((LOG, 2))
+    }
+
+    fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
+        Box::new(["a", "b"].into_iter())
+    }
+}
+
 impl Server {
     /// The answer of the coordinator, unless it waits for other members.
     fn coordinate(&self, frame: Vec<u8>) -> Option<Result<Vec<u8>, ErrorReply>> {
@@ -232,9 +274,10 @@ impl Server {
             return Some(Err(ErrorCode::Busy.into()));
         }
         let ticket = self.asked.get();
-        let log = |name: &str| (name.len() == 1).then_some(LOG);
+        let session = crate::SESSION_TIMEOUT;
         let (now, time) = (std::time::Duration::from_secs(ticket), Timestamp::ZERO);
-        let context = Context { ticket, now, time, random: ticket, log: &log };
+        let context =
+            Context { ticket, now, time, random: ticket, topics: self, cluster: 1, session };
         let (mut groups, mut commands) = (self.groups.borrow_mut(), Vec::new());
         let handled = groups.handle(frame.into(), context, &mut commands);
         groups.expire(now, &mut commands);
@@ -262,7 +305,8 @@ impl Core for Server {
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
         self.asked.set(self.asked.get() + 1);
         let answer: Answer = if matches!(request, Request::AskCoordinator(_)) {
-            let answered = |frame| (Response::AskCoordinator(CoordinatorAnswered {}), frame);
+            let answered =
+                |frame: Vec<u8>| (Response::AskCoordinator(CoordinatorAnswered {}), frame.into());
             match self.coordinate(payload) {
                 Some(frame) => Box::pin(ready(frame.map(answered))),
                 None => Box::pin(std::future::pending()),
@@ -270,7 +314,7 @@ impl Core for Server {
         } else {
             let records = if matches!(request, Request::Fetch(_)) { stored() } else { Vec::new() };
             let response = carry_out(request, &payload);
-            Box::pin(ready(response.map(|response| (response, records))))
+            Box::pin(ready(response.map(|response| (response, records.into()))))
         };
         Box::pin(ready(answer))
     }
@@ -284,16 +328,19 @@ impl Core for Server {
     }
 }
 
-fn broker() -> Broker {
-    let settings = Settings {
+pub(crate) fn settings() -> Settings {
+    Settings {
         cluster: 1,
         brokers: vec![("localhost".to_owned(), 9092)],
         reached: None,
         client: "10.0.0.7".to_owned(),
         creates_topics: true,
         log_defaults: LogConfig::default(),
-    };
-    Broker::new(Rc::new(Server::default()), settings)
+    }
+}
+
+fn broker() -> Broker {
+    Broker::new(Rc::new(Server::default()), settings())
 }
 
 #[test]
@@ -303,12 +350,45 @@ fn no_request_makes_it_panic_or_answer_without_end() {
         requests.into_iter().all(|request| {
             let begun = broker.begin(request.into()).now_or_never().expect("the server is quick");
             match begun.map(FutureExt::now_or_never) {
-                Ok(Some(Reply::Frame(frame))) => frame.len() < 1 << 20,
+                Ok(Some(Reply::Frame(frame))) => frame.concat().len() < 1 << 20,
                 _ => true,
             }
         })
     }
     QuickCheck::new().tests(3000).quickcheck(property as fn(Session) -> bool);
+}
+
+/// These requests get as far as a queue with locked records, which those above seldom do.
+#[test]
+fn no_request_of_a_member_makes_a_share_group_panic() {
+    for seed in 0..500 {
+        let dice = &mut Gen::from_size_and_seed(100, seed);
+        let server = shares::Server::new(&[(0, 2), (3, 4)]);
+        let member = server.join("a");
+        member.fetch(3, i32::MAX);
+        let (group_id, member_id) = (Some("group".to_owned()), Some("a".to_owned()));
+        for _ in 0..8 {
+            let (group_id, member_id) = (group_id.clone(), member_id.clone());
+            let frame = match u8::arbitrary(dice) % 4 {
+                0 | 1 => {
+                    let request = ShareFetchRequest { group_id, member_id, ..Thrown::thrown(dice) };
+                    api::Head::ask(&api::SHARE_FETCH, &request).1
+                }
+                2 => {
+                    let request =
+                        ShareAcknowledgeRequest { group_id, member_id, ..Thrown::thrown(dice) };
+                    api::Head::ask(&api::SHARE_ACKNOWLEDGE, &request).1
+                }
+                _ => {
+                    let all: Vec<_> = api::ALL.iter().filter(|api| api.key >= 76).collect();
+                    let api = *dice.choose(&all).unwrap();
+                    request(api, *api.versions.end(), dice)
+                }
+            };
+            let answer = member.broker.begin(frame.into()).now_or_never().unwrap().unwrap();
+            assert!(matches!(answer.now_or_never(), Some(Reply::Frame(_))), "seed {seed}");
+        }
+    }
 }
 
 /// Answers to requests that name the same thing ten thousand times.
@@ -317,7 +397,7 @@ fn an_answer_does_not_grow_with_what_is_asked_for_again() {
     fn len(api: &'static Api, request: &impl Field) -> usize {
         let (_, frame) = crate::api::Head::ask(api, request);
         match broker().begin(frame.into()).now_or_never().unwrap().unwrap().now_or_never() {
-            Some(Reply::Frame(frame)) => frame.len(),
+            Some(Reply::Frame(frame)) => frame.concat().len(),
             other => panic!("{other:?}"),
         }
     }

@@ -417,4 +417,4 @@ fn position(group: &str, (log, partition): Place, queue: Option<&Queue>) -> Kept
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

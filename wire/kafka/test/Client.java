@@ -5,12 +5,20 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
+import java.util.stream.Stream;
+import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.AlterConfigOp;
+import org.apache.kafka.clients.admin.ConfigEntry;
+import org.apache.kafka.clients.admin.ListShareGroupOffsetsSpec;
+import org.apache.kafka.clients.consumer.AcknowledgeType;
 import org.apache.kafka.clients.consumer.CloseOptions;
 import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.header.Header;
 import org.apache.kafka.common.header.internals.RecordHeader;
 import org.apache.kafka.common.serialization.StringDeserializer;
@@ -23,10 +31,43 @@ final class Client {
 
     private Client() {}
 
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws Exception {
         recordsComeBackAsTheyWere(arguments[0]);
         groupsSharePartitions(arguments[0], "classic");
         groupsSharePartitions(arguments[0], "consumer");
+        aQueueDeliversAgainUpToALimit(arguments[0]);
+    }
+
+    /** A share group gets a record three times that is always released, and the others once. */
+    private static void aQueueDeliversAgainUpToALimit(String address) throws Exception {
+        var name = "java-queue";
+        try (var admin = Admin.create(Map.of("bootstrap.servers", address))) {
+            var changes = Stream.of(new ConfigEntry("share.auto.offset.reset", "earliest"),
+                new ConfigEntry("share.delivery.count.limit", "3"));
+            admin.incrementalAlterConfigs(Map.of(new ConfigResource(ConfigResource.Type.GROUP, name),
+                changes.map(it -> new AlterConfigOp(it, AlterConfigOp.OpType.SET)).toList())).all().get();
+            try (var producer = producer(address, "lz4")) {
+                List.of("ACCEPT", "RELEASE", "REJECT").forEach(it -> producer.send(new ProducerRecord<>(name, 0, null, it)));
+            }
+            var found = new ArrayList<String>();
+            var settings = Map.<String, Object>of("bootstrap.servers", address, "group.id", name,
+                "share.acknowledgement.mode", "explicit");
+            try (var member = new KafkaShareConsumer<>(settings, new StringDeserializer(), new StringDeserializer())) {
+                member.subscribe(List.of(name));
+                while (found.size() < 5) {
+                    member.poll(Duration.ofMillis(50)).forEach(it -> {
+                        found.add(it.value() + " " + it.deliveryCount().orElseThrow());
+                        member.acknowledge(it, AcknowledgeType.valueOf(it.value()));
+                    });
+                    member.commitSync();
+                }
+            }
+            var start = admin.listShareGroupOffsets(Map.of(name, new ListShareGroupOffsetsSpec()))
+                .partitionsToOffsetInfo(name).get().get(new TopicPartition(name, 0)).startOffset();
+            if (!found.equals(List.of("ACCEPT 1", "RELEASE 1", "REJECT 1", "RELEASE 2", "RELEASE 3")) || start != 3) {
+                throw new AssertionError(found + " came, and the group is at " + start);
+            }
+        }
     }
 
     /** Keys, headers, null values and times, with every codec. */

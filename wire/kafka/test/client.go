@@ -18,7 +18,7 @@ func main() {
 	defer cancel()
 	for _, scenario := range []func(context.Context, string) error{
 		recordsComeBackAsTheyWere, membersSharePartitions, serverSharesPartitions,
-		onlyWhatIsCommittedIsRead, administratorsMakeChangeAndDeleteTopics,
+		onlyWhatIsCommittedIsRead, administratorsMakeChangeAndDeleteTopics, aQueueDeliversAgain,
 	} {
 		if err := scenario(ctx, os.Args[1]); err != nil {
 			log.Fatal(err)
@@ -69,6 +69,33 @@ func recordsComeBackAsTheyWere(ctx context.Context, address string) error {
 		}
 	}
 	return nil
+}
+
+// A share group gets a record until it is accepted.
+func aQueueDeliversAgain(ctx context.Context, address string) error {
+	const name = "go-queue"
+	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.AllowAutoTopicCreation(),
+		kgo.DefaultProduceTopic(name), kgo.ConsumeTopics(name), kgo.ShareGroup(name), kgo.FetchMaxWait(100*time.Millisecond))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	for {
+		// The group begins at the end, at some moment: it needs records behind that.
+		if err := client.ProduceSync(ctx, kgo.StringRecord("job")).FirstErr(); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		soon, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+		records := client.PollFetches(soon).Records()
+		cancel()
+		for _, record := range records {
+			if record.DeliveryCount() == 3 {
+				record.Ack(kgo.AckAccept)
+				return client.FlushAcks(ctx)
+			}
+			record.Ack(kgo.AckRelease)
+		}
+	}
 }
 
 func membersSharePartitions(ctx context.Context, address string) error {

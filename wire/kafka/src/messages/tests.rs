@@ -389,3 +389,47 @@ fn every_version_about_groups_with_a_server_that_assigns_is_understood() {
         theirs::ConsumerGroupDescribeResponse,
     >(&api::CONSUMER_GROUP_DESCRIBE, |request, _| request.group_ids = vec![text("g").into()]);
 }
+
+/// The crate has the first versions only.
+#[test]
+fn the_first_version_about_share_groups_is_understood() {
+    use super::modern::{GroupDescribeRequest, GroupHeartbeatResponse};
+    use super::shares::*;
+    macro_rules! same {
+        ($api:ident, $request:ident, $answer:ident, $theirs:ident, $their_answer:ident) => {
+            let (mut api, first) = (api::$api, *api::$api.versions.start());
+            api.versions = first..=first;
+            exchange::<$request, $answer, theirs::$theirs, theirs::$their_answer>(&api, |_, _| {});
+        };
+        ($api:ident, $request:ident, $answer:ident) => {
+            same!($api, $request, $answer, $request, $answer);
+        };
+    }
+    same!(
+        SHARE_GROUP_HEARTBEAT,
+        ShareGroupHeartbeatRequest,
+        GroupHeartbeatResponse,
+        ShareGroupHeartbeatRequest,
+        ShareGroupHeartbeatResponse
+    );
+    same!(
+        SHARE_GROUP_DESCRIBE,
+        GroupDescribeRequest,
+        ShareGroupDescribeResponse,
+        ShareGroupDescribeRequest,
+        ShareGroupDescribeResponse
+    );
+    same!(SHARE_FETCH, ShareFetchRequest, ShareFetchResponse);
+    same!(SHARE_ACKNOWLEDGE, ShareAcknowledgeRequest, ShareAcknowledgeResponse);
+    same!(
+        DESCRIBE_SHARE_GROUP_OFFSETS,
+        DescribeShareGroupOffsetsRequest,
+        DescribeShareGroupOffsetsResponse
+    );
+    same!(ALTER_SHARE_GROUP_OFFSETS, AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse);
+    same!(
+        DELETE_SHARE_GROUP_OFFSETS,
+        DeleteShareGroupOffsetsRequest,
+        DeleteShareGroupOffsetsResponse
+    );
+}

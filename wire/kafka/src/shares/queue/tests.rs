@@ -1,1 +1,216 @@
+//! A queue as its members see it.
 
+use std::collections::BTreeMap;
+
+use quickcheck::{Arbitrary, Gen};
+
+use super::*;
+
+const ACCEPT: i8 = 1;
+const REJECT: i8 = 3;
+
+fn settings() -> Settings {
+    Settings { attempts: 3, window: 10, ..Settings::default() }
+}
+
+fn lock(member: &str, until: u64) -> Lock {
+    let holder = Holder { member: member.to_owned(), broker: 0 };
+    Lock { holder: Rc::new(holder), until: Duration::from_secs(until) }
+}
+
+impl Queue {
+    /// First offset, last offset and attempt of what a member gets of 100 records, until second 30.
+    fn get(&mut self, member: &str, records: usize) -> Vec<(i64, i64, i16)> {
+        let room = &mut Room { records, is_empty: true };
+        let acquired = self.acquire(&lock(member, 30), 100, &settings(), room).into_iter();
+        acquired.map(|it| (it.first_offset, it.last_offset, it.delivery_count)).collect()
+    }
+
+    /// Renewed locks last until second 60.
+    fn say(
+        &mut self,
+        member: &str,
+        (first_offset, last_offset): (i64, i64),
+        types: &[i8],
+    ) -> Result<(), i16> {
+        let batch =
+            AcknowledgementBatch { first_offset, last_offset, acknowledge_types: types.into() };
+        self.acknowledge(&lock(member, 60), &[batch])
+    }
+
+    fn at(&mut self, second: u64) -> Vec<u64> {
+        self.expire(|lock| lock.until.as_secs() <= second, &settings())
+    }
+}
+
+#[test]
+fn only_released_records_come_again() {
+    let mut queue = Queue::new(5);
+    assert_eq!((queue.get("a", 4), queue.get("b", 1)), (vec![(5, 8, 1)], vec![(9, 9, 1)]));
+    queue.say("a", (5, 8), &[ACCEPT, RELEASE, REJECT, GAP]).unwrap();
+    assert_eq!((queue.start(), queue.lag(&(0..100))), (6, 92));
+    assert_eq!(queue.get("b", 3), [(6, 6, 2), (10, 11, 1)]);
+}
+
+#[test]
+fn a_slow_record_takes_one_place_of_the_window() {
+    let mut queue = Queue::new(0);
+    queue.get("slow", 1);
+    assert_eq!((queue.get("b", 50), queue.get("c", 50)), (vec![(1, 9, 1)], vec![]));
+    queue.say("b", (1, 9), &[ACCEPT]).unwrap();
+    assert_eq!((queue.get("c", 50), queue.start()), (vec![(10, 18, 1)], 0));
+}
+
+#[test]
+fn a_lock_expires_unless_it_is_renewed() {
+    let mut queue = Queue::new(0);
+    queue.get("a", 2);
+    queue.say("a", (1, 1), &[RENEW]).unwrap();
+    assert!(!queue.take_changed(), "locks are not stored");
+    queue.at(30);
+    assert_eq!(queue.get("b", 2), [(0, 0, 2), (2, 2, 1)]);
+    assert_eq!(queue.say("a", (0, 0), &[ACCEPT]), Err(error::INVALID_RECORD_STATE));
+    assert_eq!(queue.say("a", (1, 1), &[ACCEPT]), Ok(()));
+}
+
+#[test]
+fn a_record_comes_alone_at_its_last_attempt_and_is_then_given_up() {
+    let mut queue = Queue::new(0);
+    for attempt in 1..3 {
+        assert_eq!((queue.get("a", 2), queue.at(30)), (vec![(0, 1, attempt)], vec![]));
+    }
+    assert_eq!((queue.get("a", 2), queue.get("b", 2)), (vec![(0, 0, 3)], vec![(1, 1, 3)]));
+    queue.say("b", (1, 1), &[ACCEPT]).unwrap();
+    assert_eq!((queue.at(30), queue.start()), (vec![0], 2));
+}
+
+#[test]
+fn a_refused_acknowledgement_changes_nothing() {
+    let mut queue = Queue::new(0);
+    queue.get("a", 3);
+    let before = queue.clone();
+    let refused: [(_, &[i8], _); 7] = [
+        ((0, 3), &[ACCEPT], error::INVALID_RECORD_STATE),
+        ((0, i64::MAX), &[ACCEPT], error::INVALID_RECORD_STATE),
+        ((0, 2), &[ACCEPT, ACCEPT], error::INVALID_REQUEST),
+        ((0, 2), &[], error::INVALID_REQUEST),
+        ((0, 2), &[5], error::INVALID_REQUEST),
+        ((2, 0), &[ACCEPT], error::INVALID_REQUEST),
+        ((-1, 2), &[ACCEPT], error::INVALID_REQUEST),
+    ];
+    for (range, types, code) in refused {
+        assert_eq!((queue.say("a", range, types), &queue), (Err(code), &before), "{range:?}");
+    }
+}
+
+/// These bytes are in data directories and never change.
+#[test]
+fn the_format_is_what_it_was() {
+    let mut queue = Queue::new(7);
+    queue.get("a", 4);
+    queue.say("a", (9, 10), &[RELEASE, ACCEPT]).unwrap();
+    let bytes = queue.encode();
+    let hex = format!("{bytes:02x?}").replace(['[', ',', ' ', ']'], "");
+    assert_eq!(hex, "010b00000000000000070000000000000002000000090000000000000001000100");
+    assert_eq!(Queue::decode(&bytes).unwrap().get("b", 4), [(7, 8, 1), (9, 9, 2), (11, 11, 1)]);
+    // Another version, runs beyond the end, and runs out of order.
+    for (at, byte) in [(0, 2), (1, 9), (21, 8)] {
+        let mut damaged = bytes.clone();
+        damaged[at] = byte;
+        assert_eq!(Queue::decode(&damaged), None, "{at}");
+    }
+    assert_eq!(Queue::decode(&bytes[..20]), None);
+}
+
+/// What members have seen of a record.
+#[derive(Clone, Copy, Debug, Default)]
+struct Seen {
+    holder: Option<&'static str>,
+    failed: i16,
+    is_done: bool,
+}
+
+/// A queue, what was last stored of it, and the model.
+struct World(Queue, Vec<u8>, BTreeMap<i64, Seen>);
+
+impl World {
+    fn get(&mut self, member: &'static str, records: usize) {
+        for (first, last, attempt) in self.0.get(member, records) {
+            for offset in first..=last {
+                let seen = self.2.entry(offset).or_default();
+                assert!(seen.holder.is_none() && !seen.is_done, "{offset} is {seen:?}");
+                assert_eq!(attempt, seen.failed + 1, "{offset}");
+                assert!(attempt <= 3, "{offset}");
+                seen.holder = Some(member);
+            }
+        }
+    }
+
+    fn say(&mut self, member: &'static str, offset: i64, kind: i8) {
+        let is_past = offset.unsigned_abs() < self.0.start();
+        let seen = self.2.get_mut(&offset).filter(|seen| seen.holder == Some(member));
+        assert_eq!(
+            self.0.say(member, (offset, offset), &[kind]).is_ok(),
+            is_past || seen.is_some()
+        );
+        if let Some(seen) = seen.filter(|_| kind != RENEW) {
+            *seen = Seen { holder: None, failed: seen.failed + 1, is_done: kind != RELEASE };
+        }
+    }
+
+    /// Ends the locks of a member, if there is one, and stores the queue if it wants that.
+    fn settle(&mut self, member: &str) {
+        for seen in self.2.values_mut().filter(|seen| seen.holder == Some(member)) {
+            (seen.holder, seen.failed) = (None, seen.failed + 1);
+        }
+        let spent = self.2.iter_mut().filter(|(_, seen)| seen.failed == 3 && !seen.is_done);
+        let spent = spent.map(|(offset, seen)| {
+            seen.is_done = true;
+            offset.unsigned_abs()
+        });
+        let given_up = self.0.expire(|lock| lock.holder.member == member, &settings());
+        assert_eq!(given_up, spent.collect::<Vec<_>>());
+        if self.0.take_changed() {
+            self.1 = self.0.encode();
+        }
+    }
+}
+
+#[test]
+fn every_record_has_one_holder_and_ends_once_whatever_members_and_restarts_do() {
+    for seed in 0..300 {
+        let dice = &mut Gen::from_size_and_seed(100, seed);
+        let mut world = World(Queue::new(0), Queue::new(0).encode(), BTreeMap::new());
+        for _ in 0..300 {
+            let (member, number) = (*dice.choose(&["a", "b", "c"]).unwrap(), u8::arbitrary(dice));
+            let offset = world.0.start() + u64::from(number % 12);
+            match u8::arbitrary(dice) % 20 {
+                0..5 => world.get(member, (number % 6).into()),
+                5..17 => {
+                    world.say(member, offset.cast_signed(), (u8::arbitrary(dice) % 5).cast_signed())
+                }
+                17 => world.settle(member),
+                18 => {
+                    world.0.give_back(member, &(offset..offset + 1));
+                    let seen = world.2.entry(offset.cast_signed()).or_default();
+                    seen.holder.take_if(|holder| *holder == member);
+                }
+                _ => {
+                    world.0 = Queue::decode(&world.1).unwrap();
+                    world.2.values_mut().for_each(|seen| seen.holder = None);
+                }
+            }
+            world.settle("");
+            assert!(world.0.open.len() <= settings().window, "seed {seed}");
+        }
+        // Once one member accepts everything, nothing is left.
+        for member in ["a", "b", "c"] {
+            world.settle(member);
+        }
+        for offset in 0..100 {
+            world.get("d", 1);
+            world.say("d", world.0.start().cast_signed(), ACCEPT);
+            assert!(world.2[&offset].is_done, "seed {seed}: {offset}");
+        }
+    }
+}
