@@ -16,7 +16,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use crate::api::{self, Api};
-use crate::codec::{Field, Nullable, Writer};
+use crate::codec::{Field, Nullable, Pieces, Writer};
 use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE};
 use crate::messages::admin::*;
 use crate::messages::groups::*;
@@ -70,6 +70,12 @@ impl Thrown for String {
 }
 
 impl Thrown for Bytes {
+    fn thrown(dice: &mut Gen) -> Self {
+        Vec::<u8>::arbitrary(dice).into()
+    }
+}
+
+impl Thrown for Pieces {
     fn thrown(dice: &mut Gen) -> Self {
         Vec::<u8>::arbitrary(dice).into()
     }

@@ -29,12 +29,14 @@ pub(crate) const TOPIC: u128 = 1 << 64 | 2;
 
 const ACCEPT: i8 = 1;
 
+/// The offsets of a batch, and its bytes.
+type Sealed = (Range<u64>, Vec<u8>);
+
 /// A server with the topic `a`, which has one partition.
 #[derive(Default)]
 pub(crate) struct Server {
     me: Weak<Self>,
-    /// The sealed batches of each log, with their offsets.
-    logs: RefCell<BTreeMap<LogId, Vec<(std::ops::Range<u64>, Vec<u8>)>>>,
+    logs: RefCell<BTreeMap<LogId, Vec<Sealed>>>,
     /// The epoch of the coordinator that has written last.
     epoch: Cell<u32>,
     refuses_writes: Cell<bool>,

@@ -187,7 +187,11 @@ fn every_record_has_one_holder_and_ends_once_whatever_members_and_restarts_do() 
             match u8::arbitrary(dice) % 20 {
                 0..5 => world.get(member, (number % 6).into()),
                 5..17 => {
-                    world.say(member, offset.cast_signed(), (u8::arbitrary(dice) % 5).cast_signed())
+                    world.say(
+                        member,
+                        offset.cast_signed(),
+                        (u8::arbitrary(dice) % 5).cast_signed(),
+                    );
                 }
                 17 => world.settle(member),
                 18 => {
