@@ -68,6 +68,10 @@ impl Core for Here {
         self.0.wall()
     }
 
+    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
+        Box::pin(time::sleep(duration))
+    }
+
     fn broker_of(&self, log: LogId, partition: PartitionId) -> usize {
         let has_ports = self.0.config.kafka.as_ref().is_some_and(|kafka| kafka.has_core_ports);
         if has_ports { ownership::owner(log, partition, self.0.shards) } else { 0 }

@@ -6,6 +6,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -33,6 +34,11 @@ pub trait Core {
 
     /// The time of day.
     fn now(&self) -> Timestamp;
+
+    /// Resolves after this time; on a core without a clock, at once.
+    fn sleep(&self, _duration: Duration) -> LocalBoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
 
     /// Which of [`Settings::brokers`] answers for a partition without asking another core.
     fn broker_of(&self, _log: LogId, _partition: PartitionId) -> usize {
@@ -183,6 +189,23 @@ impl Broker {
 
     pub(crate) async fn ask(&self, request: Request, payload: Vec<u8>) -> Answer {
         self.core.ask(request, payload).await
+    }
+
+    /// Tries for two seconds while the server is busy, as it is just after a log was made. `code` is Kafka's for an error.
+    pub(crate) async fn patiently<T, E>(
+        &self,
+        attempt: impl AsyncFn() -> Result<T, E>,
+        code: impl Fn(&E) -> i16,
+    ) -> Result<T, E> {
+        const BUSY: [i16; 2] = [error::REQUEST_TIMED_OUT, error::COORDINATOR_NOT_AVAILABLE];
+        for _ in 0..40 {
+            match attempt().await {
+                Err(refused) if BUSY.contains(&code(&refused)) => {}
+                outcome => return outcome,
+            }
+            self.core.sleep(Duration::from_millis(50)).await;
+        }
+        attempt().await
     }
 
     /// Tells the operator what is wrong with this client.

@@ -314,7 +314,8 @@ impl Broker {
                 Ok(settings.into())
             }
             GROUP if is_name(&resource.resource_name) => {
-                let set = self.share_settings(&resource.resource_name).await;
+                let read = async || self.share_settings(&resource.resource_name).await;
+                let set = self.patiently(read, error::of).await;
                 let set = set.map_err(|refused| (error::of(&refused), refused.message))?;
                 let settings =
                     DEFAULTS.map(|(name, default, kind)| DescribeConfigsResourceResult {
@@ -346,7 +347,10 @@ impl Broker {
     ) -> AlterConfigsResourceResponse {
         let altered = async {
             if kind == GROUP {
-                return self.change_share_settings(&topic, &wanted, validate_only).await;
+                // Clients do not try this again themselves.
+                let change =
+                    async || self.change_share_settings(&topic, &wanted, validate_only).await;
+                return self.patiently(change, |(code, _)| *code).await;
             }
             if kind != TOPIC {
                 return Err(no_settings());

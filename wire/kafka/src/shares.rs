@@ -380,7 +380,8 @@ impl Shares {
                 bytes += record.key.len() + record.header.as_ref().map_or(0, |it| it.1.len()) + 64;
                 batch.push(record);
             }
-            if self.journal.append(&batch).await.is_err() {
+            let append = async || self.journal.append(&batch).await;
+            if self.broker.patiently(append, |code| *code).await.is_err() {
                 // Memory is ahead of the log now. The next coordinator begins with what the log has.
                 self.journal.end_life();
             }

@@ -39,7 +39,8 @@ pub(crate) struct Server {
     logs: RefCell<BTreeMap<LogId, Vec<Sealed>>>,
     /// The epoch of the coordinator that has written last.
     epoch: Cell<u32>,
-    refuses_writes: Cell<bool>,
+    /// So many of the next writes are refused.
+    refusals: Cell<u32>,
     groups: RefCell<Groups>,
     shares: RefCell<Option<Rc<Shares>>>,
     now: Cell<Duration>,
@@ -141,8 +142,8 @@ impl Server {
     }
 
     fn append(&self, batch: Vec<u8>) -> Result<Response, ErrorReply> {
-        if self.refuses_writes.get() {
-            return Err(ErrorCode::NoSpace.into());
+        if self.refusals.replace(self.refusals.get().saturating_sub(1)) > 0 {
+            return Err(ErrorCode::Busy.into());
         }
         if let Some(session) = Batch::parse(&batch).unwrap().header().session {
             if session.epoch < self.epoch.get() {
@@ -344,10 +345,12 @@ fn an_acknowledgement_that_is_not_written_does_not_count() {
     let server = Server::new(&[(0, 3)]);
     let member = server.join("a");
     member.get(3);
-    server.refuses_writes.set(true);
-    assert_eq!(member.say(0, 2, ACCEPT), error::NOT_LEADER);
-    server.refuses_writes.set(false);
-    assert_eq!(member.get(3), [(0, 2, 1)]);
+    server.refusals.set(3);
+    assert_eq!(member.say(0, 0, ACCEPT), error::NONE, "a busy moment costs no locks");
+    server.refusals.set(u32::MAX);
+    assert_eq!(member.say(1, 2, ACCEPT), error::NOT_LEADER);
+    server.refusals.set(0);
+    assert_eq!(member.get(3), [(1, 2, 1)]);
 }
 
 #[test]
