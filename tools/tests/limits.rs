@@ -86,6 +86,8 @@ const SECTIONS: [Section; 7] = [
             ("Time that a request waits for records", "kafka", "WAIT_MAX"),
             ("Groups of a core", "kafka", "GROUPS_MAX"),
             ("Members of a group", "kafka", "MEMBERS_MAX"),
+            ("Partitions that all share groups together read", "kafka", "SHARE_QUEUES_MAX"),
+            ("Records of a partition that a share group has open", "kafka", "SHARE_WINDOW_MAX"),
             ("Schema", "http", "SCHEMA_BYTES_MAX"),
             ("Versions of a subject", "http", "SCHEMA_VERSIONS_MAX"),
             ("Schemas of all subjects together", "http", "REGISTRY_BYTES_MAX"),
