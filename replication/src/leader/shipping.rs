@@ -24,7 +24,7 @@ const UNANSWERED_BYTES_MAX: usize = 8 << 20;
 /// After this time without a record a message of its own tells the commit point. No client waits for it.
 const COMMIT_AFTER: Duration = Duration::from_millis(50);
 /// Pause after the first call that failed. It doubles with each further one.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The longest pause. [`call_again`](super::Leading::call_again) cuts it short.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Failures in a row before the log mentions them: a restart or an election causes one or two.
