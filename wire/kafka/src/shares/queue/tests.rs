@@ -79,6 +79,9 @@ fn a_record_comes_alone_at_its_last_attempt_and_is_then_given_up() {
     for attempt in 1..3 {
         assert_eq!((queue.get("a", 2), queue.at(30)), (vec![(0, 1, attempt)], vec![]));
     }
+    let behind_others = &mut Room { records: 1, is_empty: false };
+    let acquired = queue.clone().acquire(&lock("a", 30), 2, &settings(), behind_others);
+    assert_eq!(acquired, []);
     assert_eq!((queue.get("a", 2), queue.get("b", 2)), (vec![(0, 0, 3)], vec![(1, 1, 3)]));
     queue.say("b", (1, 1), &[ACCEPT]).unwrap();
     assert_eq!((queue.at(30), queue.start()), (vec![0], 2));
