@@ -38,6 +38,7 @@ mod error;
 mod header;
 #[cfg(feature = "kafka")]
 pub mod kafka;
+mod kinds;
 mod layout;
 pub(crate) mod lone;
 mod placer;
@@ -54,9 +55,10 @@ pub use builder::{ArrowBody, BuilderConfig, PushError, Record, RowsBuilder};
 pub use codec::Decoder;
 pub use error::{BatchError, ColumnFault};
 pub use header::{
-    Batch, BatchHeader, BodyKind, Codec, Flags, Owner, Session, record_count, seal,
-    seal_behind_gap, total_len, verify_header,
+    Batch, BatchHeader, Owner, Session, record_count, seal, seal_behind_gap, total_len,
+    verify_header,
 };
+pub use kinds::{BodyKind, Codec, Flags};
 pub use placer::{Placer, nothing_in};
 pub use restamp::restamp;
 pub use rows::{Headers, RecordView, Rows};

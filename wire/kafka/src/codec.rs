@@ -257,7 +257,9 @@ impl Field for Option<Bytes> {
 
     fn write(&self, writer: &mut Writer) {
         writer.length::<i32>(self.as_ref().map(Bytes::len));
-        self.iter().for_each(|bytes| writer.put(bytes));
+        if let Some(bytes) = self {
+            writer.put(bytes);
+        }
     }
 }
 

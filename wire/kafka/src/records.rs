@@ -96,7 +96,7 @@ fn convert(batch: &Batch<'_>, decoder: &mut Decoder, out: &mut Vec<u8>) -> Resul
 }
 
 /// Writes what stands for the log's own records and for aborted ones: the end of a transaction that had no producer, which clients
-/// step over. A batch without records would do for most, but KafkaJS asks for it again for ever.
+/// step over. A batch without records would do for most, but `kafkajs` asks for it again for ever.
 fn write_marker(delta: i64, out: &mut Vec<u8>) {
     let (committed, of_no_epoch) = ([0, 0, 0, 1], [0; 6]);
     let mut record = vec![0, 0]; // attributes, time

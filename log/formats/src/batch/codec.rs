@@ -5,8 +5,7 @@
 //! nowhere to go off. Rejected: the LZ4 frame format, whose own lengths and checksums say the same
 //! things a second time.
 
-use super::header::Codec;
-use super::{Batch, BatchError, Buffer, HEADER_BYTES, MutableBuffer, Rows};
+use super::{Batch, BatchError, Buffer, Codec, HEADER_BYTES, MutableBuffer, Rows};
 
 /// Level of Zstandard: its default, about 0.4 GB/s per core.
 #[cfg(feature = "zstd")]

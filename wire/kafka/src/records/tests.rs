@@ -232,7 +232,7 @@ fn whatever_is_taken_can_be_read_over_both_protocols() {
         let count: usize = Items::new(&ours).batches().map(|batch| rows(batch.unwrap())).sum();
         let back = read(&ours);
         // The other library is built without codecs, and takes no times that overflow.
-        let is_plain = back[ATTRIBUTES_AT + 1] & 7 == 0 && back[27..35] == bytes[27..35];
+        let is_plain = back[ATTRIBUTES_AT + 1].is_multiple_of(8) && back[27..35] == bytes[27..35];
         !is_plain || {
             let sets = RecordBatchDecoder::decode_all(&mut { back }).unwrap();
             sets.iter().map(|set| set.records.len()).sum::<usize>() == count

@@ -36,7 +36,7 @@ impl Fetched {
                     }
                     other => other.to_string(),
                 };
-                let base = i64::from_be_bytes(*bytes.first_chunk().expect("it has a length"));
+                let base = bytes.first_chunk().copied().map_or(0, i64::from_be_bytes);
                 SourceError::Corrupt { offset: offset(base), problem }
             };
             let batch = KafkaBatch::parse(bytes).map_err(corrupt)?;
