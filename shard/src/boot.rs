@@ -47,6 +47,7 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
     let kafka = kafka.map(|kafka| listen(shard, Port::Kafka, kafka.listen, true)).transpose()?;
     make_folders(shard).await.map_err(|problem| StartError::Shard { shard: 0, problem })?;
     let Opened { log, catalog, begun } = open_catalog(shard).await.map_err(StartError::Catalog)?;
+    catalog_log::remove_leftovers(shard, &catalog).await;
     refuse_logs(shard, &catalog).map_err(StartError::Catalog)?;
     let members = shard.directory.as_ref().map(|directory| directory.members().clone());
     let key = signing_key(shard).await;
@@ -102,7 +103,6 @@ async fn open_catalog(shard: &Rc<Shard>) -> Result<Opened, String> {
         }
     }
     let (log, replayed) = CatalogLog::open(shard).await?;
-    catalog_log::remove_leftovers(shard, &replayed).await;
     let begun = shard.links.is_some().then(|| replayed.catalog.clone());
     Ok(Opened { log, catalog: replayed.catalog, begun })
 }

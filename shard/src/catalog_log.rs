@@ -2,7 +2,6 @@
 //!
 //! A command is a record of its own in a control batch of the catalog's partition (log 0).
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -17,7 +16,7 @@ use pyralog_runtime::channel::oneshot;
 use pyralog_runtime::file;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use crate::catalog::{Applied, Catalog, Command, decode, encode};
+use crate::catalog::{Catalog, Command, decode, encode};
 use crate::config::DataConfig;
 use crate::deleted_logs;
 use crate::flight::{Landing, PendingOperation};
@@ -43,8 +42,6 @@ pub(crate) struct CatalogLog {
 pub(crate) struct Replayed {
     /// The state after all commands.
     pub(crate) catalog: Catalog,
-    /// Logs that commands have deleted: what is left of their folders may go.
-    deleted: BTreeSet<LogId>,
     decoder: Decoder,
 }
 
@@ -60,9 +57,7 @@ impl Replayed {
             let value = record.value.unwrap_or_default();
             let command = decode(value).map_err(|error| error.to_string())?;
             // A refused command was refused when it was new as well: see `Catalog::apply`.
-            if let Ok(Applied::Deleted(entry)) = self.catalog.apply(&command) {
-                self.deleted.insert(entry.id);
-            }
+            self.catalog.apply(&command).ok();
         }
         Ok(())
     }
@@ -157,11 +152,7 @@ fn refuse_damage(report: &RecoveryReport) -> Result<(), String> {
 /// storage, so the catalog has lost its end, which may look like a torn write, or it is an older copy. The next log to be
 /// created would get the id, and with it the records of another.
 async fn refuse_later_logs(data: &Path, catalog: &Catalog) -> Result<(), String> {
-    let folder = data.join("logs");
-    let entries = file::list_dir(&folder)
-        .await
-        .map_err(|error| format!("the logs in {} cannot be listed: {error}", folder.display()))?;
-    let ids = entries.iter().filter_map(|entry| entry.name.parse().ok()).map(LogId::new);
+    let ids = logs_with_folders(data).await?.into_iter();
     let Some(log) = ids.filter(|id| !catalog.has_dealt(*id)).min() else { return Ok(()) };
     Err(format!(
         "the catalog ends before log {log}, but {} is there: the catalog has lost its end, or is an older copy. Restore the folder `catalog` of the data directory from a copy that knows log {log}; or move the folders of logs from {log} on away, whose records are not served then",
@@ -207,21 +198,28 @@ async fn replay(partition: &Partition) -> Result<Replayed, String> {
     Ok(replayed)
 }
 
-/// Removes what deletions that a crash interrupted have left behind. Only what a command has deleted: a folder that the
-/// catalog has never heard of is somebody's mistake, and stays.
-pub(crate) async fn remove_leftovers(shard: &Shard, replayed: &Replayed) {
+/// Removes the folders of deleted logs: a crash has interrupted the deletion, or the node was away from its cluster. A folder that
+/// the catalog has never heard of is a mistake of the operator, or of a log that the node has yet to hear of, and stays.
+pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
     let DataConfig::Dir(data) = &shard.config.data else { return };
-    for log in &replayed.deleted {
-        let folder = log_folder(data, *log);
-        match file::exists(&folder).await {
-            Ok(false) => {}
-            Ok(true) => match deleted_logs::remove_folder(shard, *log, &folder).await {
-                Ok(()) => tracing::info!(log = log.get(), "removed what a deletion had left"),
-                Err(error) => tracing::warn!(log = log.get(), %error, "a deleted log is left over"),
-            },
-            Err(error) => tracing::warn!(log = log.get(), %error, "cannot look for a deleted log"),
+    let logs = logs_with_folders(data).await;
+    let logs = logs.inspect_err(|problem| tracing::warn!("{problem}")).unwrap_or_default();
+    let is_deleted =
+        |log: &LogId| *log != CATALOG_LOG && catalog.has_dealt(*log) && catalog.get(*log).is_none();
+    for log in logs.into_iter().filter(is_deleted) {
+        match deleted_logs::remove_folder(shard, log, &log_folder(data, log)).await {
+            Ok(()) => tracing::info!(log = log.get(), "removed what a deletion had left"),
+            Err(error) => tracing::warn!(log = log.get(), %error, "a deleted log is left over"),
         }
     }
+}
+
+async fn logs_with_folders(data: &Path) -> Result<Vec<LogId>, String> {
+    let folder = data.join("logs");
+    let entries = file::list_dir(&folder)
+        .await
+        .map_err(|error| format!("the logs in {} cannot be listed: {error}", folder.display()))?;
+    Ok(entries.iter().filter_map(|entry| entry.name.parse().ok()).map(LogId::new).collect())
 }
 
 #[cfg(test)]

@@ -167,3 +167,23 @@ fn a_node_that_was_removed_stops_and_does_not_start_again() {
     let refused = Server::start(config(&data_of(folder.path(), 2))).unwrap_err().to_string();
     assert!(refused.contains("was removed from its cluster"), "{refused}");
 }
+
+#[test]
+fn files_of_a_deleted_log_that_a_loss_of_power_brought_back_go_at_the_next_start() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut servers = three(folder.path());
+    let log = client(&servers[0]).create_log("a", LogConfig::default()).unwrap().id;
+    append(&servers[0], log, 0);
+    settled(&servers);
+    client(&servers[0]).delete_log("a").unwrap();
+    let kept = client(&servers[0]).create_log("a", LogConfig::default()).unwrap().id;
+    append(&servers[0], kept, 0);
+    settled(&servers);
+    servers.pop().unwrap().shutdown().unwrap();
+    let logs = data_of(folder.path(), 2).join("logs");
+    std::fs::create_dir_all(logs.join(format!("{log}/0"))).unwrap();
+    servers.push(start(&data_of(folder.path(), 2)));
+    settled(&servers);
+    assert!(!logs.join(log.to_string()).exists());
+    assert!(logs.join(format!("{kept}/0/manifest")).exists());
+}
