@@ -12,7 +12,7 @@ use std::rc::Rc;
 use pyralog_replication::counters::{Command, Reserved};
 use pyralog_replication::ids::NodeId;
 use pyralog_replication::raft::Lead;
-use pyralog_runtime::time;
+use pyralog_runtime::time::{self, Monotonic};
 use pyralog_seq::counter::{Counter, CounterError, Reservations};
 use pyralog_seq::limits::VALUE_MAX;
 use pyralog_seq::obelisk::Mode;
@@ -87,8 +87,9 @@ impl Shard {
 
     /// That node issues the numbers now, if one does. Resolves when this one has given back what it had reserved, if it is another.
     pub(crate) async fn set_issuer(self: &Rc<Self>, leader: Option<NodeId>) {
-        let issuer = self.counters.issuer.get();
-        self.counters.issuer.set(Issuer { leader, ..issuer });
+        // A hand-over ends a lead before its time. The node may lead again within that time, and has missed counters by then.
+        let lead = Lead { until: Monotonic::ZERO, ..self.counters.issuer.get().lead };
+        self.counters.issuer.set(Issuer { leader, lead });
         if self.counters_home() == Home::Here {
             // Err: who wants numbers asks again.
             self.require_issuer().await.ok();

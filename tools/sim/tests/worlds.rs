@@ -69,7 +69,9 @@ const FOUND: &[(u64, &[Fault])] = &[
 /// - 603: replicas whose positions were unknown were taken for equal. It loses a node with its disk.
 /// - 20038: replicas that share an object store were compared where one has no files any more.
 /// - 42045: readers saw a part of an append, because a replica had caught up so far.
-const CLUSTERS: [u64; 8] = [1, 7, 14, 603, 20_038, 42_045, 70_177, 70_226];
+/// - 91433: files of a deleted log came back with a loss of power, and stayed.
+/// - 100077: a node that issued numbers again within its former lead knew of no new counter.
+const CLUSTERS: [u64; 10] = [1, 7, 14, 603, 20_038, 42_045, 70_177, 70_226, 91_433, 100_077];
 
 /// Clusters that need the whole time of their seeds to show what they have found.
 ///
