@@ -11,6 +11,7 @@ pub(crate) mod transactions;
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
+use std::mem;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -40,6 +41,11 @@ const RECEIVE_BYTES: usize = 16 << 10;
 const SPARE_TIME: Duration = Duration::from_secs(1);
 /// For so long an answer is sent from the buffers of logs. Java's client does not read while its program works.
 const LENDING_TIME: Duration = Duration::from_millis(250);
+/// Between the requests of a client that asks faster than it is answered. Nothing else would wait, and other connections would be
+/// looked at every 10 ms only. Yielding does not help, because the two halves of a connection wake each other.
+const FLOOD_PAUSE: Duration = Duration::from_millis(1);
+/// What a request with records begins with.
+const PRODUCE: [u8; 2] = [0, 0];
 /// The length in front of each request.
 const LENGTH_BYTES: usize = 4;
 
@@ -166,6 +172,8 @@ async fn receive(
     mut requests: Requests,
     answers: Sender<Pending>,
 ) -> Result<End, String> {
+    // Requests without records that had the next one waiting behind them.
+    let mut in_a_row = 0;
     loop {
         let changed = shard.phase_changed();
         if shard.phase() >= Phase::Quiet {
@@ -182,11 +190,16 @@ async fn receive(
                 None => {}
             }
         };
+        let has_records = request.starts_with(&PRODUCE);
         let answer = broker.begin(request).await.map_err(|malformed| malformed.to_string())?;
         drop(held);
         shard.relieve();
         if answers.send(answer).await.is_err() {
             return Ok(End::Left); // the socket takes nothing
+        }
+        in_a_row = if requests.filled > 0 && !has_records { in_a_row + 1 } else { 0 };
+        if in_a_row > REQUESTS_AT_ONCE_MAX {
+            time::sleep(FLOOD_PAUSE).await;
         }
     }
 }
@@ -278,13 +291,12 @@ impl Requests {
     /// Takes the first request, which is whole and has `len` bytes with its length.
     fn cut(&mut self, len: usize) -> Bytes {
         self.filled -= len;
-        let mut request = self.buffer.split_to(len).freeze();
-        if len > RECEIVE_BYTES {
-            self.buffer = BytesMut::new(); // so that the request has its memory alone
-            self.large.push(request.clone());
+        if len <= RECEIVE_BYTES {
+            return self.buffer.split_to(len).freeze().slice(LENGTH_BYTES..);
         }
-        request.advance(LENGTH_BYTES);
-        request
+        let memory = mem::take(&mut self.buffer).freeze();
+        self.large.push(memory.clone());
+        memory.slice(LENGTH_BYTES..len)
     }
 
     /// Makes the buffer at least `len` bytes long.
@@ -292,13 +304,15 @@ impl Requests {
         if self.buffer.len() >= len {
             return;
         }
-        let free = self.large.iter().position(|request| len > RECEIVE_BYTES && request.is_unique());
-        if let Some(Ok(mut free)) = free.map(|free| self.large.swap_remove(free).try_into_mut()) {
-            free.resize(free.len().max(len), 0);
-            free[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
-            self.buffer = free;
-        } else {
-            self.buffer.resize(len, 0);
+        if len <= RECEIVE_BYTES {
+            return self.buffer.resize(len, 0);
         }
+        let free = self.large.iter().position(Bytes::is_unique);
+        let free = free.and_then(|free| self.large.swap_remove(free).try_into_mut().ok());
+        let free = free.filter(|free| free.len() >= len);
+        // With room for the next request, which may be a little longer.
+        let mut memory = free.unwrap_or_else(|| BytesMut::zeroed(len + len / 8));
+        memory[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
+        self.buffer = memory;
     }
 }
