@@ -234,9 +234,10 @@ impl From<Unfit> for BadRecords {
 /// What is left of some records. It is as strict as the strictest client, which will get these very bytes: `None` is a fault.
 struct Fields<'a>(&'a [u8]);
 
+#[expect(clippy::inline_always, reason = "as calls they take three times as long for each record")]
 impl<'a> Fields<'a> {
     /// The next record; its headers go to `headers`.
-    #[inline]
+    #[inline(always)]
     fn record(&mut self, headers: &mut Vec<(&'a str, Option<&'a [u8]>)>) -> Option<Found<'a>> {
         let mut fields = Self(self.bytes()??.get(1..)?); // no attributes are defined
         let (time, delta) = (fields.number::<64>()?, fields.number::<32>()?);
@@ -257,24 +258,22 @@ impl<'a> Fields<'a> {
     }
 
     /// A varint of at most so many bits.
-    #[inline]
+    #[inline(always)]
     fn number<const BITS: u32>(&mut self) -> Option<i64> {
-        let (mut value, mut shift) = (0, 0);
-        loop {
-            let (byte, rest) = self.0.split_first()?;
-            self.0 = rest;
+        let mut byte = *self.0.split_off_first()?;
+        let (mut value, mut shift) = (u64::from(byte & 0x7f), 7);
+        while byte >= 0x80 {
+            byte = *self.0.split_off_first()?;
             if shift + 7 > BITS && byte >> (BITS - shift) != 0 {
                 return None;
             }
             value |= u64::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                return Some((value >> 1).cast_signed() ^ -(value & 1).cast_signed());
-            }
             shift += 7;
         }
+        Some((value >> 1).cast_signed() ^ -(value & 1).cast_signed())
     }
 
-    #[inline]
+    #[inline(always)]
     #[expect(clippy::option_option, reason = "a fault, null, or bytes")]
     fn bytes(&mut self) -> Option<Option<&'a [u8]>> {
         let len = self.number::<32>()?;
