@@ -236,8 +236,8 @@ pub(crate) const KEYS: &[Key] = &[
         kind: Kind::Flag,
         default: "false",
         doc: &[
-            "Make each shard a broker, so that no record changes cores. Clients must reach one more port",
-            "for each: shard i has the port 1 + i above that of kafka.listen, and of kafka.advertised.",
+            "Make each shard a broker, so that no record changes cores. Clients must reach a port for",
+            "each: shard i has the port 1 + i above that of kafka.listen, and of kafka.advertised.",
         ],
     },
     Key {
@@ -251,8 +251,8 @@ pub(crate) const KEYS: &[Key] = &[
         kind: Kind::Duration { min_ns: 1_000_000_000, max_ns: 1_800_000_000_000 },
         default: "45s",
         doc: &[
-            "After such a silence others take over the partitions of a member, if the server assigns them:",
-            "with group.protocol=consumer and in share groups. Members say nine times in it that they live.",
+            "After such a silence others take over the partitions of a member, if the server assigns",
+            "them: with group.protocol=consumer, consume --split, and in share groups.",
         ],
     },
     Key {
