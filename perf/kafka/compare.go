@@ -35,14 +35,37 @@ type figure struct {
 	value float64
 }
 
+// A process and its address for Kafka's clients. One of ours also has a program that is its client, and an address for that.
+type server struct {
+	command                *exec.Cmd
+	kafka, program, native string
+}
+
+// Something that a client does with all records.
+type step struct {
+	name string
+	run  func()
+}
+
+// The processor time of the server, and the rate.
+func (step step) measure(running server, bytes, records int) []figure {
+	began, busy := time.Now(), cpu(running.command)
+	step.run()
+	rate, million := float64(records)/time.Since(began).Seconds(), float64(records)/1e6
+	return []figure{
+		{fmt.Sprintf("%d B %s, processor time of the server for a million, s", bytes, step.name), (cpu(running.command) - busy) / million},
+		{fmt.Sprintf("%d B %s, records/s", bytes, step.name), rate},
+	}
+}
+
 func main() {
 	runtime.LockOSThread() // servers end with the thread that has started them
 	program, jars := os.Args[1], os.Args[2]
 	records, err := strconv.Atoi(os.Args[3])
 	check(err)
-	servers := []func(string) (*exec.Cmd, string){
-		func(folder string) (*exec.Cmd, string) { return startPyralog(program, folder) },
-		func(folder string) (*exec.Cmd, string) { return startKafka(jars, folder) },
+	servers := []func(string) server{
+		func(folder string) server { return startPyralog(program, folder) },
+		func(folder string) server { return startKafka(jars, folder) },
 	}
 	var names []string
 	found := map[string][2][]float64{}
@@ -60,17 +83,23 @@ func main() {
 	}
 	fmt.Printf("| median of %d rounds | Pyralog | Apache Kafka | ratio |\n|---|---|---|---|\n", rounds)
 	for _, name := range names {
-		ours, kafkas := median(found[name][0]), median(found[name][1])
+		ours := median(found[name][0])
+		if len(found[name][1]) == 0 {
+			fmt.Printf("| %s | %s | | |\n", name, short(ours))
+			continue
+		}
+		kafkas := median(found[name][1])
 		fmt.Printf("| %s | %s | %s | %.2f |\n", name, short(ours), short(kafkas), kafkas/ours)
 	}
 }
 
 // Measures a server from its start to its end.
-func measure(start func(string) (*exec.Cmd, string), records int) []figure {
+func measure(start func(string) server, records int) []figure {
 	folder, err := os.MkdirTemp("", "compare")
 	check(err)
 	defer os.RemoveAll(folder)
-	command, address := start(folder)
+	running := start(folder)
+	command, address := running.command, running.kafka
 	defer func() {
 		check(command.Process.Kill())
 		_ = command.Wait() // says that it was killed
@@ -83,41 +112,37 @@ func measure(start func(string) (*exec.Cmd, string), records int) []figure {
 	var figures []figure
 	for _, bytes := range []int{1024, 100} {
 		topic := fmt.Sprint("records-", bytes)
-		for _, step := range []struct {
-			name string
-			run  func()
-		}{
+		for _, step := range []step{
 			{"written", func() { write(address, topic, records, bytes) }},
 			{"read", func() { read(address, topic, records) }},
 		} {
-			began, busy := time.Now(), cpu(command)
-			step.run()
-			rate, million := float64(records)/time.Since(began).Seconds(), float64(records)/1e6
-			figures = append(figures,
-				figure{fmt.Sprintf("%d B %s, processor time of the server for a million, s", bytes, step.name), (cpu(command) - busy) / million},
-				figure{fmt.Sprintf("%d B %s, records/s", bytes, step.name), rate})
+			figures = append(figures, step.measure(running, bytes, records)...)
 		}
 	}
 	latencies := lone(address)
-	return append(figures,
+	figures = append(figures,
 		figure{"lone record of 1024 B, median, us", latencies[len(latencies)/2]},
 		figure{"lone record of 1024 B, p99, us", latencies[len(latencies)*99/100]},
 		figure{"most memory, MB", status(command, "VmHWM:") / 1000})
+	if running.native != "" {
+		figures = append(figures, measureNative(running, records)...)
+	}
+	return figures
 }
 
-func startPyralog(program, folder string) (*exec.Cmd, string) {
+func startPyralog(program, folder string) server {
 	command := pinned(program, "serve", "--json", "--data-dir", folder, "--shards", "1", "--log-level", "warn",
 		"--listen", "127.0.0.1:0", "--http", "off", "--kafka", "127.0.0.1:0")
 	output, err := command.StdoutPipe()
 	check(err)
 	check(command.Start())
-	var ready struct{ Kafka string }
+	var ready struct{ Kafka, Listen string }
 	check(json.NewDecoder(output).Decode(&ready))
-	return command, ready.Kafka
+	return server{command, ready.Kafka, program, ready.Listen}
 }
 
 // Starts one node with the settings that Kafka comes with, and the options of its own start script.
-func startKafka(jars, folder string) (*exec.Cmd, string) {
+func startKafka(jars, folder string) server {
 	address, controller := freeAddress(), freeAddress()
 	settings := filepath.Join(folder, "server.properties")
 	check(os.WriteFile(settings, fmt.Appendf(nil, `process.roles=broker,controller
@@ -141,7 +166,7 @@ log.dirs=%[3]s/data
 	for client.Ping(context.Background()) != nil {
 		time.Sleep(100 * time.Millisecond)
 	}
-	return command, address
+	return server{command: command, kafka: address}
 }
 
 // A program that has the first processor; `run` gives us the second.
