@@ -199,9 +199,9 @@ fn batches_go_back_as_they_came_and_native_readers_get_columns_on_every_core() {
     let server = serve(2);
     let log = Peer::connect(&server).create("orders", log_config(1)).id;
     let mut client = Client::connect(&server);
-    let long = "x".repeat(100_000).leak();
-    let sent = [records(PLAIN, &["one", long], 0), records(PLAIN, &["three"], 2)];
-    assert_eq!(produce(&mut client, &["one", long], 0), (0, 0));
+    let wide = "x".repeat(100_000).leak();
+    let sent = [records(PLAIN, &["one", wide], 0), records(PLAIN, &["three"], 2)];
+    assert_eq!(produce(&mut client, &["one", wide], 0), (0, 0));
     assert_eq!(produce(&mut client, &["three"], 2), (0, 2));
     let back = fetch_bytes(&mut client, 0).1;
     assert_eq!(back, [&sent[0], &2_i64.to_be_bytes()[..], &sent[1][8..]].concat());
@@ -210,7 +210,7 @@ fn batches_go_back_as_they_came_and_native_readers_get_columns_on_every_core() {
         assert_eq!(bodies(&mut peer, log, 1 << 20), (vec![BodyKind::Rows; 2], 3));
         // Both fit as they are stored, but not as columns.
         assert_eq!(bodies(&mut peer, log, 100_600), (vec![BodyKind::Rows], 2));
-        assert_eq!(peer.values(log, 0, 0), [b"one", long.as_bytes(), b"three"]);
+        assert_eq!(peer.values(log, 0, 0), [b"one", wide.as_bytes(), b"three"]);
     }
 }
 
