@@ -293,7 +293,7 @@ impl Heartbeats {
         let mut positions: Positions =
             answer.positions.iter().map(|it| (it.partition, it.next)).collect();
         if positions.keys().any(|partition| self.log.check(*partition).is_err()) {
-            // The log has grown. If nobody tells the route, the next heartbeat brings these partitions again.
+            // The log has grown. If no server tells the route, the next heartbeat brings these partitions again.
             self.client.reroute(&mut self.log).await?;
             positions.retain(|partition, _| self.log.check(*partition).is_ok());
         }

@@ -9,7 +9,7 @@
 //! offsets only: connections read the records ([`session`]). An acknowledgement is answered when it is in the log of positions; those
 //! that arrive during a write share the next one. Locks are not stored, so the next coordinator delivers locked records again.
 //!
-//! A queue is read from that log when a member first asks, and forgotten when no member reads its topic. So whoever changes or deletes
+//! A queue is read from that log when a member first asks, and forgotten when no member reads its topic. So a tool that changes or deletes
 //! the positions of a group without members need not tell the coordinator.
 //!
 //! Rejected: a queue on the core of its partition, as Kafka has it. It would save a message for each fetch, but need a second fence
@@ -59,7 +59,7 @@ pub struct Shares {
     groups: RefCell<BTreeMap<String, Group>>,
     /// What the next write has to take, by key.
     unwritten: RefCell<BTreeMap<Vec<u8>, Kept>>,
-    /// Whether somebody has the [`Turn`].
+    /// Whether a task has the [`Turn`].
     is_taken: Cell<bool>,
     waiting: RefCell<Vec<Waker>>,
     given_up: Cell<u64>,
@@ -141,7 +141,7 @@ impl Shares {
         })
     }
 
-    /// Ends locks that have expired, and forgets queues that nobody uses. Returns whether any are left to look after.
+    /// Ends locks that have expired, and forgets queues that no member uses. Returns whether any are left to look after.
     pub async fn look_after(&self, members: &RefCell<Groups>, now: Duration) -> bool {
         self.groups.borrow_mut().retain(|name, group| {
             let members = members.borrow();
