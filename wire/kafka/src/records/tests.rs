@@ -9,7 +9,7 @@ use kafka_protocol::records::{
     TimestampType,
 };
 use pyralog_formats::batch::kafka::{BadRecords, Packing, to_columns};
-use pyralog_formats::batch::{Codec, Owner, reflag, seal};
+use pyralog_formats::batch::{ArrowRows, Buffer, Codec, Owner, reflag, seal};
 use pyralog_formats::ids::Offset;
 use pyralog_formats::limits::BATCH_BYTES_MAX;
 use quickcheck::{Arbitrary, Gen, QuickCheck};
@@ -81,6 +81,11 @@ fn batches_come_back_as_they_came_and_their_columns_say_the_same() {
         let mut ours = keep(&bytes).unwrap();
         append(&mut ours, 1000);
         assert_eq!(read(&ours), [&1000_i64.to_be_bytes(), &bytes[8..]].concat());
+
+        // As programs read it from the file.
+        let rows = ArrowRows::open(&Buffer::from_slice_ref(&ours), &mut Decoder::new()).unwrap();
+        let values = rows.rows().iter().map(|row| row.value);
+        assert!(values.eq(sent.iter().map(|it| it.value.as_deref())));
 
         let columns = to_columns(&Batch::parse(&ours).unwrap(), Packing::AsBefore).unwrap();
         let header = *Batch::parse(&columns).unwrap().verify().unwrap().header();
