@@ -155,7 +155,7 @@ pub(crate) async fn acknowledge(
 }
 
 impl Broker {
-    /// An exchange that says who asks, and nothing else.
+    /// An exchange that names the member, and nothing else.
     fn exchange_for(
         &self,
         group: Option<&String>,
