@@ -1,4 +1,4 @@
-//! The catalog of logs: a state machine fed by a command log, the same on every core.
+//! The catalog of logs and accounts: a state machine fed by a command log, the same on every core.
 //!
 //! Shard 0 proposes a command, appends it to the catalog's partition, and once it is synced sends it to all cores,
 //! which [`Catalog::apply`] it in order. Nothing but the commands decides the state: no clock, no randomness, no
@@ -15,14 +15,17 @@ use std::ops::Bound;
 
 use pyralog_log::ids::{LogId, Timestamp};
 use pyralog_wire::config::ConfigError;
+use pyralog_wire::message::ChangeAccount;
 use pyralog_wire::name::{self, NameError};
 use pyralog_wire::{LogConfig, limits as wire};
 
 use crate::limits::{LOGS_MAX, PARTITIONS_TOTAL_MAX};
 
+mod accounts;
 mod saved;
 mod stored;
 
+pub use accounts::Accounts;
 pub(crate) use stored::is_new_name;
 pub use stored::{MalformedCommand, decode, encode};
 
@@ -57,6 +60,8 @@ pub enum Command {
         /// The log.
         id: LogId,
     },
+    /// Changes an account.
+    Account(ChangeAccount),
 }
 
 /// What a command did.
@@ -70,6 +75,8 @@ pub enum Applied {
     Extended(LogEntry),
     /// This log is gone.
     Deleted(LogEntry),
+    /// An account has changed.
+    Account,
 }
 
 /// Why a command changes nothing.
@@ -110,6 +117,8 @@ pub enum Refusal {
         /// What would need them in one.
         feature: &'static str,
     },
+    /// The change does not fit the accounts, for this reason.
+    Account(String),
     /// The node has as many logs as it may.
     TooManyLogs,
     /// The node would have more partitions than it may.
@@ -143,6 +152,7 @@ impl fmt::Display for Refusal {
                 formatter,
                 "the log was given more partitions, so a key may have records in two of them, and {feature} would be wrong: create another log with {feature} and copy the records"
             ),
+            Self::Account(reason) => formatter.write_str(reason),
             Self::TooManyLogs => {
                 write!(formatter, "there are {LOGS_MAX} logs already: delete some first")
             }
@@ -179,6 +189,7 @@ pub struct Catalog {
     names: BTreeMap<String, LogId>,
     /// Logs that were given more partitions: a key may have records in two of them.
     parted: BTreeSet<LogId>,
+    accounts: Accounts,
     next_id: u64,
     partitions: u64,
     version: u64,
@@ -190,6 +201,7 @@ impl Default for Catalog {
             logs: BTreeMap::new(),
             names: BTreeMap::new(),
             parted: BTreeSet::new(),
+            accounts: Accounts::default(),
             next_id: 1,
             partitions: 0,
             version: 0,
@@ -232,6 +244,10 @@ impl Catalog {
                 self.parted.remove(id);
                 Applied::Deleted(entry)
             }
+            Command::Account(change) => {
+                self.accounts.apply(change);
+                Applied::Account
+            }
         };
         assert_eq!(self.names.len(), self.logs.len(), "names and logs describe the same logs");
         Ok(applied)
@@ -247,6 +263,7 @@ impl Catalog {
             Command::Alter { id, config } => self.check_alter(*id, config),
             Command::AddPartitions { id, partitions } => self.check_add(*id, *partitions),
             Command::Delete { id } => self.known(*id).map(drop),
+            Command::Account(change) => self.accounts.check(change).map_err(Refusal::Account),
         }
     }
 
@@ -311,6 +328,12 @@ impl Catalog {
         let replaced = self.logs.insert(id, entry.clone());
         assert!(replaced.is_none(), "id {id} was dealt twice");
         Applied::Created(entry)
+    }
+
+    /// The users, roles and tokens.
+    #[must_use]
+    pub fn accounts(&self) -> &Accounts {
+        &self.accounts
     }
 
     /// Whether this id was dealt: there is such a log, or there was.

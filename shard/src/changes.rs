@@ -20,7 +20,7 @@ use std::rc::Rc;
 
 use pyralog_runtime::channel::{OnceSender, Receiver, bounded, oneshot};
 use pyralog_runtime::{Task, spawn_durable};
-use pyralog_wire::message::Deleted;
+use pyralog_wire::message::{AccountChanged, Deleted};
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, Request, Response};
 
 use crate::catalog::Applied;
@@ -107,6 +107,7 @@ async fn answer(shard: &Rc<Shard>, kind: Kind, applied: Applied) -> Result<Respo
     let entry = match applied {
         Applied::Created(entry) | Applied::Altered(entry) | Applied::Extended(entry) => entry,
         Applied::Deleted(entry) => return Ok(Response::DeleteLog(Deleted { id: entry.id })),
+        Applied::Account => return Ok(Response::ChangeAccount(AccountChanged {})),
     };
     let description = full_description(shard, &entry, false).await?;
     Ok(match kind {

@@ -11,6 +11,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use pyralog_wire::server::{
 };
 use pyralog_wire::{ErrorCode, ErrorReply, Kind};
 
+use crate::access::Visitor;
 use crate::config::ServerLimits;
 use crate::limits::SEND_STALL_MAX;
 use crate::links::Links;
@@ -57,6 +59,7 @@ pub(crate) enum Port {
 pub(crate) struct Connection {
     peer: Option<SocketAddr>,
     port: Port,
+    pub(crate) visitor: Rc<Visitor>,
     /// What the other node has proven, and those who know whose key that is.
     node: OnceCell<(Links, PeerKey)>,
     protocol: RefCell<Protocol>,
@@ -101,6 +104,7 @@ impl Connection {
         Self {
             peer,
             port,
+            visitor: Visitor::new("native", peer),
             node: OnceCell::new(),
             protocol: RefCell::new(Protocol { machine, outbox: Outbox::default() }),
             outgoing: Event::new(),
@@ -131,6 +135,18 @@ impl Connection {
         self.port == Port::Clients
             || matches!(kind, Kind::Ping | Kind::JoinCluster)
             || self.is_node()
+    }
+
+    /// Why the client may ask for nothing, if the server has accounts and the client none.
+    pub(crate) fn lacks_login(&self, shard: &Shard) -> Option<ErrorReply> {
+        (!self.is_node()).then(|| self.visitor.rights(shard).err()).flatten()
+    }
+
+    /// The same for a client that has had its time to log in.
+    pub(crate) fn is_late_for_login(&self, shard: &Shard, now: Monotonic) -> Option<ErrorReply> {
+        let since = self.accepted.max(shard.access.open_until.get());
+        let is_late = now.since(since) > shard.config.limits.handshake_timeout;
+        (is_late && self.port == Port::Clients).then(|| self.lacks_login(shard)).flatten()
     }
 
     /// The client's address, for the log.
@@ -357,6 +373,10 @@ impl Caller for Connection {
             Ok(false) if self.end.get() != End::Cut => Room::Full(self.relief()),
             Ok(false) | Err(_) => Room::Gone,
         }
+    }
+
+    fn visitor(&self) -> Option<&Rc<Visitor>> {
+        Some(&self.visitor)
     }
 
     /// Members come and go, so this may change.

@@ -55,7 +55,8 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
         }
         (Message::Thread(request), _) => threads::take(shard, *request),
         (Message::GaveUp(number), _) => threads::give_up(shard, number),
-        (Message::Forward(_) | Message::Ask { .. }, Origin::Outside) => {
+        (Message::Used(used), Origin::Shard(from)) => shard.access.meters.heard(from, used),
+        (Message::Forward(_) | Message::Ask { .. } | Message::Used(_), Origin::Outside) => {
             debug_assert!(false, "threads have requests of their own");
         }
     }

@@ -34,6 +34,7 @@ pub mod offline;
 pub mod ownership;
 
 mod accept;
+mod access;
 mod admin;
 mod boot;
 mod catalog_log;

@@ -119,6 +119,30 @@ declare_limits! {
     pub const PORT_RELEASE_STEP: Duration = Duration::from_millis(10), "ms";
     /// Refused connections that are told why at the same time; more are closed without a word.
     pub const REFUSING_AT_ONCE: usize = 64, "connections";
+    /// How long a wrong password waits for its answer, and the next try of that name from that address for its turn.
+    pub const LOGIN_PAUSE: Duration = Duration::from_millis(500), "ms";
+    /// How long a login waits for its turn; well within the time that a connection has to log in.
+    pub const LOGIN_WAIT: Duration = Duration::from_secs(3), "ms";
+    /// Pairs of name and address that a core tells apart when it pauses them.
+    pub const LOGIN_SLOTS: u16 = 4096, "slots";
+    /// Pause after a wrong plain password was hashed, which takes 5 to 10 ms: so wrong ones take under a tenth of a CPU.
+    pub const HASHING_REST: Duration = Duration::from_millis(100), "ms";
+    /// Bytes after which a page of accounts ends: with the largest account behind them it fits a body.
+    pub const ACCOUNT_PAGE_BYTES: usize = 512 << 10, "bytes";
+    /// A user may use at once what its quota allows in this time.
+    pub const QUOTA_BURST: Duration = Duration::from_secs(1), "ms";
+    /// How long a request waits for its quota before it is refused: clients of a cluster give a silent node up after a second.
+    pub const QUOTA_WAIT: Duration = Duration::from_millis(500), "ms";
+    /// How long the answer to a change waits for its record in the audit log.
+    pub const AUDIT_WAIT: Duration = Duration::from_secs(2), "ms";
+    /// Pause after the audit log has refused records.
+    pub const AUDIT_RETRY: Duration = Duration::from_millis(200), "ms";
+    /// Records of a core that wait for the audit log: about a megabyte.
+    pub const AUDIT_WAITING_MAX: usize = 4096, "records";
+    /// Equal logins and refusals within this time are one record and a count.
+    pub const AUDIT_NOTES_TIME: Duration = Duration::from_mins(1), "ms";
+    /// Different ones that a core writes in that time: a flood adds some hundred megabytes a day and core.
+    pub const AUDIT_NOTES_MAX: usize = 500, "records";
     /// How often connections are looked at: four times within the shortest of their deadlines, within these bounds.
     pub const WATCH_PERIOD: Duration = Duration::from_secs(1), "ms";
     /// The shortest of these periods, which tests with short deadlines use.

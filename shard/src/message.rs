@@ -23,6 +23,7 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorReply, Request, Response};
 
+use crate::access::quota::Usage;
 use crate::catalog::Catalog;
 use crate::changes::part::Part;
 use crate::cluster::Led;
@@ -57,6 +58,8 @@ pub(crate) enum Message {
     Thread(Box<ThreadRequest>),
     /// The thread wants no answer to its request with this number any more.
     GaveUp(u64),
+    /// These users, who have a quota, have used this on my core.
+    Used(Vec<(String, Usage)>),
 }
 
 /// Where a snapshot goes: to a thread that waits for it with a deadline.

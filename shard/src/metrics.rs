@@ -101,6 +101,14 @@ counters! {
     DifferingRecords = "replicas_differing_records",
     /// Records that share groups have given up after their last attempt.
     ShareRecordsGivenUp = "share_records_given_up",
+    /// Logins with a wrong name or password.
+    LoginsFailed = "logins_failed",
+    /// Requests refused because the account lacks a permission.
+    Denied = "requests_denied",
+    /// Times that a request has waited because its user was over the rate of a quota.
+    QuotaWaits = "quota_waits",
+    /// Records that could not be written to the audit log, and are in the server's own log instead.
+    AuditRecordsLost = "audit_records_lost",
 }
 
 const COUNTERS: usize = Counter::ALL.len();

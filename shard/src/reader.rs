@@ -7,8 +7,8 @@ use std::rc::Rc;
 
 use pyralog_runtime::net::ReadHalf;
 use pyralog_runtime::{time, yield_if_needed};
+use pyralog_wire::ErrorCode;
 use pyralog_wire::server::{Admitted, ServerStep};
-use pyralog_wire::{ErrorCode, Request};
 
 use crate::connection::{Connection, End, unless};
 use crate::limits::{APPEND_WAIT, LINGER, STOP_WAIT};
@@ -135,12 +135,10 @@ impl Reader {
                 ServerStep::Request { admitted, payload, consumed } => {
                     self.connection.note_partial(false);
                     let pending = self.pending(&admitted);
-                    match admitted.request {
-                        request if !self.connection.may_ask(request.kind()) => {
-                            pending.refuse(ErrorCode::NodesOnly);
-                        }
-                        Request::Append(append) => service::append(pending, append, payload).await,
-                        request => service::start(pending, request, payload),
+                    if self.connection.may_ask(admitted.request.kind()) {
+                        service::enter(pending, admitted.request, payload).await;
+                    } else {
+                        pending.refuse(ErrorCode::NodesOnly);
                     }
                     self.buffer.consume(consumed);
                 }
@@ -173,6 +171,11 @@ impl Reader {
     /// Makes room for a frame of `len` bytes and returns `len`. If the core has none to give, the request is refused,
     /// its payload will be skipped, and there may be something else to do.
     async fn grow(&mut self, len: usize) -> Option<usize> {
+        // A stranger takes none of the memory that others need.
+        if let Some(error) = self.connection.lacks_login(&self.shard) {
+            self.connection.fail(&error);
+            return None;
+        }
         let growth = ReceiveBuffer::growth(len);
         let taken =
             self.shard.wait_for(APPEND_WAIT, || self.shard.in_flight.try_take(growth)).await;

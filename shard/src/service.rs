@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! connection (reader) ----+                      +-> request::* -> PendingRequest::answer -> Caller
-//! another core (inbox) ---+-> start or append ->-+
+//! another core (inbox) ---+------> enter ------>-+
 //! thread (threads) -------+                      +-> the core that owns the partition
 //! ```
 //!
@@ -35,6 +35,7 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request};
 
+use crate::access::{self, Visitor};
 use crate::cluster::{self, Home};
 use crate::counters;
 use crate::kafka::coordinator;
@@ -43,7 +44,7 @@ use crate::links::Health;
 use crate::message::{Forward, Message, Replied};
 use crate::ownership::{self, CATALOG_SHARD};
 use crate::partitions::Owned;
-use crate::request::errors::unknown_partition;
+use crate::request::errors::{unknown_id, unknown_partition};
 use crate::request::{self, append::NoRoom};
 use crate::shard::{Phase, Shard};
 
@@ -109,7 +110,8 @@ impl<'r> Subject<'r> {
             | Request::CreateLogWith(_)
             | Request::AlterLog(_)
             | Request::AddPartitions(_)
-            | Request::DeleteLog(_) => Self::Catalog,
+            | Request::DeleteLog(_)
+            | Request::ChangeAccount(_) => Self::Catalog,
             Request::Consensus(_)
             | Request::ReportEpochs(_)
             | Request::DescribeCluster(_)
@@ -124,6 +126,9 @@ impl<'r> Subject<'r> {
             | Request::Ping(_)
             | Request::Stats(_)
             | Request::Health(_)
+            | Request::Login(_)
+            | Request::WhoAmI(_)
+            | Request::ListAccounts(_)
             | Request::Metadata(_)
             | Request::DescribeLog(_)
             | Request::ListLogs(_)
@@ -167,7 +172,7 @@ fn is_about_counters(request: &Request) -> bool {
     is_list || matches!(Subject::of(request), Subject::Counter(_))
 }
 
-/// Whether the node serves requests of this kind. Whether the caller may ask for it will be decided here, too.
+/// Whether the node serves requests of this kind.
 fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
     let text = match kind {
         Kind::CreateLog
@@ -212,9 +217,18 @@ pub(crate) fn busy(reason: &str) -> ErrorReply {
         .with_detail(ErrorDetail::RetryAfter { ms })
 }
 
+/// The way in for a request of a caller: it is [judged](access), and begun. Resolves when the caller may hand over its next one.
+pub(crate) async fn enter(pending: PendingRequest, request: Request, payload: &[u8]) {
+    let Some(pending) = access::admit(pending, &request, payload).await else { return };
+    match request {
+        Request::Append(batches) => append(pending, batches, payload).await,
+        request => start(pending, request, payload),
+    }
+}
+
 /// Takes the batches of an append, here or on the core that owns the partition. While there is no room for them it waits, and
 /// the caller with it, who feels that as backpressure; after [`APPEND_WAIT`] the answer is `Busy`.
-pub(crate) async fn append(mut pending: PendingRequest, append: Append, payload: &[u8]) {
+async fn append(mut pending: PendingRequest, append: Append, payload: &[u8]) {
     let shard = Rc::clone(pending.shard());
     let deadline = pending.started() + APPEND_WAIT;
     loop {
@@ -270,7 +284,7 @@ fn carry_out(
 }
 
 /// Starts to carry out any request but an append; the answer comes by itself.
-pub(crate) fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
+fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
     let shard = Rc::clone(pending.shard());
     match shard.locate(&pending, &request) {
         Location::Nowhere(error) => pending.refuse(error),
@@ -407,6 +421,10 @@ impl Caller for OtherCore {
         let outcome = outcome.map(|reply| reply.leave(shard));
         shard.post(self.0, Message::Replied(Replied { number, outcome }));
     }
+
+    fn visitor(&self) -> Option<&Rc<Visitor>> {
+        None
+    }
 }
 
 impl Shard {
@@ -513,8 +531,7 @@ impl Shard {
             if self.links.is_some() && !catalog.has_dealt(log) {
                 return Location::Later("the node has not heard of the log yet");
             }
-            let text = format!("no log has id {log}: it was deleted, or never created");
-            return Location::Nowhere(ErrorReply::new(ErrorCode::UnknownLog, text));
+            return Location::Nowhere(unknown_id(log));
         };
         if partition.get() >= entry.config.partitions {
             return Location::Nowhere(unknown_partition(entry, partition));

@@ -26,6 +26,7 @@ use pyralog_wire::message::{ConnectionLimits, Welcome};
 use pyralog_wire::server::ServerConfig as ProtocolConfig;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
+use crate::access::Access;
 use crate::admission::{Budget, Hold};
 use crate::catalog::Catalog;
 use crate::changes::Change;
@@ -92,6 +93,7 @@ pub(crate) struct Shard {
     /// Part of these, for readers that go on.
     pub(crate) ahead: Rc<ReadAhead>,
     pub(crate) catalog: RefCell<Catalog>,
+    pub(crate) access: Access,
     pub(crate) partitions: Partitions,
     pub(crate) ids: Ids,
     pub(crate) counters: Counters,
@@ -159,6 +161,7 @@ impl Shard {
             fetched: fetched.clone(),
             ahead: Rc::new(ReadAhead::new(fetched)),
             catalog: RefCell::default(),
+            access: Access::default(),
             partitions: Partitions::default(),
             ids: Ids::default(),
             counters: Counters::default(),

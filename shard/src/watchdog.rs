@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pyralog_runtime::time;
 
+use crate::access;
 use crate::connection::{End, Overdue};
 use crate::limits::{RECEIVE_SILENCE, WATCH_PERIOD, WATCH_PERIOD_MIN};
 use crate::metrics::Counter;
@@ -18,6 +19,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
     let period = (shortest / 4).clamp(WATCH_PERIOD_MIN, WATCH_PERIOD);
     while shard.phase() < Phase::Closed {
         time::sleep(period).await;
+        access::tick(&shard);
         look(&shard, period);
     }
 }
@@ -33,6 +35,12 @@ fn look(shard: &Shard, period: Duration) {
     // Ending one may end others' waiting, but changes the list only later, in their tasks.
     for connection in shard.connections.borrow().iter() {
         connection.shrink_if_silent(now, RECEIVE_SILENCE.max(period));
+        if connection.end() == End::Open
+            && let Some(error) = connection.is_late_for_login(shard, now)
+        {
+            shard.metrics.failed(None, error.number);
+            connection.fail(&error);
+        }
         let Some(overdue) = connection.overdue(now, limits) else { continue };
         if overdue == Overdue::Stalled {
             shard.metrics.add(Counter::ConnectionsFailed, 1);

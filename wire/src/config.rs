@@ -155,6 +155,12 @@ impl LogConfig {
             ..Self::default()
         }
     }
+
+    /// That of the audit log: signed, so that no change of it goes unnoticed.
+    #[must_use]
+    pub fn audit() -> Self {
+        Self { integrity: Integrity::Signed, segment_bytes: 16 << 20, ..Self::default() }
+    }
 }
 
 /// What the creator of a log says about it; `None` leaves a field to the settings of the server.

@@ -129,6 +129,9 @@ codes! {
     /// A correlation id of zero, which is kept for the connection. Closes.
     BadCorrelation = 109, Never,
         "the correlation id is 0, which is kept for errors of the connection";
+    /// The server has a certificate, and takes no plain text from other machines. Closes.
+    TlsRequired = 110, Never,
+        "the server takes only TLS from other machines: connect with its certificate authority";
 
     /// The kind is unknown to the server.
     UnknownKind = 200, Never,
@@ -160,6 +163,24 @@ codes! {
     /// Only nodes of the cluster may ask for this, over their own port.
     NodesOnly = 209, Never,
         "only nodes of the cluster may ask for this, over their own port";
+    /// The server has accounts, and the connection has not logged in, or its login has ended.
+    LoginRequired = 210, Never,
+        "the server has accounts: log in";
+    /// The name or the password is wrong, or the account has expired. It does not say which.
+    LoginFailed = 211, Never,
+        "wrong name or password, or the account has expired";
+    /// The account lacks a permission.
+    Denied = 212, Never,
+        "the account lacks a permission";
+    /// There is nothing to log in to: everything is allowed without.
+    NoAccounts = 213, Never,
+        "the server has no accounts: go on without a login";
+    /// The change does not fit the accounts that there are.
+    AccountRefused = 214, Never,
+        "the change does not fit the accounts that there are";
+    /// The user has as many connections or stored bytes as its quota allows.
+    OverQuota = 215, Never,
+        "the account has reached its quota: free something, or ask an admin for more";
 
     /// No log has this name or id.
     UnknownLog = 300, AfterRefresh,

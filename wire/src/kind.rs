@@ -37,6 +37,14 @@ kinds! {
     Stats = 3,
     /// What keeps the node from doing all that it should, and named numbers about it.
     Health = 4,
+    /// A step of logging in.
+    Login = 5,
+    /// What may this connection do?
+    WhoAmI = 6,
+    /// A page of the users, roles and tokens.
+    ListAccounts = 7,
+    /// Adds, changes or removes one of them.
+    ChangeAccount = 8,
     /// Appends the batches of the payload to a partition.
     Append = 16,
     /// Reads batches from a partition; may wait at the tail.

@@ -15,6 +15,7 @@
 //! - [`server`] and [`client`]: the two ends of a connection as machines.
 //! - [`service`]: the same requests from other threads of the server, without a connection.
 //! - [`positions`]: how consumer groups keep what they have read.
+//! - [`rights`] and [`scram`]: what an account may do, and how it proves its password.
 //! - [`limits`]: every maximum, and the fingerprint compared in the handshake.
 //!
 //! Both ends of a connection, with vectors for sockets:
@@ -72,6 +73,8 @@ pub mod message;
 pub mod name;
 pub mod positions;
 mod raw;
+pub mod rights;
+pub mod scram;
 pub mod server;
 pub mod service;
 

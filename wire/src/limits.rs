@@ -100,6 +100,28 @@ declare_limits! {
 }
 
 declare_limits! {
+    /// Limits of accounts. Clients do not compare them.
+    list ACCOUNTS;
+
+    /// Users, roles and tokens together: every core has all of them in memory.
+    pub const ACCOUNTS_MAX: usize = 10_000, "accounts";
+    /// Bytes of the name of a user or role, and of the label of a token: what a certificate's common name holds.
+    pub const ACCOUNT_NAME_BYTES_MAX: usize = 64, "bytes";
+    /// Grants of one user or role: a request looks through all that its account has.
+    pub const ACCOUNT_GRANTS_MAX: usize = 200, "grants";
+    /// Roles of one user: the grants of all of them, with the longest patterns, fit a body.
+    pub const ACCOUNT_ROLES_MAX: usize = 16, "roles";
+    /// Bytes of a password.
+    pub const PASSWORD_BYTES_MAX: usize = 1024, "bytes";
+    /// Bytes of a step of a login: a name twice and a password.
+    pub const LOGIN_BYTES_MAX: usize = 2048, "bytes";
+    /// Fewest rounds of PBKDF2, as RFC 7677 has it.
+    pub const SCRAM_ITERATIONS_MIN: u32 = 4096, "rounds";
+    /// Rounds of PBKDF2 for a new password: the most that Kafka allows. Its clients do them for every connection.
+    pub const SCRAM_ITERATIONS_MAX: u32 = 16_384, "rounds";
+}
+
+declare_limits! {
     /// Limits and defaults of one end, which Welcome tells where the other has to know.
     list LOCAL;
 
@@ -143,6 +165,9 @@ const _: () = assert!(
     LIST_PAGE_COUNTERS_MAX as usize * (COUNTER_NAME_BYTES_MAX + MESSAGE_BYTES_MAX + 128)
         <= BODY_BYTES_MAX as usize
 );
+const _: () = assert!(
+    (ACCOUNT_ROLES_MAX + 1) * ACCOUNT_GRANTS_MAX * (NAME_BYTES_MAX + 16) < BODY_BYTES_MAX as usize
+);
 const _: () = assert!(COUNTER_NAME_BYTES_MAX <= NAME_BYTES_MAX);
 const _: () = assert!(NAMES_PER_REQUEST_MAX * (NAME_BYTES_MAX + 8) <= BODY_BYTES_MAX as usize);
 const _: () = assert!(SEGMENT_BYTES_DEFAULT.is_multiple_of(SEGMENT_BYTES_UNIT));
@@ -154,7 +179,7 @@ const _: () = assert!(CREDIT_BYTES >= FRAME_BYTES_MAX as u64, "any one request f
 /// All limits of this crate, in the order in which they are printed: first those that peers share.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
-    SHARED.iter().chain(CLUSTER).chain(LOCAL).copied().collect()
+    SHARED.iter().chain(CLUSTER).chain(ACCOUNTS).chain(LOCAL).copied().collect()
 }
 
 /// Fingerprint of the limits that two peers must mean the same by: CRC32C over lines

@@ -5,6 +5,7 @@
 //! is read from its end and a longer struct would be misread. Messages of appends and fetches have
 //! a fixed size and no pointers.
 
+pub mod accounts;
 mod added;
 mod check;
 pub mod cluster;
@@ -21,6 +22,10 @@ pub mod proofs;
 pub mod scrub;
 pub mod usage;
 
+pub use accounts::{
+    Account, AccountChanged, AccountKind, AccountPage, ChangeAccount, ListAccounts, Login,
+    LoginStep, Mechanism, Quota, WhoAmI,
+};
 pub use cluster::{
     Beat, ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember,
     ClusterNode, CommitRecords, Consensus, ConsensusAnswered, DescribeCluster, DescribePartition,
@@ -61,6 +66,7 @@ use crate::access::{MalformedBody, read};
 use crate::error::{ErrorBody, ErrorReply};
 use crate::frame::{Correlation, EncodeError, FrameSpec, Head, encode};
 use crate::kind::Kind;
+use crate::rights::Rights;
 pub(crate) use added::Added;
 
 macro_rules! messages {
@@ -151,6 +157,10 @@ messages! {
     Ping => Ping, Pong;
     Stats => Stats, NodeStats;
     Health => Health, NodeHealth;
+    Login => Login, LoginStep;
+    WhoAmI => WhoAmI, Rights;
+    ListAccounts => ListAccounts, AccountPage;
+    ChangeAccount => ChangeAccount, AccountChanged;
     Append => Append, Appended;
     Fetch => Fetch, Fetched;
     FindOffset => FindOffset, OffsetFound;

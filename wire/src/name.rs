@@ -3,12 +3,12 @@
 //! 1 to 249 of `A-Z a-z 0-9 . _ -`, not beginning with `.` (hidden files, `..`). The same set as Kafka's topics, so that
 //! names pass the gateway.
 //!
-//! A few names are those of internal logs, which belong to the server: anybody may read them, nobody may alter, truncate or
-//! delete them. Clients create them when they first need them, except that of the catalog.
+//! A few names are those of internal logs, which belong to the server: nobody may alter, truncate or delete them. Clients
+//! create them when they first need them, except that of the catalog and the audit log.
 
 use core::fmt;
 
-use crate::limits::NAME_BYTES_MAX;
+use crate::limits::{ACCOUNT_NAME_BYTES_MAX, NAME_BYTES_MAX};
 
 /// The internal log with the positions of consumer groups. Whoever needs it first creates it; the server knows its
 /// configuration.
@@ -19,6 +19,15 @@ pub const VIEWS_LOG: &str = "_views";
 
 /// The internal log with the schemas of the schema registry, which is created in the same way.
 pub const SCHEMAS_LOG: &str = "_schemas";
+
+/// The internal log that says who did what. Only the server writes to it.
+pub const AUDIT_LOG: &str = "_audit";
+
+/// The name that a [`MachineLogin`](crate::scram::MachineLogin) is for. No account can have it.
+pub const MACHINE_ACCOUNT: &str = "+machine";
+
+/// Its file in the data directory.
+pub const MACHINE_FILE: &str = "machine-login";
 
 /// The name of the log that the catalog is kept in. Nobody can create it.
 const CATALOG_LOG: &str = "_catalog";
@@ -88,7 +97,7 @@ pub fn check(name: &str) -> Result<(), NameError> {
 /// Whether a name is that of an internal log.
 #[must_use]
 pub fn is_internal(name: &str) -> bool {
-    matches!(name, CATALOG_LOG | POSITIONS_LOG | SCHEMAS_LOG | VIEWS_LOG)
+    matches!(name, AUDIT_LOG | CATALOG_LOG | POSITIONS_LOG | SCHEMAS_LOG | VIEWS_LOG)
 }
 
 /// Whether a log may be created under a name.
@@ -133,6 +142,35 @@ pub fn check_part(part: &str) -> Result<(), NameError> {
         Some((at, character)) => Err(NameError::Character { character, at }),
         None => Ok(()),
     }
+}
+
+/// Whether an account may be called so: `A-Z a-z 0-9 . _ - @`, and for a token `+` and a label of the same.
+///
+/// # Errors
+/// The rule, for people.
+pub fn check_account(name: &str) -> Result<(), String> {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '@');
+    let fits = |part: &str| {
+        (1..=ACCOUNT_NAME_BYTES_MAX).contains(&part.len()) && part.chars().all(allowed)
+    };
+    if name.splitn(2, '+').all(fits) {
+        return Ok(());
+    }
+    Err(format!(
+        "the name of an account has 1 to {ACCOUNT_NAME_BYTES_MAX} of A-Z, a-z, 0-9, '.', '_', '-' and '@'"
+    ))
+}
+
+/// The user that an account belongs to: `bob` for the token `bob+ci`, and for `bob`.
+#[must_use]
+pub fn user_of(account: &str) -> &str {
+    account.split_once('+').map_or(account, |(user, _label)| user)
+}
+
+/// The name and the password in the text of a token, `bob+ci~SECRET`.
+#[must_use]
+pub fn split_token(token: &str) -> Option<(&str, &str)> {
+    token.trim().split_once('~').filter(|(name, _secret)| name.contains('+'))
 }
 
 #[cfg(test)]

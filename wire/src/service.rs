@@ -5,12 +5,14 @@
 //! never blocks the calling thread and any runtime can wait for the answer.
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::error::ErrorReply;
-use crate::message::{Request, Response};
+use crate::message::{Login, Request, Response};
 
 /// Everything that a client can ask of a node. Used as `Arc<dyn Service>`; calls may overlap.
 pub trait Service: Send + Sync + 'static {
@@ -23,6 +25,23 @@ pub trait Service: Send + Sync + 'static {
     /// Dropping the future gives up the answer: a fetch ends and frees what it held, whereas an append or another change may
     /// still be carried out.
     fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply;
+
+    /// The same service for somebody else: each call is judged by the guest's account. Calls of the service that a server hands out
+    /// are the server's own, and may do everything.
+    fn for_guest(&self, guest: Guest) -> Arc<dyn Service>;
+}
+
+/// Somebody for whom a thread asks.
+#[derive(Clone, Debug)]
+pub struct Guest {
+    /// The protocol, for the audit log.
+    pub protocol: &'static str,
+    /// Where the guest is.
+    pub peer: Option<SocketAddr>,
+    /// The name in a certificate that the thread has verified.
+    pub certified: Option<String>,
+    /// A name and a password, which count before the certificate.
+    pub login: Option<Login>,
 }
 
 /// The answer to a [`Service::call`], once it is there.

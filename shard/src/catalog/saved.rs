@@ -1,13 +1,15 @@
 //! The whole catalog as bytes: what nodes of a cluster hand each other instead of all commands since the beginning.
 //!
-//! Each log is stored as the command that would create it as it is now, so this knows no configuration of its own.
+//! Each log is stored as the command that would create it as it is now, so this knows no configuration of its own. Each account is
+//! stored as the command that would add it, in the place of a log with id 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use pyralog_log::ids::LogId;
+use pyralog_wire::message::ChangeAccount;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
-use super::{Catalog, Command, LogEntry, MalformedCommand, decode, encode};
+use super::{Accounts, Catalog, Command, LogEntry, MalformedCommand, decode, encode};
 
 #[derive(Archive, Serialize, Deserialize)]
 struct SavedCatalog {
@@ -34,7 +36,11 @@ impl Catalog {
             let creation = encode(&Command::Create { name, config, created })?;
             Ok(SavedLog { id: id.get(), is_parted: self.parted.contains(&id), creation })
         };
-        let logs = self.logs.values().map(saved).collect::<Result<_, MalformedCommand>>()?;
+        let accounts = self.accounts.save().map(|change| {
+            Ok(SavedLog { id: 0, is_parted: false, creation: encode(&Command::Account(change))? })
+        });
+        let logs = self.logs.values().map(saved).chain(accounts);
+        let logs = logs.collect::<Result<_, MalformedCommand>>()?;
         let saved = SavedCatalog { next_id: self.next_id, version: self.version, logs };
         rkyv::to_bytes::<rancor::Error>(&saved)
             .map(|bytes| bytes.to_vec())
@@ -49,10 +55,16 @@ impl Catalog {
         let saved = rkyv::from_bytes::<SavedCatalog, rancor::Error>(bytes)
             .map_err(MalformedCommand::Archive)?;
         let (mut logs, mut parted) = (BTreeMap::new(), BTreeSet::new());
+        let mut accounts = Accounts::default();
         for SavedLog { id, is_parted, creation } in saved.logs {
             let id = LogId::new(id);
-            let Command::Create { name, config, created } = decode(&creation)? else {
-                return Err(MalformedCommand::NotACreation);
+            let (name, config, created) = match decode(&creation)? {
+                Command::Create { name, config, created } => (name, config, created),
+                Command::Account(ChangeAccount::Add(account, verifier)) => {
+                    accounts.restore(account, verifier);
+                    continue;
+                }
+                _ => return Err(MalformedCommand::NotACreation),
             };
             if is_parted {
                 parted.insert(id);
@@ -62,6 +74,6 @@ impl Catalog {
         let names = logs.values().map(|entry| (entry.name.clone(), entry.id)).collect();
         let partitions = logs.values().map(|entry| u64::from(entry.config.partitions)).sum();
         let (next_id, version) = (saved.next_id, saved.version);
-        Ok(Self { logs, names, parted, next_id, partitions, version })
+        Ok(Self { logs, names, parted, accounts, next_id, partitions, version })
     }
 }

@@ -1,12 +1,13 @@
 //! How a command lies in the catalog's partition: the value of a record in a control batch.
 //!
 //! ```text
-//! 0 version u8 = 3 to 5 | 1.. rkyv archive of the command, unaligned, little-endian
+//! 0 version u8 = 3 to 6 | 1.. rkyv archive of the command, unaligned, little-endian
 //! ```
 //!
 //! Versions 4 and 5 are for the commands that earlier releases would refuse: they would then go on without them and deal
 //! other ids. Each command has the lowest version that is safe, so earlier releases can still open a data directory that has
-//! none of these.
+//! none of these. Version 6 is a change of an account, in the layout of the wire: a release that knows no accounts does not start on
+//! it, and so does not serve the logs to everybody.
 //!
 //! Enums are numbers of their own here, not those of a library or of the wire, so that neither can change what an old
 //! catalog means. Golden bytes are in the tests and stay for good.
@@ -25,8 +26,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::Command;
 
+/// The version of changes of accounts.
+const VERSION: u8 = 6;
 /// The version of logs whose names begin with `_` and that came after version 4.
-const VERSION: u8 = 5;
+const VERSION_WITH_NAMES: u8 = 5;
 /// The version of what came after version 3: more partitions, and the first internal logs. The archive is the same.
 const VERSION_WITH_GROWTH: u8 = 4;
 /// The version of all other commands. The archive is the same.
@@ -153,6 +156,10 @@ pub fn encode(command: &Command) -> Result<Vec<u8>, MalformedCommand> {
             StoredCommand::AddPartitions { id: id.get(), partitions: *partitions }
         }
         Command::Delete { id } => StoredCommand::Delete { id: id.get() },
+        Command::Account(change) => {
+            return rkyv::api::high::to_bytes_in::<_, rancor::Error>(change, vec![VERSION])
+                .map_err(MalformedCommand::Archive);
+        }
     };
     rkyv::api::high::to_bytes_in::<_, rancor::Error>(&stored, vec![version_of(command)])
         .map_err(MalformedCommand::Archive)
@@ -167,7 +174,7 @@ pub(crate) fn is_new_name(name: &str) -> bool {
 fn version_of(command: &Command) -> u8 {
     match command {
         Command::AddPartitions { .. } => VERSION_WITH_GROWTH,
-        Command::Create { name, .. } if is_new_name(name) => VERSION,
+        Command::Create { name, .. } if is_new_name(name) => VERSION_WITH_NAMES,
         Command::Create { name, .. } if name.starts_with('_') => VERSION_WITH_GROWTH,
         _ => VERSION_WITHOUT_GROWTH,
     }
@@ -182,7 +189,12 @@ pub fn decode(bytes: &[u8]) -> Result<Command, MalformedCommand> {
         return Err(MalformedCommand::UnknownVersion { found: None });
     };
     match *version {
-        VERSION | VERSION_WITH_GROWTH | VERSION_WITHOUT_GROWTH => read::<StoredConfig>(archive),
+        VERSION => rkyv::from_bytes::<_, rancor::Error>(archive)
+            .map(Command::Account)
+            .map_err(MalformedCommand::Archive),
+        VERSION_WITH_NAMES | VERSION_WITH_GROWTH | VERSION_WITHOUT_GROWTH => {
+            read::<StoredConfig>(archive)
+        }
         VERSION_WITHOUT_LIFE => read::<ConfigWithoutLife>(archive),
         VERSION_WITHOUT_KEYS => read::<ConfigWithoutKeys>(archive),
         other => Err(MalformedCommand::UnknownVersion { found: Some(other) }),

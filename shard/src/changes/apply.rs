@@ -226,6 +226,7 @@ pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members)
 async fn take_effect(shard: &Rc<Shard>, applied: &Applied) -> Vec<String> {
     match applied {
         Applied::Created(entry) => shard.open_logs(std::slice::from_ref(entry)).await,
+        Applied::Account => Vec::new(),
         Applied::Altered(entry) => shard.alter_log(entry).await,
         Applied::Extended(entry) => {
             let mut problems = shard.alter_log(entry).await;

@@ -21,6 +21,9 @@ use crate::space;
 /// The [`FEATURE_LEVEL`] from which on logs may have the names of [`is_new_name`].
 const LEVEL_OF_NEW_NAMES: u32 = 2;
 
+/// The [`FEATURE_LEVEL`] from which on nodes know accounts.
+const LEVEL_OF_ACCOUNTS: u32 = 4;
+
 /// The command that does what is asked for. Nothing has changed yet.
 ///
 /// # Errors
@@ -35,6 +38,10 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
         Request::AlterLog(alter) => alter_command(shard, alter)?,
         Request::AddPartitions(add) => add_command(shard, add)?,
         Request::DeleteLog(delete) => Command::Delete { id: entry_of(shard, &delete.name)?.id },
+        Request::ChangeAccount(change) => {
+            require_accounts(shard)?;
+            Command::Account(change.clone())
+        }
         other => {
             let text = format!("{} is no change of the catalog", other.kind());
             return Err(ErrorReply::new(ErrorCode::Internal, text));
@@ -52,7 +59,7 @@ fn entry_of(shard: &Shard, name: &str) -> Result<LogEntry, ErrorReply> {
 fn create_command(shard: &Shard, name: &str, mut config: LogConfig) -> Result<Command, ErrorReply> {
     let is_internal = name::is_internal(name);
     if is_internal {
-        config = LogConfig::internal();
+        config = if name == name::AUDIT_LOG { LogConfig::audit() } else { LogConfig::internal() };
     }
     if matches!(shard.config.data, DataConfig::MemoryOnly { .. }) {
         if is_internal {
@@ -104,7 +111,7 @@ async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorRepl
             let Some(config) = config else { return Ok(()) };
             space::require(shard, &config, partitions.saturating_sub(config.partitions)).await
         }
-        Command::Alter { .. } | Command::Delete { .. } => Ok(()),
+        Command::Alter { .. } | Command::Delete { .. } | Command::Account(_) => Ok(()),
     }
 }
 
@@ -170,6 +177,16 @@ fn require_release(shard: &Shard, name: &str) -> Result<(), ErrorReply> {
         "an older node of the cluster takes no log called {name}: upgrade it, or take another name"
     );
     Err(ErrorReply::new(ErrorCode::InvalidName, text))
+}
+
+/// Refuses accounts while a node of the cluster knows none.
+fn require_accounts(shard: &Shard) -> Result<(), ErrorReply> {
+    let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
+    if level >= LEVEL_OF_ACCOUNTS {
+        return Ok(());
+    }
+    let text = "an older node of the cluster knows no accounts: upgrade it first";
+    Err(ErrorReply::new(ErrorCode::AccountRefused, text))
 }
 
 /// Refuses more partitions than every node of the cluster takes: an older one would not have the log that the others have.

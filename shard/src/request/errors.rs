@@ -1,6 +1,6 @@
 //! What the log says, in the words of the protocol.
 
-use pyralog_log::ids::PartitionId;
+use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::partition::{AppendError, ReadError};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply};
 
@@ -68,6 +68,7 @@ pub(crate) fn refusal(refusal: &Refusal) -> ErrorReply {
         | Refusal::FewerPartitions { .. }
         | Refusal::KeysWouldPart { .. }
         | Refusal::KeysParted { .. } => ErrorCode::InvalidConfig,
+        Refusal::Account(_) => ErrorCode::AccountRefused,
         Refusal::NameTaken { .. } => ErrorCode::LogExists,
         Refusal::UnknownLog { .. } => ErrorCode::UnknownLog,
         Refusal::TooManyLogs | Refusal::TooManyPartitions { .. } => ErrorCode::TooManyLogs,
@@ -88,4 +89,10 @@ pub(crate) fn unknown_log(name: &str) -> ErrorReply {
         ErrorCode::UnknownLog,
         format!("there is no log {name}: create it, or list the logs"),
     )
+}
+
+/// No log has this id.
+pub(crate) fn unknown_id(log: LogId) -> ErrorReply {
+    let text = format!("no log has id {log}: it was deleted, or never created");
+    ErrorReply::new(ErrorCode::UnknownLog, text)
 }

@@ -11,12 +11,14 @@ use pyralog_wire::server::ServerConfig as ProtocolConfig;
 use pyralog_wire::{ErrorCode, Request};
 
 use super::{Caller, Outcome, PendingRequest};
+use crate::access::Visitor;
 use crate::shard::{Phase, Shard};
 
 #[derive(Debug)]
 struct Asking {
     sender: RefCell<Option<OnceSender<Outcome>>>,
     gave_up: Event,
+    visitor: Option<Rc<Visitor>>,
 }
 
 /// The answer to come. Dropping it gives the request up.
@@ -26,19 +28,29 @@ pub(crate) struct Asked {
     asking: Rc<Asking>,
 }
 
-/// Hands a request over, after the checks that one over a connection meets. Resolves when it was taken: appends to a partition are
-/// carried out in the order of these calls.
-pub(crate) async fn ask(shard: &Rc<Shard>, mut request: Request, payload: Vec<u8>) -> Asked {
+/// Hands a request of the server itself over, after the checks that one over a connection meets. Resolves when it was taken: appends
+/// to a partition are carried out in the order of these calls.
+pub(crate) async fn ask(shard: &Rc<Shard>, request: Request, payload: Vec<u8>) -> Asked {
+    ask_for(shard, None, request, payload).await
+}
+
+/// As [`ask`], and judged by the account of the visitor if there is one.
+pub(crate) async fn ask_for(
+    shard: &Rc<Shard>,
+    visitor: Option<Rc<Visitor>>,
+    mut request: Request,
+    payload: Vec<u8>,
+) -> Asked {
     let (sender, receiver) = oneshot();
-    let asking = Rc::new(Asking { sender: RefCell::new(Some(sender)), gave_up: Event::new() });
+    let sender = RefCell::new(Some(sender));
+    let asking = Rc::new(Asking { sender, gave_up: Event::new(), visitor });
     let caller = Rc::<Asking>::clone(&asking);
     let pending = PendingRequest::new(shard, caller, 0, request.kind());
     let admitted = request.admit(payload.len(), &ProtocolConfig::default().limits);
-    match (admitted, request) {
-        (Err(error), _) => pending.refuse(error),
-        _ if shard.phase() >= Phase::Quiet => pending.refuse(ErrorCode::ShuttingDown),
-        (Ok(()), Request::Append(append)) => super::append(pending, append, &payload).await,
-        (Ok(()), request) => super::start(pending, request, &payload),
+    match admitted {
+        Err(error) => pending.refuse(error),
+        Ok(()) if shard.phase() >= Phase::Quiet => pending.refuse(ErrorCode::ShuttingDown),
+        Ok(()) => super::enter(pending, request, &payload).await,
     }
     Asked { receiver, asking }
 }
@@ -65,6 +77,10 @@ impl Caller for Asking {
             // Err: the task has given up.
             sender.send(outcome).ok();
         }
+    }
+
+    fn visitor(&self) -> Option<&Rc<Visitor>> {
+        self.visitor.as_ref()
     }
 
     fn has_made_batches(&self) -> bool {

@@ -17,6 +17,7 @@ use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, Response};
 
 use super::busy;
+use crate::access::{self, Afterwards, Visitor};
 use crate::admission::Hold;
 use crate::connection::unless;
 use crate::kafka::bodies;
@@ -44,6 +45,9 @@ pub(crate) trait Caller: fmt::Debug {
     fn reads_any_body(&self) -> bool {
         self.is_node()
     }
+
+    /// The client for whom it asks; `None` if it asks for the server itself, or forwards what was judged.
+    fn visitor(&self) -> Option<&Rc<Visitor>>;
 
     /// Whether it is another node of the cluster.
     fn is_node(&self) -> bool {
@@ -165,6 +169,7 @@ pub(crate) struct PendingRequest {
     room: Option<Hold>,
     /// Bytes of records for which it was given room.
     granted: Cell<u32>,
+    pub(crate) afterwards: Afterwards,
 }
 
 impl PendingRequest {
@@ -182,6 +187,7 @@ impl PendingRequest {
             hold: None,
             room: None,
             granted: Cell::new(0),
+            afterwards: Afterwards::Nothing,
         }
     }
 
@@ -204,6 +210,11 @@ impl PendingRequest {
 
     pub(crate) fn is_from_node(&self) -> bool {
         self.is_from_node
+    }
+
+    /// The client that has asked, unless it is a node or the server itself.
+    pub(crate) fn visitor(&self) -> Option<&Rc<Visitor>> {
+        self.caller.visitor().filter(|_| !self.is_from_node)
     }
 
     pub(crate) fn has_made_batches(&self) -> bool {
@@ -286,6 +297,19 @@ impl PendingRequest {
 
     /// Answers, with records that the caller can read.
     pub(crate) fn answer(mut self, outcome: Outcome) {
+        let outcome = match (std::mem::take(&mut self.afterwards), self.caller.visitor()) {
+            (Afterwards::Deliver(log), Some(visitor)) => {
+                outcome.and_then(|reply| access::deliver(&self.shard, visitor, log, reply))
+            }
+            (Afterwards::Record(change), _) => {
+                let recording = async move {
+                    change.record(&self.shard, outcome.as_ref().err()).await;
+                    self.answer_once(outcome);
+                };
+                return spawn(recording).detach(); // holds its request
+            }
+            _ => outcome,
+        };
         let reads_all = || self.was_forwarded || self.caller.reads_any_body();
         match outcome {
             Ok(reply) if bodies::are_in(&reply) && !reads_all() => {

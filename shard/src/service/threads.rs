@@ -13,11 +13,12 @@ use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::mesh::{Outside, Refused};
 use pyralog_runtime::spawn;
 use pyralog_wire::server::ServerConfig as ProtocolConfig;
-use pyralog_wire::service::{PendingReply, Service, ServiceReply};
+use pyralog_wire::service::{Guest, PendingReply, Service, ServiceReply};
 use pyralog_wire::{ErrorCode, ErrorReply, Request};
 use tokio::sync::oneshot;
 
 use super::{Caller, Outcome, PendingRequest, Subject, busy};
+use crate::access::{self, Visitor};
 use crate::limits::{THREAD_APPEND_BYTES_MAX, THREAD_REQUESTS_MAX};
 use crate::message::Message;
 use crate::ownership::CATALOG_SHARD;
@@ -29,13 +30,16 @@ type ThreadOutcome = Result<ServiceReply, ErrorReply>;
 #[derive(Debug)]
 pub(crate) struct ThreadService {
     cores: Outside<Message>,
-    next: AtomicU64,
     under_way: Arc<UnderWay>,
+    /// For whom it asks, if not for the server itself.
+    guest: Option<Arc<Guest>>,
 }
 
 /// What all threads have under way.
 #[derive(Debug, Default)]
 struct UnderWay {
+    /// The number of the next request.
+    next: AtomicU64,
     requests: AtomicUsize,
     append_bytes: AtomicUsize,
 }
@@ -56,6 +60,7 @@ pub(crate) struct ThreadRequest {
     payload: Vec<u8>,
     sender: oneshot::Sender<ThreadOutcome>,
     share: Share,
+    guest: Option<Arc<Guest>>,
 }
 
 /// A thread that waits for the answer to one request.
@@ -63,6 +68,7 @@ pub(crate) struct ThreadRequest {
 pub(crate) struct Thread {
     sender: RefCell<Option<oneshot::Sender<ThreadOutcome>>>,
     gave_up: Event,
+    visitor: Option<Rc<Visitor>>,
     _share: Share,
 }
 
@@ -85,7 +91,7 @@ impl Drop for Share {
 
 impl ThreadService {
     pub(crate) fn new(cores: Outside<Message>) -> Self {
-        Self { cores, next: AtomicU64::new(0), under_way: Arc::default() }
+        Self { cores, under_way: Arc::default(), guest: None }
     }
 
     /// Sends a request to its core, after the checks that one over a connection meets.
@@ -95,9 +101,10 @@ impl ThreadService {
         let share = share.ok_or_else(|| busy("other programs have as much under way as may be"))?;
         // Shard 0 is the first to know of a new log.
         let owner = Subject::of(&request).owner(self.cores.shards()).unwrap_or(CATALOG_SHARD);
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.under_way.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
-        let message = ThreadRequest { number, request, payload, sender, share };
+        let guest = self.guest.clone();
+        let message = ThreadRequest { number, request, payload, sender, share, guest };
         match self.cores.post(owner, Message::Thread(Box::new(message))) {
             Ok(()) => Ok(Sent { cores: self.cores.clone(), owner, number, receiver }),
             Err(Refused::Full(_)) => Err(busy("the core that owns it is behind")),
@@ -113,6 +120,11 @@ impl Service for ThreadService {
             // Err: the core has ended.
             (&mut sent?.receiver).await.unwrap_or_else(|_ended| Err(ErrorCode::ShuttingDown.into()))
         })
+    }
+
+    fn for_guest(&self, guest: Guest) -> Arc<dyn Service> {
+        let (cores, under_way) = (self.cores.clone(), Arc::clone(&self.under_way));
+        Arc::new(Self { cores, under_way, guest: Some(Arc::new(guest)) })
     }
 }
 
@@ -136,17 +148,26 @@ impl Drop for Sent {
 
 /// Takes a request of a thread.
 pub(crate) fn take(shard: &Rc<Shard>, request: ThreadRequest) {
-    let ThreadRequest { number, request, payload, sender, share } = request;
-    let thread =
-        Thread { sender: RefCell::new(Some(sender)), gave_up: Event::new(), _share: share };
-    let thread = Rc::new(thread);
+    let ThreadRequest { number, request, payload, sender, share, guest } = request;
+    let visitor = guest.as_ref().map(|guest| Visitor::new(guest.protocol, guest.peer));
+    let sender = RefCell::new(Some(sender));
+    let thread = Rc::new(Thread { sender, gave_up: Event::new(), visitor, _share: share });
     shard.threads.borrow_mut().insert(number, Rc::clone(&thread));
     let pending = PendingRequest::new(shard, thread, number, request.kind());
     if shard.phase() >= Phase::Quiet {
         return pending.refuse(ErrorCode::ShuttingDown);
     }
-    let Request::Append(append) = request else { return super::start(pending, request, &payload) };
-    spawn(async move { super::append(pending, append, &payload).await }).detach(); // holds its request
+    let entering = async move {
+        let greeted = match (&guest, pending.visitor()) {
+            (Some(guest), Some(visitor)) => access::greet(pending.shard(), visitor, guest).await,
+            _ => Ok(()),
+        };
+        match greeted {
+            Ok(()) => super::enter(pending, request, &payload).await,
+            Err(error) => pending.refuse(error),
+        }
+    };
+    spawn(entering).detach(); // holds its request
 }
 
 /// A thread has given a request up.
@@ -175,6 +196,10 @@ impl Caller for Thread {
             // Err: the thread has given up.
             sender.send(outcome).ok();
         }
+    }
+
+    fn visitor(&self) -> Option<&Rc<Visitor>> {
+        self.visitor.as_ref()
     }
 
     fn is_leaving(&self) -> bool {

@@ -31,8 +31,8 @@ use crate::ids::{IdConfig, Ids, Timestamps};
 use crate::record::Record;
 use crate::tree::{TreeNodes, TreeState};
 use crate::{
-    Acks, FetchedBatch, LatestRecord, ProducerStats, ReadLevel, RecordMetadata, ServerInfo,
-    SessionToken, Stored,
+    Account, Acks, ChangeAccount, FetchedBatch, LatestRecord, ProducerStats, ReadLevel,
+    RecordMetadata, Rights, Security, ServerInfo, SessionToken, Stored, Verifier,
 };
 
 /// The background thread.
@@ -214,6 +214,9 @@ waits! { Client(&self) {
     join_cluster(token: &str, node: ClusterNode) -> ClusterJoined;
     change_member(node: u64, change: MemberChange) -> ClusterDescription;
     renew_token() -> ();
+    rights() -> Rights;
+    accounts() -> Vec<Account>;
+    change_account(change: ChangeAccount) -> ();
 } }
 tells! { Client(&self) {
     server() -> ServerInfo;
@@ -229,9 +232,27 @@ impl Client {
         addresses: impl IntoIterator<Item = A>,
         config: ClientConfig,
     ) -> Result<Self, ClientError> {
+        Self::connect_with(addresses, config, Security::default())
+    }
+
+    /// See [`crate::Client::connect_with`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn connect_with<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+        config: ClientConfig,
+        security: Security,
+    ) -> Result<Self, ClientError> {
         let engine = Engine::start()?;
-        let inner = engine.wait(crate::Client::connect(addresses, config))?;
+        let inner = engine.wait(crate::Client::connect_with(addresses, config, security))?;
         Ok(Self { inner, engine })
+    }
+
+    /// See [`crate::Client::verifier`].
+    #[must_use]
+    pub fn verifier(&self, password: &str) -> Box<Verifier> {
+        self.inner.verifier(password)
     }
 
     /// See [`crate::Client::with_acks`].
@@ -482,8 +503,20 @@ impl IdSource {
         addresses: impl IntoIterator<Item = A>,
         config: IdConfig,
     ) -> Result<Self, ClientError> {
+        Self::connect_with(addresses, config, Security::default())
+    }
+
+    /// See [`crate::IdSource::connect_with`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn connect_with<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+        config: IdConfig,
+        security: Security,
+    ) -> Result<Self, ClientError> {
         let engine = Engine::start()?;
-        let inner = engine.wait(crate::IdSource::connect(addresses, config))?;
+        let inner = engine.wait(crate::IdSource::connect_with(addresses, config, security))?;
         Ok(Self { inner, engine })
     }
 

@@ -24,6 +24,7 @@ use crate::hub::{Hub, ServerInfo, Welcomed};
 use crate::limits::ADDRESSES_MAX;
 use crate::producer::Producer;
 use crate::read_level::{Nearest, Terms};
+use crate::security::Security;
 use crate::verify::Verification;
 
 /// A client of a cluster: cheap to clone, to be shared by all tasks of a program.
@@ -78,8 +79,20 @@ impl Client {
         addresses: impl IntoIterator<Item = A>,
         config: ClientConfig,
     ) -> Result<Self, ClientError> {
+        Self::connect_with(addresses, config, Security::default()).await
+    }
+
+    /// As [`Client::connect`], to a server with accounts.
+    ///
+    /// # Errors
+    /// As there; [`ErrorCode::LoginFailed`].
+    pub async fn connect_with<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+        config: ClientConfig,
+        security: Security,
+    ) -> Result<Self, ClientError> {
         let addresses = addresses.into_iter().map(Into::into).collect();
-        Self::connect_on(Tokio::host(), addresses, config).await
+        Self::connect_on(Tokio::host(security), addresses, config).await
     }
 
     /// The same in any surroundings.

@@ -23,6 +23,7 @@ use crate::config::ClientConfig;
 use crate::directory::{ClusterId, Target};
 use crate::error::ClientError;
 use crate::exchange::{Answered, Fate};
+use crate::security::Security;
 
 mod staggered;
 mod tokio_host;
@@ -58,6 +59,11 @@ pub trait Host: fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
 
     /// Connects to `host:port`.
     fn dial(&self, address: &str) -> Dialling;
+
+    /// How connections say who they are.
+    fn security(&self) -> Option<&Security> {
+        None
+    }
 
     /// A request is handed to a connection. The listener, if there is one, learns what becomes of it.
     fn asked(&self, _question: Question<'_>) -> Option<Listener> {

@@ -28,6 +28,7 @@ use crate::limits::{
     ID_LOW_WATER_DEFAULT, ID_STOCK_BLOCKS_MAX, ID_WAIT_DEFAULT, IDS_PER_CALL_MAX,
     LEASE_TIMEOUT_DEFAULT,
 };
+use crate::security::Security;
 
 mod task;
 
@@ -217,13 +218,25 @@ impl IdSource {
         addresses: impl IntoIterator<Item = A>,
         config: IdConfig,
     ) -> Result<Self, ClientError> {
+        Self::connect_with(addresses, config, Security::default()).await
+    }
+
+    /// As [`IdSource::connect`], to servers with accounts.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn connect_with<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+        config: IdConfig,
+        security: Security,
+    ) -> Result<Self, ClientError> {
         config.check()?;
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
         if !(1..=ADDRESSES_MAX).contains(&addresses.len()) {
             let problem = format!("give 1 to {ADDRESSES_MAX} addresses, as `host:port`");
             return Err(ClientError::config("addresses", problem));
         }
-        let shared = Arc::new(Shared::new(Tokio::host()));
+        let shared = Arc::new(Shared::new(Tokio::host(security)));
         let (nudge, nudges) = mpsc::channel(1);
         let (asks, asked) = mpsc::channel(FRESH_LEASES_MAX);
         let (troubles, trouble) = watch::channel(Trouble::default());

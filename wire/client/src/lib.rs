@@ -43,6 +43,7 @@ pub mod stage;
 pub mod verifying;
 pub mod window;
 
+mod accounts;
 mod ask;
 mod client;
 mod cluster;
@@ -70,6 +71,7 @@ mod read_level;
 mod receive;
 mod record;
 mod scrub;
+mod security;
 mod session_token;
 mod slot;
 mod stored;
@@ -97,6 +99,7 @@ pub use partitioner::{Partitioner, partition_of_key};
 pub use producer::Producer;
 pub use read_level::ReadLevel;
 pub use record::Record;
+pub use security::Security;
 pub use session_token::SessionToken;
 pub use stored::{Stored, StoredBatches, StoredReader};
 pub use tree::{TreeNodes, TreeState};
@@ -108,13 +111,16 @@ pub use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
 pub use pyralog_formats::proof::PublicKey;
 pub use pyralog_formats::scarab::{ScarabId, Slot, Tick};
 pub use pyralog_wire::message::{
-    ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember, ClusterNode, CompactionInfo,
-    CounterConfig, CounterInfo, CounterMode, DamagedRange, EpochBegan, Gauge, LogDescription,
-    LogReplicas, LogRoute, MemberChange, MemberHealth, MemberState, NodeHealth, NodeStats,
-    OffsetFound, PartitionDescription, PartitionInfo, PartitionReplicas, PartitionUsage,
-    ReplicaDescription, ReplicaStatus, Scrubbed, ShardAddress, ShardStats, StoreInfo, TreeInfo,
+    Account, AccountKind, ChangeAccount, ClusterDescription, ClusterGroup, ClusterJoined,
+    ClusterMember, ClusterNode, CompactionInfo, CounterConfig, CounterInfo, CounterMode,
+    DamagedRange, EpochBegan, Gauge, LogDescription, LogReplicas, LogRoute, MemberChange,
+    MemberHealth, MemberState, NodeHealth, NodeStats, OffsetFound, PartitionDescription,
+    PartitionInfo, PartitionReplicas, PartitionUsage, Quota, ReplicaDescription, ReplicaStatus,
+    Scrubbed, ShardAddress, ShardStats, StoreInfo, TreeInfo,
 };
-pub use pyralog_wire::name::{VIEWS_LOG, is_internal};
+pub use pyralog_wire::name::{AUDIT_LOG, VIEWS_LOG, is_internal};
+pub use pyralog_wire::rights::{Grant, Permission, Rights, Scope};
+pub use pyralog_wire::scram::Verifier;
 pub use pyralog_wire::{
     Compaction, ErrorCode, ErrorDetail, ErrorReply, Integrity, LogChanges, LogConfig, LogOptions,
     LogStorage, Retention, Retry,

@@ -31,6 +31,7 @@ use crate::error::ClientError;
 use crate::exchange::{self, Answered, Exchange, Fate, Got, Refused};
 use crate::host::{Host, Job, Listener, Question, Stream};
 use crate::limits::LINK_QUEUE_REQUESTS_MAX;
+use crate::security;
 
 /// Slices of one vectored write.
 const SLICES: usize = 16;
@@ -212,7 +213,7 @@ pub(crate) async fn dial(host: &dyn Host, address: &str) -> Result<Box<dyn Strea
     host.dial(address).await.map_err(refused)
 }
 
-/// Greets over a connection to `address` and starts its task.
+/// Greets over a connection to `address`, starts its task and logs in.
 ///
 /// # Errors
 /// If no agreement was reached. No time limit: the caller's.
@@ -249,6 +250,7 @@ pub(crate) async fn greet(
         is_detour: false,
     };
     host.spawn(Box::pin(task.run(third, has_others)));
+    Box::pin(security::log_in(&**host, &link)).await?;
     Ok((link, welcome))
 }
 
@@ -442,7 +444,7 @@ mod tests {
     fn a_link_that_is_being_reset_is_closed_to_everybody_else() {
         let (queue, _requests) = mpsc::channel(1);
         let (reset, _resets) = mpsc::channel(1);
-        let host = crate::host::Tokio::host();
+        let host = crate::host::Tokio::host(crate::Security::default());
         let (cluster, fell_silent) = (ClusterId(1), Arc::default());
         let link = Link { host, cluster, queue, reset, shard: 0, fell_silent, is_detour: false };
         let other = link.clone();

@@ -8,8 +8,9 @@ use crate::error::{ErrorCode, ErrorReply};
 use crate::kind::Kind;
 use crate::limits::{
     CLIENT_TEXT_BYTES_MAX, COUNTER_NAME_BYTES_MAX, IDS_PER_REQUEST_MAX, LIST_PAGE_COUNTERS_MAX,
-    LIST_PAGE_LOGS_MAX, NAMES_PER_REQUEST_MAX, NODE_SHARDS_MAX, NODE_TEXT_BYTES_MAX,
-    NUMBERS_PER_REQUEST_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, REPLICAS_MAX,
+    LIST_PAGE_LOGS_MAX, LOGIN_BYTES_MAX, NAMES_PER_REQUEST_MAX, NODE_SHARDS_MAX,
+    NODE_TEXT_BYTES_MAX, NUMBERS_PER_REQUEST_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX,
+    REPLICAS_MAX,
 };
 use crate::message::{
     ClusterNode, ConnectionLimits, CopyTree, EpochBegan, Fetch, FetchFrom, FollowLeader,
@@ -63,6 +64,8 @@ impl Request {
             Self::Ping(_)
             | Self::Stats(_)
             | Self::Health(_)
+            | Self::WhoAmI(_)
+            | Self::ListAccounts(_)
             | Self::Append(_)
             | Self::FindOffset(_)
             | Self::FindReplicas(_)
@@ -86,6 +89,10 @@ impl Request {
             Self::ReadTree(ReadTree { count, .. }) | Self::CopyTree(CopyTree { count, .. }) => {
                 in_range("count", (*count).into(), 1, MERKLE_NODES_READ_MAX as u64)
             }
+            Self::Login(login) => {
+                in_range("bytes of message", login.message.len() as u64, 1, LOGIN_BYTES_MAX as u64)
+            }
+            Self::ChangeAccount(change) => change.check(),
             Self::Fetch(fetch) => fetch.check(),
             Self::GroupHeartbeat(heartbeat) => heartbeat.check(),
             Self::Metadata(metadata) => names(&metadata.names),

@@ -70,7 +70,7 @@ mod tests {
 
     fn run(attempts: Vec<Attempt<Outcome>>) -> Result<(usize, char), Vec<char>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        runtime.block_on(staggered(&*Tokio::host(), attempts))
+        runtime.block_on(staggered(&*Tokio::host(crate::Security::default()), attempts))
     }
 
     fn silent() -> Outcome {

@@ -15,16 +15,18 @@ use tokio::time::Instant;
 
 use super::{Dialling, Host, Job, Stream, staggered};
 use crate::limits::{ADDRESS_ALONE, RECEIVE_BYTES};
+use crate::security::Security;
 
 /// The runtime that the client was made in.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Tokio {
     began: Instant,
+    security: Security,
 }
 
 impl Tokio {
-    pub(crate) fn host() -> Arc<dyn Host> {
-        Arc::new(Self { began: Instant::now() })
+    pub(crate) fn host(security: Security) -> Arc<dyn Host> {
+        Arc::new(Self { began: Instant::now(), security })
     }
 }
 
@@ -52,9 +54,13 @@ impl Host for Tokio {
         RandomState::new().hash_one(0_u64)
     }
 
+    fn security(&self) -> Option<&Security> {
+        Some(&self.security)
+    }
+
     /// If the host has several addresses, each silent one delays the next by [`ADDRESS_ALONE`] only.
     fn dial(&self, address: &str) -> Dialling {
-        let (host, address) = (*self, address.to_owned());
+        let (host, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
             let found = tokio::net::lookup_host(address).await?;
             let stream = dial_any(&host, alternating(found.collect())).await?;
@@ -126,7 +132,7 @@ mod tests {
 
     #[test]
     fn entropy_does_not_repeat() {
-        let host = Tokio::host();
+        let host = Tokio::host(crate::Security::default());
         let mut seen: Vec<u64> = (0..1000).map(|_| host.entropy()).collect();
         seen.sort_unstable();
         seen.dedup();

@@ -1,0 +1,223 @@
+//! Checking passwords, by SCRAM or as they are, and making wrong ones slow.
+//!
+//! After a wrong password the same name from the same address is not checked for [`LOGIN_PAUSE`], on whatever connection to this core.
+//! The right password waits too, or a fast answer would tell it. A name without an account takes the same way and the same time.
+//!
+//! SCRAM costs the server a few hashes. A plain password costs milliseconds, so a thread of the pool checks it, one at a time, and the
+//! core remembers a keyed hash of the right ones: HTTP sends its password with every request.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use pyralog_runtime::channel::Turns;
+use pyralog_runtime::time::{self, Monotonic};
+use pyralog_runtime::{file, rng, spawn_blocking};
+use pyralog_wire::message::{Login, LoginStep, Mechanism};
+use pyralog_wire::name::{MACHINE_ACCOUNT, MACHINE_FILE};
+use pyralog_wire::scram::{Hash, MachineLogin, Random, ServerExchange, Verifier};
+use pyralog_wire::{ErrorCode, ErrorReply};
+
+use super::audit;
+use super::visitor::{Proof, Visitor};
+use crate::config::DataConfig;
+use crate::limits::{HASHING_REST, LOGIN_PAUSE, LOGIN_SLOTS, LOGIN_WAIT};
+use crate::metrics::Counter;
+use crate::service::busy;
+use crate::shard::Shard;
+
+/// What a core remembers of logins.
+#[derive(Debug, Default)]
+pub(super) struct Logins {
+    /// Until when a slot is paused. Addresses and names share [`LOGIN_SLOTS`], so that nobody can fill the memory.
+    paused: RefCell<BTreeMap<u16, Monotonic>>,
+    /// Of each account, the fingerprint of its salt and right password.
+    right: RefCell<BTreeMap<String, Fingerprint>>,
+    hashing: Turns,
+    key: OnceCell<Secret>,
+}
+
+/// Compares in constant time.
+type Fingerprint = blake3::Hash;
+
+struct Secret([u8; 32]);
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Secret")
+    }
+}
+
+/// One try of one name.
+struct Attempt<'a> {
+    shard: &'a Rc<Shard>,
+    visitor: &'a Visitor,
+    name: &'a str,
+    slot: u16,
+    deadline: Monotonic,
+}
+
+/// Takes the next step of a visitor's login.
+pub(super) async fn step(
+    shard: &Rc<Shard>,
+    visitor: &Visitor,
+    login: &Login,
+) -> Result<LoginStep, ErrorReply> {
+    if shard.catalog.borrow().accounts().are_open() {
+        return Err(ErrorCode::NoAccounts.into());
+    }
+    let malformed = || {
+        let text = format!("this is no message of {}", login.mechanism.name());
+        ErrorReply::new(ErrorCode::LoginFailed, text)
+    };
+    let hash = match (login.mechanism, visitor.exchange.take()) {
+        (Mechanism::Plain, _) => {
+            let (name, password) = read_plain(&login.message).ok_or_else(malformed)?;
+            let attempt = Attempt::new(shard, visitor, name);
+            let verifier = attempt.verifier()?;
+            let reply = attempt.fits(&verifier, password).await?.then(Vec::new);
+            return attempt.end(Proof::Password(name.to_owned(), verifier.salt), reply).await;
+        }
+        (_, Some(begun)) => {
+            let (exchange, verifier) = *begun;
+            let attempt = Attempt::new(shard, visitor, exchange.name());
+            let proof = match attempt.machine().await {
+                Some(login) if login.verifier == verifier => Proof::Machine(login.expires),
+                _ => Proof::Password(exchange.name().to_owned(), verifier.salt),
+            };
+            attempt.turn().await?;
+            return attempt.end(proof, exchange.finish(&verifier, &login.message)).await;
+        }
+        (Mechanism::ScramSha256, None) => Hash::Sha256,
+        (Mechanism::ScramSha512, None) => Hash::Sha512,
+    };
+    let mut exchange = ServerExchange::begin(hash, &login.message).ok_or_else(malformed)?;
+    let attempt = Attempt::new(shard, visitor, exchange.name());
+    let verifier = match attempt.machine().await {
+        Some(login) => login.verifier,
+        None => attempt.verifier()?,
+    };
+    let message = exchange.challenge(&verifier, random());
+    visitor.exchange.replace(Some(Box::new((exchange, verifier))));
+    Ok(LoginStep { message, is_done: false })
+}
+
+impl<'a> Attempt<'a> {
+    fn new(shard: &'a Rc<Shard>, visitor: &'a Visitor, name: &'a str) -> Self {
+        let address = visitor.peer.map(|peer| peer.ip().to_string()).unwrap_or_default();
+        let drawn = shard.access.logins.fingerprint(address.as_bytes(), name.as_bytes());
+        let slot = u16::from_le_bytes([drawn.as_bytes()[0], drawn.as_bytes()[1]]) % LOGIN_SLOTS;
+        Self { shard, visitor, name, slot, deadline: time::now() + LOGIN_WAIT }
+    }
+
+    fn verifier(&self) -> Result<Verifier, ErrorReply> {
+        let verifier = self.shard.catalog.borrow().accounts().verifier(self.name);
+        verifier.ok_or_else(|| ErrorCode::NoAccounts.into())
+    }
+
+    /// What `pyralog user recover` has just put into the data directory, if this is that command.
+    async fn machine(&self) -> Option<MachineLogin> {
+        let DataConfig::Dir(data) = &self.shard.config.data else { return None };
+        if self.name != MACHINE_ACCOUNT || !self.visitor.is_local() {
+            return None;
+        }
+        let path = data.join(MACHINE_FILE);
+        let read = spawn_blocking(move || file::blocking::read_start(&path, 1024)).await;
+        // Err: there is no such file, so the name is wrong like any other.
+        let login = MachineLogin::decode(&read.ok()?.ok()?)?;
+        (self.shard.wall() < login.expires).then_some(login)
+    }
+
+    fn paused_until(&self) -> Option<Monotonic> {
+        let paused = self.shard.access.logins.paused.borrow();
+        paused.get(&self.slot).copied().filter(|until| *until > time::now())
+    }
+
+    /// Waits until the slot is not paused.
+    async fn turn(&self) -> Result<(), ErrorReply> {
+        while let Some(until) = self.paused_until() {
+            if until > self.deadline {
+                return Err(busy("there were many wrong passwords for this name"));
+            }
+            time::sleep_until(until).await;
+        }
+        Ok(())
+    }
+
+    /// Whether a plain password is right.
+    async fn fits(&self, verifier: &Verifier, password: &[u8]) -> Result<bool, ErrorReply> {
+        let logins = &self.shard.access.logins;
+        let fingerprint = logins.fingerprint(&verifier.salt, password);
+        let known = || logins.right.borrow().get(self.name).copied();
+        self.turn().await?;
+        match known() {
+            Some(right) if right == fingerprint => return Ok(true),
+            // At once, or many tries could ask the memory while this one is checked.
+            Some(_) => self.pause(),
+            None => {}
+        }
+        let hashing = time::timeout_at(self.deadline, logins.hashing.take()).await;
+        let _hashing = hashing.map_err(|_elapsed| busy("many passwords wait to be checked"))?;
+        if known() == Some(fingerprint) {
+            return Ok(true);
+        }
+        let (verifier, password) = (verifier.clone(), password.to_vec());
+        let fits = spawn_blocking(move || verifier.fits(&password)).await;
+        let fits = fits.map_err(|_panicked| ErrorCode::Internal)?;
+        if fits {
+            let catalog = self.shard.catalog.borrow();
+            let mut right = logins.right.borrow_mut();
+            right.retain(|name, _| catalog.accounts().get(name).is_some());
+            right.insert(self.name.to_owned(), fingerprint);
+        } else {
+            self.pause();
+            time::sleep(HASHING_REST).await;
+        }
+        Ok(fits)
+    }
+
+    fn pause(&self) {
+        self.shard.access.logins.paused.borrow_mut().insert(self.slot, time::now() + LOGIN_PAUSE);
+    }
+
+    /// Ends the login: with the server's last message if the password was right.
+    async fn end(&self, proof: Proof, reply: Option<Vec<u8>>) -> Result<LoginStep, ErrorReply> {
+        let Self { shard, visitor, name, .. } = *self;
+        if let Some(message) = reply {
+            visitor.set_proof(Some(proof));
+            match visitor.standing(shard) {
+                Ok(_) => {
+                    audit::logged_in(shard, visitor);
+                    return Ok(LoginStep { message, is_done: true });
+                }
+                Err(error) if error.is(ErrorCode::OverQuota) => return Err(error),
+                Err(_expired) => {}
+            }
+        }
+        visitor.set_proof(None);
+        self.pause();
+        shard.metrics.add(Counter::LoginsFailed, 1);
+        audit::login_failed(shard, visitor, name);
+        time::sleep(LOGIN_PAUSE).await;
+        Err(ErrorCode::LoginFailed.into())
+    }
+}
+
+impl Logins {
+    fn fingerprint(&self, first: &[u8], second: &[u8]) -> Fingerprint {
+        let key = self.key.get_or_init(|| Secret(*blake3::hash(&random()).as_bytes()));
+        let mut hasher = blake3::Hasher::new_keyed(&key.0);
+        hasher.update(first).update(&[0]).update(second).finalize()
+    }
+}
+
+/// The name and the password in a message of PLAIN that acts for nobody else.
+fn read_plain(message: &[u8]) -> Option<(&str, &[u8])> {
+    let mut parts = message.splitn(3, |byte| *byte == 0);
+    let (acts_for, name, password) = (parts.next()?, parts.next()?, parts.next()?);
+    (acts_for.is_empty() || acts_for == name).then_some((str::from_utf8(name).ok()?, password))
+}
+
+fn random() -> Random {
+    (u128::from(rng::entropy_u64()) << 64 | u128::from(rng::entropy_u64())).to_le_bytes()
+}

@@ -1,0 +1,220 @@
+//! Which permission each request takes. A new kind of request does not compile before it stands here.
+//!
+//! A refusal does not depend on what exists: a name is judged before it is looked up, and the id of a log that the account has no
+//! permission on is answered like one that was never issued.
+
+use pyralog_log::batch::{Decoder, Items};
+use pyralog_log::ids::LogId;
+use pyralog_wire::message::{
+    AccountKind, AddPartitions, AlterLog, ChangeAccount, CreateLog, CreateLogWith, DeleteLog,
+    DescribeLog, DescribePartition, FindFile, FindOffset, FindReplicas, GetCheckpoint,
+    ListReplicas, MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree, Scrub,
+    SetReplicas, TruncateLog,
+};
+use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
+use pyralog_wire::positions::PositionKey;
+use pyralog_wire::rights::Permission::{Admin, Manage, Read, Write};
+use pyralog_wire::rights::{Rights, Scope};
+use pyralog_wire::{ErrorCode, ErrorReply, Request};
+
+use super::Visitor;
+use crate::request::errors::unknown_id;
+use crate::service::busy;
+use crate::shard::Shard;
+
+type Allowed = Result<(), ErrorReply>;
+
+/// Whether an account with these rights may ask for this.
+pub(super) fn check(
+    shard: &Shard,
+    visitor: &Visitor,
+    rights: &Rights,
+    request: &Request,
+    payload: &[u8],
+) -> Allowed {
+    match request {
+        Request::Append(append) if is_audit_log(shard, append.log) => {
+            Err(ErrorReply::new(ErrorCode::Denied, "only the server writes to the audit log"))
+        }
+        Request::ChangeAccount(_) if rights.account.is_empty() && !visitor.is_local() => {
+            let text =
+                "the first account is made on the server's own machine: run the command there";
+            Err(ErrorReply::new(ErrorCode::Denied, text))
+        }
+        _ if rights.are_unlimited() => Ok(()),
+        _ => Limited { shard, rights }.check(request, payload),
+    }
+}
+
+/// Whether records that were fetched may still be handed over.
+pub(super) fn still_reads(shard: &Shard, rights: &Rights, log: LogId) -> Allowed {
+    if rights.are_unlimited() {
+        return Ok(());
+    }
+    Limited { shard, rights }.by_id(log, |name| match name {
+        POSITIONS_LOG => Ok(()),
+        name => rights.require(Read, Scope::Log, name),
+    })
+}
+
+fn is_audit_log(shard: &Shard, log: LogId) -> bool {
+    shard.catalog.borrow().get(log).is_some_and(|entry| entry.name == AUDIT_LOG)
+}
+
+/// An account that may not do everything.
+struct Limited<'a> {
+    shard: &'a Shard,
+    rights: &'a Rights,
+}
+
+impl Limited<'_> {
+    #[expect(clippy::too_many_lines, reason = "one table")]
+    fn check(&self, request: &Request, payload: &[u8]) -> Allowed {
+        let rights = self.rights;
+        let on_log = |permission| move |name: &str| rights.require(permission, Scope::Log, name);
+        let on_server = |permission| rights.require(permission, Scope::Server, "");
+        match request {
+            // Listings show only what the account has a permission on.
+            Request::Hello(_)
+            | Request::Ping(_)
+            | Request::Login(_)
+            | Request::WhoAmI(_)
+            | Request::ListAccounts(_)
+            | Request::ListLogs(_)
+            | Request::ListCounters(_)
+            | Request::DealIds(_)
+            | Request::JoinCluster(_) => Ok(()),
+
+            Request::Metadata(Metadata { names }) | Request::MeasureLogs(MeasureLogs { names }) => {
+                names.iter().try_for_each(|name| self.sees(name))
+            }
+            Request::DescribeLog(DescribeLog { name })
+            | Request::ListReplicas(ListReplicas { name })
+            | Request::DescribePartition(DescribePartition { name, .. }) => self.sees(name),
+            Request::FindOffset(FindOffset { log, .. })
+            | Request::FindReplicas(FindReplicas { log, .. })
+            | Request::GetCheckpoint(GetCheckpoint { log, .. })
+            | Request::ProveRecord(ProveRecord { log, .. })
+            | Request::ProveConsistency(ProveConsistency { log, .. }) => {
+                self.by_id(*log, |_| Ok(()))
+            }
+
+            Request::Append(append) => self.by_id(append.log, |name| match name {
+                POSITIONS_LOG => self.commits(payload),
+                name => on_log(Write)(name),
+            }),
+            Request::Fetch(fetch) => self.by_id(fetch.log, |name| match name {
+                POSITIONS_LOG => rights.require(Read, Scope::Group, "*"),
+                name => on_log(Read)(name),
+            }),
+            Request::FetchKey(fetch) => self.by_id(fetch.log, |name| match name {
+                POSITIONS_LOG => rights.require(Read, Scope::Group, &group_of(Some(&fetch.key))?),
+                name => on_log(Read)(name),
+            }),
+            Request::FindFile(FindFile { log, .. }) | Request::ReadTree(ReadTree { log, .. }) => {
+                self.by_id(*log, on_log(Read))
+            }
+            Request::GroupHeartbeat(heartbeat) => {
+                rights.require(Read, Scope::Group, &heartbeat.group)?;
+                on_log(Read)(&heartbeat.name)
+            }
+
+            // The first consumer of a group makes it.
+            Request::CreateLog(CreateLog { name, .. }) if name == POSITIONS_LOG => Ok(()),
+            Request::CreateLog(CreateLog { name, .. })
+            | Request::CreateLogWith(CreateLogWith { name, .. })
+            | Request::AlterLog(AlterLog { name, .. })
+            | Request::AddPartitions(AddPartitions { name, .. })
+            | Request::SetReplicas(SetReplicas { name, .. })
+            | Request::DeleteLog(DeleteLog { name }) => on_log(Manage)(name),
+            Request::TruncateLog(TruncateLog { log, .. }) | Request::Scrub(Scrub { log, .. }) => {
+                self.by_id(*log, on_log(Manage))
+            }
+
+            Request::DescribeCounter(it) => rights.require_any(Scope::Counter, &it.name),
+            Request::TakeNumbers(it) => rights.require(Write, Scope::Counter, &it.name),
+            Request::CreateCounter(it) => rights.require(Manage, Scope::Counter, &it.name),
+            Request::RaiseCounter(it) => rights.require(Manage, Scope::Counter, &it.name),
+
+            Request::Stats(_) | Request::Health(_) | Request::DescribeCluster(_) => on_server(Read),
+            Request::MoveLeader(_) | Request::ChangeMember(_) => on_server(Manage),
+            Request::ChangeAccount(change) => self.changes(change),
+            // The coordinator answers for any group and any transaction, and who has the token can become a node.
+            Request::AskCoordinator(_) | Request::RenewToken(_) => on_server(Admin),
+
+            Request::Consensus(_)
+            | Request::Beat(_)
+            | Request::SealPartitions(_)
+            | Request::FollowLeader(_)
+            | Request::Replicate(_)
+            | Request::CommitRecords(_)
+            | Request::ReportEpochs(_)
+            | Request::HandOverKey(_)
+            | Request::KeepCheckpoint(_)
+            | Request::CopyTree(_)
+            | Request::ReadReplica(_) => Err(ErrorCode::NodesOnly.into()),
+        }
+    }
+
+    /// Whether the account may know of a log. All may know where groups keep their positions.
+    fn sees(&self, name: &str) -> Allowed {
+        if name == POSITIONS_LOG { Ok(()) } else { self.rights.require_any(Scope::Log, name) }
+    }
+
+    /// Judges a request that names a log by its id.
+    fn by_id(&self, log: LogId, judge: impl FnOnce(&str) -> Allowed) -> Allowed {
+        let catalog = self.shard.catalog.borrow();
+        match catalog.get(log) {
+            Some(entry) if self.sees(&entry.name).is_ok() => judge(&entry.name),
+            None if self.shard.links.is_some() && !catalog.has_dealt(log) => {
+                Err(busy("the node has not heard of the log yet"))
+            }
+            _ => Err(unknown_id(log)),
+        }
+    }
+
+    /// Judges each record for the log of positions by its group.
+    fn commits(&self, payload: &[u8]) -> Allowed {
+        let invalid = |error: pyralog_log::batch::BatchError| {
+            ErrorReply::new(ErrorCode::InvalidBatch, error.to_string())
+        };
+        let mut decoder = Decoder::new();
+        for batch in Items::new(payload).batches() {
+            let batch = batch.map_err(invalid)?;
+            // An open transaction would hold all readers of the log back.
+            if batch.header().flags != pyralog_log::batch::Flags::default() {
+                return self.rights.require(Admin, Scope::Server, "");
+            }
+            for record in decoder.rows(&batch).map_err(invalid)?.iter() {
+                let permission = if record.value.is_some() { Read } else { Manage };
+                self.rights.require(permission, Scope::Group, &group_of(record.key)?)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Users look after their own password and tokens, and pass on what they are admins of. A token makes no password or token: it would
+    /// outlive itself.
+    fn changes(&self, change: &ChangeAccount) -> Allowed {
+        let rights = self.rights;
+        let is_own = user_of(change.name()) == rights.account;
+        match change {
+            ChangeAccount::Password(..) if is_own => Ok(()),
+            ChangeAccount::Add(new, _) if is_own && new.kind == AccountKind::Token => Ok(()),
+            ChangeAccount::Remove(name) if is_own && *name != rights.account => Ok(()),
+            ChangeAccount::Grant(_, grants, roles) | ChangeAccount::Revoke(_, grants, roles)
+                if roles.is_empty() && !grants.is_empty() =>
+            {
+                grants.iter().try_for_each(|it| rights.require(Admin, it.scope, &it.pattern))
+            }
+            _ => rights.require(Admin, Scope::Server, ""),
+        }
+    }
+}
+
+/// The group that a key of the log of positions belongs to.
+fn group_of(key: Option<&[u8]>) -> Result<String, ErrorReply> {
+    let text = "only positions of groups may be read and written in this log";
+    let key = key.and_then(PositionKey::decode);
+    key.map(|key| key.group).ok_or_else(|| ErrorReply::new(ErrorCode::Denied, text))
+}

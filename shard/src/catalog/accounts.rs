@@ -1,0 +1,217 @@
+//! The users, roles and tokens of a catalog: a state machine, the same on every core.
+//!
+//! Invariant: the user of every token and the roles of every user exist; and if there are users, one who never expires is an admin. So
+//! no change locks everybody out.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use pyralog_log::ids::Timestamp;
+use pyralog_wire::limits::{ACCOUNT_GRANTS_MAX, ACCOUNT_ROLES_MAX, ACCOUNTS_MAX};
+use pyralog_wire::message::{Account, AccountKind, ChangeAccount, Quota};
+use pyralog_wire::name::user_of;
+use pyralog_wire::rights::{Grant, Rights};
+use pyralog_wire::scram::Verifier;
+
+/// All accounts, by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Accounts {
+    all: BTreeMap<String, Entry>,
+    users: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Entry {
+    account: Account,
+    verifier: Option<Box<Verifier>>,
+}
+
+impl Accounts {
+    /// Whether there is no user, so that everybody may do everything.
+    #[must_use]
+    pub fn are_open(&self) -> bool {
+        self.users == 0
+    }
+
+    /// The account of this name.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Account> {
+        self.all.get(name).map(|entry| &entry.account)
+    }
+
+    /// The accounts whose names come after this one, in order.
+    pub fn after(&self, name: &str) -> impl Iterator<Item = &Account> + use<'_> {
+        let after = self.all.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
+        after.map(|(_, entry)| &entry.account)
+    }
+
+    /// What the password of a name is checked against: for a name without one, a decoy. `None` if there are no users.
+    pub(crate) fn verifier(&self, name: &str) -> Option<Verifier> {
+        let any = self.all.values().find_map(|entry| entry.verifier.as_deref())?;
+        // Made in any case, so that the time does not tell.
+        let decoy = any.decoy(name);
+        Some(
+            self.all
+                .get(name)
+                .and_then(|entry| entry.verifier.as_deref().cloned())
+                .unwrap_or(decoy),
+        )
+    }
+
+    /// What a user or token may do, and until when.
+    pub(crate) fn rights(&self, name: &str) -> Option<(Rights, Option<Timestamp>)> {
+        let (account, user) = (self.get(name)?, self.get(user_of(name))?);
+        let roles = user.roles.iter().filter_map(|role| self.get(role));
+        let mut grants: Vec<_> = roles.chain([user]).flat_map(|it| it.grants.clone()).collect();
+        tidy(&mut grants);
+        let rights = Rights { account: name.to_owned(), roles: user.roles.clone(), grants };
+        let expires = account.expires.into_iter().chain(user.expires).min();
+        (user.kind == AccountKind::User).then_some((rights, expires))
+    }
+
+    /// Whether a change would be applied now.
+    pub(super) fn check(&self, change: &ChangeAccount) -> Result<(), String> {
+        let after = self.after_change(change)?;
+        let name = change.name();
+        let adds_user = after.as_ref().is_some_and(|it| it.account.kind == AccountKind::User);
+        let is_user = self.get(name).is_some_and(|it| it.kind == AccountKind::User);
+        if self.users + usize::from(adds_user) == usize::from(is_user) {
+            return Ok(()); // no user is left
+        }
+        if matches!(change, ChangeAccount::Add(..)) && !self.are_open() {
+            return Ok(());
+        }
+        let after = after.as_ref().map(|entry| &entry.account);
+        let get = |other: &str| if other == name { after } else { self.get(other) };
+        let has_all = |account: &Account| account.grants.iter().any(Grant::is_everything);
+        let is_admin = |user: &Account| {
+            let mut roles = user.roles.iter().filter_map(|role| get(role));
+            user.kind == AccountKind::User
+                && user.expires.is_none()
+                && (has_all(user) || roles.any(has_all))
+        };
+        if self.all.keys().filter_map(|other| get(other)).chain(after).any(is_admin) {
+            return Ok(());
+        }
+        Err("no admin would be left: one user who never expires must have admin:server".to_owned())
+    }
+
+    /// Applies a change that was checked.
+    pub(super) fn apply(&mut self, change: &ChangeAccount) {
+        let name = change.name();
+        let before = match self.after_change(change).expect("the change was checked") {
+            Some(entry) => self.all.insert(name.to_owned(), entry),
+            None => self.all.remove(name),
+        };
+        let is_user = |account: &Account| account.kind == AccountKind::User;
+        self.users += usize::from(self.get(name).is_some_and(is_user));
+        self.users -= usize::from(before.is_some_and(|before| is_user(&before.account)));
+        if matches!(change, ChangeAccount::Remove(_)) {
+            self.all.retain(|other, _| user_of(other) != name);
+        }
+    }
+
+    /// Each account as the change that would add it.
+    pub(super) fn save(&self) -> impl Iterator<Item = ChangeAccount> {
+        self.all.values().cloned().map(|it| ChangeAccount::Add(it.account, it.verifier))
+    }
+
+    /// Takes an account of [`Accounts::save`]. The invariant holds when all are there.
+    pub(super) fn restore(&mut self, account: Account, verifier: Option<Box<Verifier>>) {
+        self.users += usize::from(account.kind == AccountKind::User);
+        self.all.insert(account.name.clone(), Entry { account, verifier });
+    }
+
+    /// The account that a change is about, after it.
+    fn after_change(&self, change: &ChangeAccount) -> Result<Option<Entry>, String> {
+        let name = change.name();
+        let mut entry = match (change, self.all.get(name)) {
+            (ChangeAccount::Add(..), Some(_)) => {
+                return Err(format!("there is an account called {name} already"));
+            }
+            (ChangeAccount::Add(..), None) if self.all.len() >= ACCOUNTS_MAX => {
+                return Err(format!("there are {ACCOUNTS_MAX} accounts already: remove some"));
+            }
+            (ChangeAccount::Add(account, verifier), None) => {
+                Entry { account: account.clone(), verifier: verifier.clone() }
+            }
+            (_, Some(entry)) => entry.clone(),
+            (_, None) => return Err(format!("there is no account called {name}")),
+        };
+        let account = &mut entry.account;
+        match change {
+            ChangeAccount::Add(..) => {}
+            ChangeAccount::Remove(_) => {
+                let holder = self.after("").find(|it| it.roles.iter().any(|role| role == name));
+                return holder.map_or(Ok(None), |user| {
+                    Err(format!("{} has the role {name}: revoke it first", user.name))
+                });
+            }
+            ChangeAccount::Password(_, verifier) if account.kind == AccountKind::User => {
+                entry.verifier = Some(verifier.clone());
+            }
+            ChangeAccount::Password(..) => return Err(format!("{name} is no user")),
+            ChangeAccount::Grant(_, grants, roles) => {
+                account.grants.extend_from_slice(grants);
+                account.roles.extend_from_slice(roles);
+            }
+            ChangeAccount::Revoke(_, grants, roles) => {
+                let missing = take_away(&mut account.grants, grants).map(ToString::to_string);
+                let role = take_away(&mut account.roles, roles).map(|role| format!("role:{role}"));
+                if let Some(missing) = missing.or(role) {
+                    return Err(format!(
+                        "{name} was not granted {missing}: write it as `pyralog user list` has it"
+                    ));
+                }
+            }
+            ChangeAccount::Limit(_, quota) => account.quota = *quota,
+            ChangeAccount::Expire(_, expires) => account.expires = *expires,
+        }
+        tidy(&mut entry.account.grants);
+        tidy(&mut entry.account.roles);
+        self.check_account(&entry.account).map(|()| Some(entry))
+    }
+
+    /// Whether an account has only what its kind may have, and what it refers to exists.
+    fn check_account(&self, account: &Account) -> Result<(), String> {
+        let Account { name, kind, grants, roles, quota, expires } = account;
+        let is = |name: &str, kind| self.get(name).is_some_and(|it| it.kind == kind);
+        if let Some(role) = roles.iter().find(|role| !is(role, AccountKind::Role)) {
+            return Err(format!("there is no role called {role}: `pyralog role add` makes it"));
+        }
+        let (user, is_plain) = (user_of(name), roles.is_empty() && *quota == Quota::default());
+        match kind {
+            _ if grants.len() > ACCOUNT_GRANTS_MAX || roles.len() > ACCOUNT_ROLES_MAX => {
+                Err(format!(
+                    "{name} may have {ACCOUNT_GRANTS_MAX} grants and {ACCOUNT_ROLES_MAX} roles: use prefixes and roles"
+                ))
+            }
+            AccountKind::Role if !is_plain || expires.is_some() => {
+                Err(format!("{name} is a role, and a role has only grants"))
+            }
+            AccountKind::Token if !is(user, AccountKind::User) => {
+                Err(format!("there is no user called {user}"))
+            }
+            AccountKind::Token if !is_plain || !grants.is_empty() => {
+                Err(format!("{name} is a token, and has the rights and the quota of {user}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Sorts, and leaves one of each.
+fn tidy<T: Ord>(list: &mut Vec<T>) {
+    list.sort();
+    list.dedup();
+}
+
+/// Removes `unwanted` from a list. Returns the first that it did not have.
+fn take_away<'u, T: PartialEq>(list: &mut Vec<T>, unwanted: &'u [T]) -> Option<&'u T> {
+    let missing = unwanted.iter().find(|it| !list.contains(it));
+    list.retain(|it| !unwanted.contains(it));
+    missing
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,351 @@
+//! Proving a password without sending or storing it: SCRAM (RFC 5802 and 7677), without channel binding.
+//!
+//! ```text
+//! client  n,,n=NAME,r=NONCE
+//! server  r=NONCE+MORE,s=SALT,i=ITERATIONS
+//! client  c=biws,r=NONCE+MORE,p=PROOF
+//! server  v=SIGNATURE
+//! ```
+//!
+//! A password is its bytes in UTF-8, as Kafka's clients have it. The caller brings the random numbers.
+
+use core::fmt;
+use core::num::NonZeroU32;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use pyralog_formats::ids::Timestamp;
+use ring::{digest, hmac, pbkdf2};
+use rkyv::{Archive, Deserialize, Serialize, rancor};
+
+use crate::limits::{SCRAM_ITERATIONS_MAX, SCRAM_ITERATIONS_MIN};
+
+/// Random bytes that nobody can guess: a salt, or one side's part of a nonce.
+pub type Random = [u8; 16];
+
+/// The hash function of an exchange.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hash {
+    /// SCRAM-SHA-256.
+    Sha256,
+    /// SCRAM-SHA-512.
+    Sha512,
+}
+
+/// What a server keeps of a password. It lets nobody log in.
+#[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Verifier {
+    /// Differs for every password that is set.
+    pub salt: Random,
+    /// Rounds of PBKDF2.
+    pub iterations: u32,
+    /// `StoredKey` and `ServerKey` for SHA-256.
+    pub sha256: [[u8; 32]; 2],
+    /// The same for SHA-512.
+    pub sha512: [[u8; 64]; 2],
+}
+
+/// A password for one minute, in a file of the data directory: who can write there logs in as an admin with it.
+#[derive(Clone, Debug, Archive, Serialize, Deserialize)]
+pub struct MachineLogin {
+    /// Of the password.
+    pub verifier: Verifier,
+    /// From then on it counts for nothing.
+    pub expires: Timestamp,
+}
+
+/// A password after PBKDF2. A client keeps it, so that only its first connection takes milliseconds.
+#[derive(Clone)]
+pub struct Salted {
+    hash: Hash,
+    salt: Vec<u8>,
+    iterations: u32,
+    key: hmac::Key,
+}
+
+/// The server's end, once the client has said who it is.
+#[derive(Debug)]
+pub struct ServerExchange {
+    hash: Hash,
+    name: String,
+    /// What the client's last message must begin with.
+    binding: String,
+    nonce: String,
+    /// The messages so far, as they are signed.
+    said: String,
+}
+
+/// The client's end.
+#[derive(Debug)]
+pub struct ClientExchange {
+    nonce: String,
+    said: String,
+}
+
+impl Hash {
+    fn algorithms(self) -> (pbkdf2::Algorithm, hmac::Algorithm) {
+        match self {
+            Self::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, hmac::HMAC_SHA256),
+            Self::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, hmac::HMAC_SHA512),
+        }
+    }
+
+    fn key(self, bytes: &[u8]) -> hmac::Key {
+        hmac::Key::new(self.algorithms().1, bytes)
+    }
+
+    fn of(self, bytes: &[u8]) -> digest::Digest {
+        digest::digest(self.algorithms().1.digest_algorithm(), bytes)
+    }
+}
+
+impl Salted {
+    fn new(hash: Hash, password: &[u8], salt: &[u8], iterations: u32) -> Self {
+        let (stretch, mac) = hash.algorithms();
+        let mut salted = vec![0; mac.digest_algorithm().output_len()];
+        let rounds = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
+        pbkdf2::derive(stretch, rounds, salt, password, &mut salted);
+        Self { hash, salt: salt.to_vec(), iterations, key: hash.key(&salted) }
+    }
+
+    fn client_key(&self) -> hmac::Tag {
+        hmac::sign(&self.key, b"Client Key")
+    }
+
+    fn server_key(&self) -> hmac::Tag {
+        hmac::sign(&self.key, b"Server Key")
+    }
+
+    fn keys<const LEN: usize>(&self) -> [[u8; LEN]; 2] {
+        let (stored, server) = (self.hash.of(self.client_key().as_ref()), self.server_key());
+        [stored.as_ref(), server.as_ref()].map(|key| key.try_into().expect("as long as the hash"))
+    }
+}
+
+impl Verifier {
+    /// That of a password. Takes some milliseconds.
+    #[must_use]
+    pub fn new(password: &str, salt: Random) -> Self {
+        let iterations = SCRAM_ITERATIONS_MAX;
+        let salted = |hash| Salted::new(hash, password.as_bytes(), &salt, iterations);
+        let (sha256, sha512) = (salted(Hash::Sha256).keys(), salted(Hash::Sha512).keys());
+        Self { salt, iterations, sha256, sha512 }
+    }
+
+    /// One that no password fits, for a name that has no account. Its salt is always the same, and only who has `self` can tell it from a
+    /// real one.
+    #[must_use]
+    pub fn decoy(&self, name: &str) -> Self {
+        let drawn = hmac::sign(&Hash::Sha256.key(&self.sha256[1]), name.as_bytes());
+        let salt = drawn.as_ref().first_chunk().copied().unwrap_or_default();
+        Self { salt, iterations: SCRAM_ITERATIONS_MAX, sha256: [[0; 32]; 2], sha512: [[0; 64]; 2] }
+    }
+
+    /// Whether it was made of this password. Takes some milliseconds, as many for a right one as for a wrong one.
+    #[must_use]
+    pub fn fits(&self, password: &[u8]) -> bool {
+        let salted = Salted::new(Hash::Sha256, password, &self.salt, self.iterations);
+        are_equal(&salted.keys::<32>()[0], &self.sha256[0])
+    }
+
+    fn keys(&self, hash: Hash) -> [&[u8]; 2] {
+        match hash {
+            Hash::Sha256 => [&self.sha256[0], &self.sha256[1]],
+            Hash::Sha512 => [&self.sha512[0], &self.sha512[1]],
+        }
+    }
+}
+
+impl MachineLogin {
+    /// The bytes of its file.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        rkyv::to_bytes::<rancor::Error>(self).map(|bytes| bytes.to_vec()).unwrap_or_default()
+    }
+
+    /// What these bytes say, if they are such a file.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        rkyv::from_bytes::<Self, rancor::Error>(bytes).ok()
+    }
+}
+
+impl ServerExchange {
+    /// Reads the client's first message; `None` if it is none, or wants channel binding or to act for another name.
+    #[must_use]
+    pub fn begin(hash: Hash, message: &[u8]) -> Option<Self> {
+        let message = str::from_utf8(message).ok()?;
+        let (acts_for, bare) =
+            message.strip_prefix("n,").or(message.strip_prefix("y,"))?.split_once(',')?;
+        let mut fields = bare.split(',');
+        let name = fields.next()?.strip_prefix("n=")?;
+        let nonce = fields.next()?.strip_prefix("r=")?.to_owned();
+        if !acts_for.is_empty() && acts_for.strip_prefix("a=") != Some(name) {
+            return None;
+        }
+        let binding = format!("c={}", STANDARD.encode(&message[..message.len() - bare.len()]));
+        Some(Self { hash, name: name.to_owned(), binding, nonce, said: bare.to_owned() })
+    }
+
+    /// Who the client says it is.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The server's first message.
+    pub fn challenge(&mut self, verifier: &Verifier, random: Random) -> Vec<u8> {
+        self.nonce += &STANDARD.encode(random);
+        let (salt, iterations) = (STANDARD.encode(verifier.salt), verifier.iterations);
+        let challenge = format!("r={},s={salt},i={iterations}", self.nonce);
+        self.said = format!("{},{challenge}", self.said);
+        challenge.into_bytes()
+    }
+
+    /// The server's last message, if that of the client proves the password.
+    #[must_use]
+    pub fn finish(&self, verifier: &Verifier, message: &[u8]) -> Option<Vec<u8>> {
+        let (signed, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;
+        let mut fields = signed.split(',');
+        // librdkafka before 2.6.1 says its own part of the nonce twice.
+        if fields.next()? != self.binding || !fields.next()?.ends_with(&self.nonce) {
+            return None;
+        }
+        let said = format!("{},{signed}", self.said);
+        let sign = |key| hmac::sign(&self.hash.key(key), said.as_bytes());
+        let [stored, server] = verifier.keys(self.hash);
+        let proof = STANDARD.decode(proof).ok().filter(|proof| proof.len() == stored.len())?;
+        let client_key = xor(&proof, sign(stored).as_ref());
+        let is_proven = are_equal(self.hash.of(&client_key).as_ref(), stored);
+        is_proven.then(|| format!("v={}", STANDARD.encode(sign(server))).into_bytes())
+    }
+}
+
+impl ClientExchange {
+    /// Begins with SHA-256. Returns the first message too.
+    #[must_use]
+    pub fn begin(name: &str, random: Random) -> (Self, Vec<u8>) {
+        Self::with_nonce(name, STANDARD.encode(random))
+    }
+
+    fn with_nonce(name: &str, nonce: String) -> (Self, Vec<u8>) {
+        let said = format!("n={name},r={nonce}");
+        let first = format!("n,,{said}").into_bytes();
+        (Self { nonce, said }, first)
+    }
+
+    /// The answer to the server's challenge, and what the server must reply. `None` if it is no challenge, or asks for too little or
+    /// too much work. `salted` is used if it fits, and otherwise made anew.
+    #[must_use]
+    pub fn answer(
+        &self,
+        challenge: &[u8],
+        password: &str,
+        salted: &mut Option<Salted>,
+    ) -> Option<(Vec<u8>, Vec<u8>)> {
+        let challenge = str::from_utf8(challenge).ok()?;
+        let mut fields = challenge.split(',');
+        let mut field = |name| fields.next()?.strip_prefix(name);
+        let nonce = field("r=").filter(|nonce| nonce.starts_with(&self.nonce))?;
+        let salt = STANDARD.decode(field("s=")?).ok()?;
+        let is_sane = |rounds: &u32| (SCRAM_ITERATIONS_MIN..=SCRAM_ITERATIONS_MAX).contains(rounds);
+        let iterations = field("i=")?.parse().ok().filter(is_sane)?;
+        salted.take_if(|salted| (&salted.salt, salted.iterations) != (&salt, iterations));
+        let salted = salted.get_or_insert_with(|| {
+            Salted::new(Hash::Sha256, password.as_bytes(), &salt, iterations)
+        });
+        let signed = format!("c=biws,r={nonce}");
+        let said = format!("{},{challenge},{signed}", self.said);
+        let [stored, server] = salted.keys::<32>();
+        let sign = |key| hmac::sign(&Hash::Sha256.key(key), said.as_bytes());
+        let proof = xor(salted.client_key().as_ref(), sign(&stored).as_ref());
+        let answer = format!("{signed},p={}", STANDARD.encode(proof));
+        Some((answer.into_bytes(), format!("v={}", STANDARD.encode(sign(&server))).into_bytes()))
+    }
+}
+
+impl fmt::Debug for Verifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Verifier")
+    }
+}
+
+impl fmt::Debug for Salted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Salted")
+    }
+}
+
+fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
+    one.iter().zip(other).map(|(one, other)| one ^ other).collect()
+}
+
+/// Compares in a time that does not depend on where the two differ, as hashes of BLAKE3 do.
+fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    blake3::hash(one) == blake3::hash(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs both ends; the server gets the client's last message as `change` leaves it.
+    fn logs_in(verifier: &Verifier, password: &str, change: impl Fn(&mut Vec<u8>)) -> bool {
+        let (client, first) = ClientExchange::begin("bob", [1; 16]);
+        let mut server = ServerExchange::begin(Hash::Sha256, &first).unwrap();
+        let challenge = server.challenge(verifier, [2; 16]);
+        let (mut last, expected) = client.answer(&challenge, password, &mut None).unwrap();
+        change(&mut last);
+        server.finish(verifier, &last).inspect(|reply| assert_eq!(*reply, expected)).is_some()
+    }
+
+    #[test]
+    fn the_client_says_what_rfc_7677_has() {
+        let (client, _) = ClientExchange::with_nonce("user", "rOprNGfwEbeRWgbNEkqO".to_owned());
+        let nonce = "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
+        let challenge = format!("{nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096");
+        let (last, reply) = client.answer(challenge.as_bytes(), "pencil", &mut None).unwrap();
+        let proof = "p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
+        assert_eq!(last, format!("c=biws,{nonce},{proof}").as_bytes());
+        assert_eq!(reply, b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
+        for rounds in ["1", "4000000000"] {
+            let challenge = challenge.replace("4096", rounds);
+            assert_eq!(client.answer(challenge.as_bytes(), "pencil", &mut None), None);
+        }
+    }
+
+    #[test]
+    fn only_the_password_logs_in() {
+        let verifier = Verifier::new("pencil", [3; 16]);
+        assert!(logs_in(&verifier, "pencil", |_| ()));
+        assert!(!logs_in(&verifier, "pencil ", |_| ()));
+        assert!(!logs_in(&verifier.decoy("bob"), "", |_| ()));
+        assert!(verifier.fits(b"pencil") && !verifier.fits(b"") && !verifier.decoy("a").fits(b""));
+        for at in [2, 12, 40, 70] {
+            assert!(!logs_in(&verifier, "pencil", |last| last[at] ^= 1), "byte {at}");
+        }
+        assert!(!logs_in(&verifier, "pencil", |last| last.truncate(last.len() - 44)));
+    }
+
+    #[test]
+    fn a_proof_is_good_for_one_exchange() {
+        let verifier = Verifier::new("pencil", [3; 16]);
+        let (client, first) = ClientExchange::begin("bob", [1; 16]);
+        let begin = || ServerExchange::begin(Hash::Sha256, &first).unwrap();
+        let (mut one, mut other) = (begin(), begin());
+        let challenge = one.challenge(&verifier, [2; 16]);
+        other.challenge(&verifier, [4; 16]);
+        let (last, _) = client.answer(&challenge, "pencil", &mut None).unwrap();
+        assert!(one.finish(&verifier, &last).is_some() && other.finish(&verifier, &last).is_none());
+    }
+
+    #[test]
+    fn a_first_message_binds_no_channel_and_acts_for_nobody_else() {
+        let name =
+            |text: &str| ServerExchange::begin(Hash::Sha512, text.as_bytes()).map(|it| it.name);
+        assert_eq!(name("n,a=bob,n=bob,r=x,tokenauth=true").as_deref(), Some("bob"));
+        for text in ["", "n,,", "n,,n=bob", "p=tls-unique,,n=bob,r=x", "n,a=ann,n=bob,r=x"] {
+            assert_eq!(name(text), None, "{text}");
+        }
+    }
+}
