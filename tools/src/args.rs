@@ -5,6 +5,7 @@
 
 #![expect(clippy::doc_markdown, reason = "doc comments here are help texts for a terminal")]
 
+mod account;
 mod cluster;
 mod consume;
 mod group;
@@ -25,6 +26,10 @@ use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use pyralog_perf::BenchArgs;
 
+pub(crate) use account::{
+    AccountRemoveArgs, GrantArgs, LimitArgs, LoginArgs, NewPassword, OwnAccountArgs, RecoverArgs,
+    RoleCommand, TokenAddArgs, TokenCommand, UserAddArgs, UserCommand,
+};
 pub(crate) use cluster::{
     ClusterCommand, ClusterInitArgs, ClusterJoinArgs, ClusterNodeArgs, ClusterStatusArgs,
     ClusterTokenArgs, PartitionCommand, PartitionListArgs, PartitionTransferArgs,
@@ -152,6 +157,25 @@ pub(crate) enum Command {
     /// Transactions of Kafka's clients: which are open, and aborting them
     #[command(subcommand)]
     Txn(TxnCommand),
+    /// Users: add, list, limit, remove; get back in without a password
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Roles: grants that users share
+    #[command(subcommand)]
+    Role(RoleCommand),
+    /// Tokens: further passwords of a user, which expire
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Give a user or role permissions
+    Grant(GrantArgs),
+    /// Take permissions away
+    Revoke(GrantArgs),
+    /// Check a password, and keep it for the next commands
+    Login(LoginArgs),
+    /// Forget that password
+    Logout(OwnAccountArgs),
+    /// Show your account and what it may do
+    Whoami(OwnAccountArgs),
     /// Move over from another system
     #[command(subcommand)]
     Migrate(MigrateCommand),

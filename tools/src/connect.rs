@@ -4,13 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use pyralog_client::blocking::Client;
-use pyralog_client::{ClientConfig, ClientError, ErrorCode};
+use pyralog_client::{ClientConfig, ClientError, ErrorCode, Security};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::args::{ClientArgs, DurabilityArg};
+use crate::credentials::Credentials;
 use crate::exit::{Failure, Status};
 use crate::output::Output;
 use crate::quantity::{duration_exact, parse_duration};
@@ -36,6 +37,8 @@ pub(crate) struct Connected {
     pub(crate) servers: Vec<String>,
     /// How the client was made.
     pub(crate) config: ClientConfig,
+    /// How it has said who it is.
+    pub(crate) security: Security,
 }
 
 /// Connects to the server that the flags or settings name. If it does not listen yet, waits as long as `--timeout` says, so that a
@@ -44,6 +47,22 @@ pub(crate) struct Connected {
 /// # Errors
 /// If the flags or settings are wrong (exit code 2) or no server answers (3).
 pub(crate) fn connect(session: &Session, args: &ClientArgs) -> Result<Connected, Failure> {
+    let credentials = Credentials::find(&servers(&session.settings()?, args)?)?;
+    connect_as(session, args, credentials.as_ref())
+}
+
+/// The servers that the flags or settings name.
+pub(crate) fn servers(settings: &Settings, args: &ClientArgs) -> Result<Vec<String>, Failure> {
+    let servers = if args.server.is_empty() { &settings.servers } else { &args.server };
+    servers.iter().try_for_each(|server| check_address(server)).map(|()| servers.clone())
+}
+
+/// As [`connect`], with these credentials and no others.
+pub(crate) fn connect_as(
+    session: &Session,
+    args: &ClientArgs,
+    credentials: Option<&Credentials>,
+) -> Result<Connected, Failure> {
     let settings = session.settings()?;
     let timeout = match &args.timeout {
         Some(text) => parse_duration(text)
@@ -53,9 +72,10 @@ pub(crate) fn connect(session: &Session, args: &ClientArgs) -> Result<Connected,
     if timeout.is_zero() {
         return Err(Failure::usage("--timeout 0: a server needs time to answer; 1s is short"));
     }
-    let servers = if args.server.is_empty() { &settings.servers } else { &args.server };
-    for server in servers {
-        check_address(server)?;
+    let servers = servers(&settings, args)?;
+    let mut security = Security::default();
+    if let Some(Credentials { user, password }) = credentials {
+        security = security.with_password(user, password);
     }
     let config = ClientConfig {
         name: concat!("pyralog/", env!("CARGO_PKG_VERSION")).to_owned(),
@@ -63,21 +83,21 @@ pub(crate) fn connect(session: &Session, args: &ClientArgs) -> Result<Connected,
         request_timeout: timeout,
         ..ClientConfig::default()
     };
-    let servers = servers.clone();
     show_warnings(session.output);
-    let client = await_server(session.output, &servers, &config)?;
-    Ok(Connected { client, settings, servers, config })
+    let client = await_server(session.output, &servers, &config, &security)?;
+    Ok(Connected { client, settings, servers, config, security })
 }
 
 fn await_server(
     output: Output,
     servers: &[String],
     config: &ClientConfig,
+    security: &Security,
 ) -> Result<Client, Failure> {
     let waiting = Stopwatch::start();
     let mut has_told = output.json();
     loop {
-        let error = match Client::connect(servers.to_vec(), config.clone()) {
+        let error = match Client::connect_with(servers.to_vec(), config.clone(), security.clone()) {
             Ok(client) => return Ok(client),
             Err(error) => error,
         };
@@ -185,6 +205,12 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
     match code {
         ErrorCode::NoSpace => Some(
             "`pyralog log truncate`, `log delete` and `log alter --retention-size` work on a full disk",
+        ),
+        ErrorCode::LoginRequired => Some(
+            "run `pyralog login NAME`, or set PYRALOG_TOKEN, or PYRALOG_USER and PYRALOG_PASSWORD",
+        ),
+        ErrorCode::LoginFailed => Some(
+            "`pyralog login NAME` saves another password; on the server's machine `pyralog user recover NAME` sets one",
         ),
         ErrorCode::ShuttingDown => Some("run the command again when the server is back"),
         ErrorCode::UnknownCounter => Some(

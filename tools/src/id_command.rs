@@ -34,7 +34,7 @@ fn next(session: &Session, args: &IdNextArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     // A lease of exactly so many. The source leases as many again behind it, which are lost: that is what ids may be.
     let config = IdConfig {
-        name: connected.config.name,
+        name: connected.config.name.clone(),
         block: args.count,
         low_water: 1,
         wait: connected.config.request_timeout,
@@ -42,7 +42,7 @@ fn next(session: &Session, args: &IdNextArgs) -> Result<(), Failure> {
         lease_timeout: connected.config.request_timeout,
         ..IdConfig::default()
     };
-    let mut source = lease(&connected.servers, config).map_err(|error| explain(&error))?;
+    let mut source = lease(&connected, config).map_err(|error| explain(&error))?;
     let ids = source.next_many(args.count).map_err(|error| explain(&error))?;
     let ids = ids.map(|id| shown(id, args.format));
     if session.output.json() {
@@ -60,26 +60,30 @@ fn next(session: &Session, args: &IdNextArgs) -> Result<(), Failure> {
 pub(crate) fn issued_unix_ms(connected: &Connected) -> Option<u64> {
     let config = IdConfig { block: 1, low_water: 1, wait: REFUSAL_WAIT, ..IdConfig::default() };
     // Err: a server that issues none now has none to tell of.
-    let mut source = IdSource::connect(connected.servers.iter().cloned(), config).ok()?;
+    let mut source = source(connected, config).ok()?;
     source.next().ok().map(ScarabId::time_unix_ms)
 }
 
 /// A source of ids. It waits for servers that may come back, but not for a single one that refuses for good: by its role, or until an
 /// operator mends it.
-fn lease(servers: &[String], config: IdConfig) -> Result<IdSource, ClientError> {
+fn lease(connected: &Connected, config: IdConfig) -> Result<IdSource, ClientError> {
     let hasty = IdConfig { wait: config.wait.min(REFUSAL_WAIT), ..config.clone() };
-    match IdSource::connect(servers.iter().cloned(), hasty) {
+    match source(connected, hasty) {
         Err(ClientError::NoIds { last: Some(last), .. })
-            if servers.len() == 1
+            if connected.servers.len() == 1
                 && last.reply().is_some_and(|reply| {
                     reply.is(ErrorCode::WrongRole) || reply.retry == Retry::Never
                 }) =>
         {
             Err(*last)
         }
-        Err(ClientError::NoIds { .. }) => IdSource::connect(servers.iter().cloned(), config),
+        Err(ClientError::NoIds { .. }) => source(connected, config),
         outcome => outcome,
     }
+}
+
+fn source(connected: &Connected, config: IdConfig) -> Result<IdSource, ClientError> {
+    IdSource::connect_with(connected.servers.iter().cloned(), config, connected.security.clone())
 }
 
 fn shown(id: ScarabId, format: IdFormat) -> String {

@@ -4,6 +4,7 @@
 //! a `run` function that returns a [`exit::Failure`] instead of printing one.
 #![forbid(unsafe_code)]
 
+mod account;
 mod args;
 mod audit;
 mod backup;
@@ -12,6 +13,7 @@ mod cluster_command;
 mod config_command;
 mod connect;
 mod consume;
+mod credentials;
 mod doctor;
 mod exit;
 mod group;
@@ -46,6 +48,7 @@ use clap::{CommandFactory, Parser};
 use args::{Cli, Command, CompletionsArgs, GlobalArgs};
 use exit::{Failure, Status};
 use output::Output;
+use pyralog_client::ChangeAccount;
 use pyralog_perf::quantity;
 use session::Session;
 
@@ -77,6 +80,16 @@ fn run(command: Command, global: &GlobalArgs, session: Session) -> Result<(), Fa
         Command::Sql(args) => sql::run(&session, global, args),
         Command::Group(command) => group::run(&session, &command),
         Command::Txn(command) => txn::run(&session, &command),
+        Command::User(command) => account::user(session, command),
+        Command::Role(command) => account::role(&session, command),
+        Command::Token(command) => account::token(&session, command),
+        Command::Grant(args) => account::grant(&session, &args, ("granted", ChangeAccount::Grant)),
+        Command::Revoke(args) => {
+            account::grant(&session, &args, ("revoked", ChangeAccount::Revoke))
+        }
+        Command::Login(args) => account::login(&session, &args),
+        Command::Logout(args) => account::logout(&session, &args.client),
+        Command::Whoami(args) => account::whoami(&session, &args.client),
         Command::Migrate(command) => migrate::run(&session, &command),
         Command::Cluster(command) => cluster_command::run(&session, &command),
         Command::Partition(command) => partition_command::run(&session, &command),

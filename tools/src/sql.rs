@@ -4,14 +4,17 @@
 //! that set them here, and reads its own arguments.
 
 use std::env;
+use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::args::{ColorWhen, GlobalArgs, SqlArgs};
+use crate::credentials::Credentials;
 use crate::exit::Failure;
 use crate::quantity::{duration_exact, size_exact};
 use crate::session::Session;
+use crate::settings::Settings;
 
 /// The name of the program.
 const PROGRAM: &str = "pyralog-query";
@@ -42,6 +45,14 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
         .envs(
             settings.server.advertised.as_ref().map(|name| ("PYRALOG__SERVER__ADVERTISED", name)),
         );
+    if let Some(Credentials { user, password }) =
+        Credentials::find(&servers(&settings, &args.words))?
+    {
+        command
+            .env("PYRALOG_USER", user)
+            .env("PYRALOG_PASSWORD", password)
+            .env_remove("PYRALOG_TOKEN");
+    }
     command.args(global.json.then_some("--json"));
     command.args(match global.color {
         ColorWhen::Auto => None,
@@ -50,6 +61,20 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
     });
     let error = command.args(args.words).exec();
     Err(Failure::failed(format!("cannot start {}: {error}", program.display())))
+}
+
+/// The servers that the program will ask, whose saved login it gets.
+fn servers(settings: &Settings, words: &[OsString]) -> Vec<String> {
+    let mut words = words.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
+    let mut named = Vec::new();
+    while let Some(word) = words.next() {
+        let list = match word {
+            "--server" | "-s" => words.next(),
+            _ => word.strip_prefix("--server=").or(word.strip_prefix("-s")),
+        };
+        named.extend(list.into_iter().flat_map(|list| list.split(',')).map(str::to_owned));
+    }
+    if named.is_empty() { settings.servers.clone() } else { named }
 }
 
 /// The program beside this one, or the first on `PATH`.

@@ -1,0 +1,349 @@
+//! `pyralog user`, `role`, `token`, `grant`, `revoke`, `login`, `logout` and `whoami`.
+//!
+//! A password never leaves this process: the server gets its verifier.
+
+mod show;
+
+use std::time::Duration;
+
+use pyralog_client::blocking::Client;
+use pyralog_client::{Account, AccountKind, ChangeAccount, Grant, Quota, Timestamp};
+use pyralog_runtime::file::blocking;
+use pyralog_shard::DataConfig;
+use pyralog_wire::name::{self, MACHINE_ACCOUNT, MACHINE_FILE};
+use pyralog_wire::scram::MachineLogin;
+use serde_json::json;
+
+use crate::args::{
+    AccountRemoveArgs, ClientArgs, GrantArgs, LimitArgs, LoginArgs, NewPassword, RecoverArgs,
+    RoleCommand, TokenAddArgs, TokenCommand, UserAddArgs, UserCommand,
+};
+use crate::connect::{Connected, connect, connect_as, explain, servers};
+use crate::credentials::{self, Credentials};
+use crate::exit::Failure;
+use crate::output::{Output, Tone, plain};
+use crate::quantity::{parse_duration, parse_size};
+use crate::session::Session;
+
+pub(crate) use show::whoami;
+
+/// For so long the file of `user recover` lets its command in.
+const RECOVERY_TIME: Duration = Duration::from_mins(1);
+
+type Done = Result<(), Failure>;
+
+/// Runs one of the `user` commands.
+///
+/// # Errors
+/// Here and below: if the arguments are wrong, or the server refuses or cannot be reached.
+pub(crate) fn user(session: Session, command: UserCommand) -> Done {
+    match command {
+        UserCommand::Add(args) => add_user(&session, &args),
+        UserCommand::List(args) => show::list(&session, &args.client),
+        UserCommand::Password(args) => {
+            let new = new_credentials(&args.name, &args.password)?;
+            let connected = connect(&session, &args.client)?;
+            let verifier = connected.client.verifier(&new.password);
+            change(&connected.client, ChangeAccount::Password(args.name, verifier))?;
+            let is_saved = Credentials::saved_user(&connected.servers)?.as_ref() == Some(&new.user);
+            tell_password(session.output, "changed", &new, &args.password)?;
+            keep_if(is_saved, session.output, &connected, &new);
+            Ok(())
+        }
+        UserCommand::Limit(args) => limit(&session, &args),
+        UserCommand::Expire(args) => {
+            let client = connect(&session, &args.client)?.client;
+            let expires = expiry(&client, &args.after)?;
+            change(&client, ChangeAccount::Expire(args.name.clone(), expires))?;
+            show::one(session.output, &find(&client, &args.name)?)
+        }
+        UserCommand::Remove(args) => remove(&session, &args, AccountKind::User),
+        UserCommand::Recover(args) => recover(session, args),
+    }
+}
+
+/// Runs one of the `role` commands.
+pub(crate) fn role(session: &Session, command: RoleCommand) -> Done {
+    match command {
+        RoleCommand::Add(args) => {
+            let (grants, roles) = parse_grants(&args.grants)?;
+            let role =
+                Account { grants, roles, ..Account::new(checked(&args.name)?, AccountKind::Role) };
+            change(&connect(session, &args.client)?.client, ChangeAccount::Add(role, None))?;
+            tell(session.output, "added", &args.name)
+        }
+        RoleCommand::Remove(args) => remove(session, &args, AccountKind::Role),
+    }
+}
+
+/// Runs one of the `token` commands.
+pub(crate) fn token(session: &Session, command: TokenCommand) -> Done {
+    match command {
+        TokenCommand::Add(args) => add_token(session, args),
+        TokenCommand::Remove(args) => remove(session, &args, AccountKind::Token),
+    }
+}
+
+/// Runs `grant` or `revoke`, as `make` says.
+pub(crate) fn grant(
+    session: &Session,
+    args: &GrantArgs,
+    (word, make): (&str, fn(String, Vec<Grant>, Vec<String>) -> ChangeAccount),
+) -> Done {
+    let (grants, roles) = parse_grants(&args.grants)?;
+    let wanted = make(checked(&args.name)?.to_owned(), grants, roles);
+    change(&connect(session, &args.client)?.client, wanted)?;
+    let output = session.output;
+    if output.json() {
+        return output.document(&json!({ word: args.grants, "account": args.name }));
+    }
+    let grants = plain(&args.grants.join(" "));
+    output.line(&format!("{} {}: {grants}", output.paint(Tone::Good, word), args.name))
+}
+
+/// Checks a password and saves it.
+pub(crate) fn login(session: &Session, args: &LoginArgs) -> Done {
+    let user = checked(&args.name)?.to_owned();
+    let typed = Credentials { user, password: credentials::read_password()? };
+    let connected = connect_as(session, &args.client, Some(&typed))?;
+    if connected.client.rights().map_err(|error| explain(&error))?.account.is_empty() {
+        return Err(Failure::failed("the server has no accounts, so everybody may do everything")
+            .hint("`pyralog user add NAME` on its machine makes the first one"));
+    }
+    let path = credentials::save(&connected.servers, Some(&typed))?;
+    session.output.note(&format!("the password is in {}", path.display()));
+    tell(session.output, "logged in as", &typed.user)
+}
+
+/// Forgets the saved password.
+pub(crate) fn logout(session: &Session, args: &ClientArgs) -> Done {
+    let servers = servers(&session.settings()?, args)?;
+    let Some(user) = Credentials::saved_user(&servers)? else {
+        return Err(Failure::failed(format!("no login is saved for {}", servers.join(", "))));
+    };
+    credentials::save(&servers, None)?;
+    tell(session.output, "logged out", &user)
+}
+
+fn add_user(session: &Session, args: &UserAddArgs) -> Done {
+    let (mut grants, roles) = parse_grants(&args.grants)?;
+    let new = new_credentials(&args.name, &args.password)?;
+    let connected = connect(session, &args.client)?;
+    let client = &connected.client;
+    let is_first = client.rights().map_err(|error| explain(&error))?.account.is_empty();
+    grants.extend(is_first.then(Grant::everything));
+    let expires = expiry(client, &args.expires)?;
+    let user = Account { grants, roles, expires, ..Account::new(&new.user, AccountKind::User) };
+    change(client, ChangeAccount::Add(user, Some(client.verifier(&new.password))))?;
+    let output = session.output;
+    tell_password(output, "added", &new, &args.password)?;
+    if is_first && !output.json() {
+        output.note(&format!(
+            "{} is the first user and an admin; from now on every client must log in",
+            new.user
+        ));
+    }
+    keep_if(is_first, output, &connected, &new);
+    Ok(())
+}
+
+fn add_token(session: &Session, args: TokenAddArgs) -> Done {
+    let client = connect(session, &args.client)?.client;
+    let own = client.rights().map_err(|error| explain(&error))?.account;
+    if own.is_empty() {
+        return Err(
+            Failure::failed("the server has no users").hint("`pyralog user add NAME` makes one")
+        );
+    }
+    let user = args.user.unwrap_or_else(|| name::user_of(&own).to_owned());
+    let (name, secret) = (format!("{user}+{}", args.label), credentials::draw_password());
+    let expires = expiry(&client, &args.expires)?;
+    let token = Account { expires, ..Account::new(checked(&name)?, AccountKind::Token) };
+    change(&client, ChangeAccount::Add(token, Some(client.verifier(&secret))))?;
+    let (output, text) = (session.output, format!("{name}~{secret}"));
+    if output.json() {
+        return output.document(
+            &json!({ "added": name, "token": text, "expires": expires.map(show::moment) }),
+        );
+    }
+    let until = expires.map_or("never".to_owned(), show::moment);
+    output.note(&format!("added {name}, which expires {until}; it is shown only now"));
+    output.line(&text)
+}
+
+fn limit(session: &Session, args: &LimitArgs) -> Done {
+    let size = |flag, text: &Option<String>| {
+        let parse = |text| {
+            parse_size(text).map_err(|error| Failure::usage(format!("--{flag} {text}: {error}")))
+        };
+        text.as_deref().map(parse).transpose()
+    };
+    let (bytes, storage) = (size("bytes", &args.bytes)?, size("storage", &args.storage)?);
+    let client = connect(session, &args.client)?.client;
+    let before = find(&client, &args.name)?;
+    let quota = Quota {
+        bytes_per_second: bytes.unwrap_or(before.quota.bytes_per_second),
+        requests_per_second: args.requests.unwrap_or(before.quota.requests_per_second),
+        connections: args.connections.unwrap_or(before.quota.connections),
+        stored_bytes: storage.unwrap_or(before.quota.stored_bytes),
+    };
+    change(&client, ChangeAccount::Limit(args.name.clone(), quota))?;
+    show::one(session.output, &Account { quota, ..before })
+}
+
+fn remove(session: &Session, args: &AccountRemoveArgs, kind: AccountKind) -> Done {
+    let connected = connect(session, &args.client)?;
+    let (client, name) = (&connected.client, checked(&args.name)?);
+    let all = client.accounts().map_err(|error| explain(&error))?;
+    if let Some(other) = all.iter().find(|it| it.name == name && it.kind != kind) {
+        let kind = show::kind(other.kind);
+        return Err(Failure::usage(format!(
+            "{name} is a {kind}: `pyralog {kind} remove {name}` removes it"
+        )));
+    }
+    let users: Vec<_> = all.iter().filter(|it| it.kind == AccountKind::User).collect();
+    let is_admin = client.rights().map_err(|error| explain(&error))?.are_unlimited();
+    if matches!(users[..], [last] if last.name == name) && is_admin && !args.open {
+        return Err(Failure::usage(format!(
+            "{name} is the last user: without one, everybody may do everything"
+        ))
+        .hint("--open does it all the same"));
+    }
+    change(client, ChangeAccount::Remove(name.to_owned()))?;
+    tell(session.output, "removed", name)
+}
+
+/// Logs in with a password that it puts into the data directory, and makes the user an admin.
+fn recover(mut session: Session, args: RecoverArgs) -> Done {
+    session.flag("data-dir", "server.data_dir", args.data_dir);
+    let DataConfig::Dir(data) = session.settings()?.server.data else {
+        return Err(Failure::usage(
+            "a server that keeps nothing on disk forgets its accounts: restart it",
+        ));
+    };
+    let new = new_credentials(&args.name, &args.password)?;
+    let machine =
+        Credentials { user: MACHINE_ACCOUNT.to_owned(), password: credentials::draw_password() };
+    let stranger = connect_as(&session, &args.client, None)?.client;
+    let expires = after(&stranger, RECOVERY_TIME);
+    let login = MachineLogin { verifier: *stranger.verifier(&machine.password), expires };
+    let path = data.join(MACHINE_FILE);
+    // The server may run as another user, so it is not private. It holds no password.
+    blocking::write_atomic(&path, format!("{MACHINE_FILE}.new"), &login.encode()).map_err(
+        |error| {
+            Failure::failed(format!("cannot write {}: {error}", path.display()))
+                .hint("run this as the server's user, and name its directory with --data-dir")
+        },
+    )?;
+    let connected = connect_as(&session, &args.client, Some(&machine));
+    blocking::remove_file(&path).ok(); // Err: it counts for nothing in a minute
+    let connected = connected.map_err(|failure| {
+        failure.hint(
+            "--data-dir must be the directory of the server, and --server its address on 127.0.0.1",
+        )
+    })?;
+    let client = &connected.client;
+    let (name, grants) = (new.user.clone(), vec![Grant::everything()]);
+    let verifier = client.verifier(&new.password);
+    if find(client, &name).is_ok() {
+        change(client, ChangeAccount::Password(name.clone(), verifier))?;
+        change(client, ChangeAccount::Expire(name.clone(), None))?;
+        change(client, ChangeAccount::Grant(name, grants, Vec::new()))?;
+    } else {
+        let admin = Account { grants, ..Account::new(&name, AccountKind::User) };
+        change(client, ChangeAccount::Add(admin, Some(verifier)))?;
+    }
+    tell_password(session.output, "recovered", &new, &args.password)?;
+    keep_if(true, session.output, &connected, &new);
+    Ok(())
+}
+
+fn change(client: &Client, change: ChangeAccount) -> Done {
+    client.change_account(change).map_err(|error| explain(&error))
+}
+
+fn find(client: &Client, name: &str) -> Result<Account, Failure> {
+    let found =
+        client.accounts().map_err(|error| explain(&error))?.into_iter().find(|it| it.name == name);
+    found.ok_or_else(|| {
+        Failure::failed(format!("you see no account called {}", plain(name)))
+            .hint("`pyralog user list` shows those that you see")
+    })
+}
+
+fn checked(name: &str) -> Result<&str, Failure> {
+    name::check_account(name)
+        .map(|()| name)
+        .map_err(|rule| Failure::usage(format!("{name:?}: {rule}")))
+}
+
+fn new_credentials(name: &str, source: &NewPassword) -> Result<Credentials, Failure> {
+    let user = checked(name)?.to_owned();
+    let password = if source.password_stdin {
+        credentials::read_new_password()?
+    } else {
+        credentials::draw_password()
+    };
+    Ok(Credentials { user, password })
+}
+
+/// Permissions and roles, as they are typed.
+fn parse_grants(words: &[String]) -> Result<(Vec<Grant>, Vec<String>), Failure> {
+    let (mut grants, mut roles) = (Vec::new(), Vec::new());
+    for word in words {
+        match word.strip_prefix("role:") {
+            Some(role) => roles.push(checked(role)?.to_owned()),
+            None => grants.push(
+                word.parse().map_err(|problem| Failure::usage(format!("{word:?}: {problem}")))?,
+            ),
+        }
+    }
+    Ok((grants, roles))
+}
+
+fn expiry(client: &Client, text: &str) -> Result<Option<Timestamp>, Failure> {
+    let wrong = |error| Failure::usage(format!("expiry {text:?}: {error}, or `never`"));
+    (text != "never")
+        .then(|| parse_duration(text).map(|time| after(client, time)).map_err(wrong))
+        .transpose()
+}
+
+/// By the server's clock.
+fn after(client: &Client, time: Duration) -> Timestamp {
+    let micros = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
+    client.now().checked_add_us(micros).unwrap_or(Timestamp::MAX)
+}
+
+/// Saves the login for the next commands. The change is made, so a failure is only told.
+fn keep_if(is_wanted: bool, output: Output, connected: &Connected, new: &Credentials) {
+    match is_wanted.then(|| credentials::save(&connected.servers, Some(new))) {
+        Some(Ok(path)) if !output.json() => {
+            output.note(&format!(
+                "you are logged in as {}; the password is in {}",
+                new.user,
+                path.display()
+            ));
+        }
+        Some(Err(failure)) => output.note(failure.message()),
+        _ => {}
+    }
+}
+
+fn tell(output: Output, word: &str, name: &str) -> Done {
+    if output.json() {
+        return output.document(&json!({ word.replace(' ', "_"): name }));
+    }
+    output.line(&format!("{} {name}", output.paint(Tone::Good, word)))
+}
+
+/// Prints a password that was made here.
+fn tell_password(output: Output, word: &str, new: &Credentials, source: &NewPassword) -> Done {
+    if source.password_stdin {
+        return tell(output, word, &new.user);
+    }
+    if output.json() {
+        return output.document(&json!({ word: new.user, "password": new.password }));
+    }
+    tell(output, word, &new.user)?;
+    output.line(&format!("password {}", output.paint(Tone::Strong, &new.password)))
+}

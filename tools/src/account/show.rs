@@ -1,0 +1,118 @@
+//! Accounts and rights as tables and as JSON.
+
+use pyralog_client::{Account, AccountKind, Grant, Quota, Timestamp};
+use pyralog_http::moment::rfc3339;
+use serde_json::{Value, json};
+
+use crate::args::ClientArgs;
+use crate::connect::{connect, explain};
+use crate::exit::Failure;
+use crate::output::{Output, Tone, plain};
+use crate::quantity::size_exact;
+use crate::session::Session;
+
+const OPEN: &str =
+    "the server has no accounts, so everybody may do everything: `pyralog user add NAME` ends that";
+
+/// Runs `whoami`.
+pub(crate) fn whoami(session: &Session, args: &ClientArgs) -> Result<(), Failure> {
+    let rights = connect(session, args)?.client.rights().map_err(|error| explain(&error))?;
+    let output = session.output;
+    if output.json() {
+        let account = Some(&rights.account).filter(|name| !name.is_empty());
+        let grants = words(&rights.grants, &[]);
+        return output
+            .document(&json!({ "account": account, "roles": rights.roles, "grants": grants }));
+    }
+    if rights.account.is_empty() {
+        return output.line(OPEN);
+    }
+    output.line(&output.paint(Tone::Strong, &rights.account))?;
+    words(&rights.grants, &rights.roles)
+        .iter()
+        .try_for_each(|it| output.line(&format!("  {}", plain(it))))
+}
+
+pub(super) fn list(session: &Session, args: &ClientArgs) -> Result<(), Failure> {
+    let accounts = connect(session, args)?.client.accounts().map_err(|error| explain(&error))?;
+    let output = session.output;
+    if output.json() {
+        return output.document(&accounts.iter().map(document).collect());
+    }
+    if !accounts.iter().any(|account| account.kind == AccountKind::User) {
+        output.note(OPEN);
+    }
+    if accounts.is_empty() { Ok(()) } else { table(output, &accounts) }
+}
+
+pub(super) fn one(output: Output, account: &Account) -> Result<(), Failure> {
+    if output.json() {
+        output.document(&document(account))
+    } else {
+        table(output, std::slice::from_ref(account))
+    }
+}
+
+pub(super) fn kind(kind: AccountKind) -> &'static str {
+    match kind {
+        AccountKind::User => "user",
+        AccountKind::Role => "role",
+        AccountKind::Token => "token",
+    }
+}
+
+/// To the second.
+pub(super) fn moment(time: Timestamp) -> String {
+    let text = rfc3339(time.get());
+    text.split_once('.').map_or_else(|| text.clone(), |(seconds, _)| format!("{seconds}Z"))
+}
+
+/// One line for each grant and each limit.
+fn table(output: Output, accounts: &[Account]) -> Result<(), Failure> {
+    let mut rows = Vec::new();
+    for account in accounts {
+        let (grants, limits) = (words(&account.grants, &account.roles), limits(account.quota));
+        let expires = account.expires.map(moment).unwrap_or_default();
+        let mut first = [account.name.clone(), kind(account.kind).to_owned(), expires];
+        for line in 0..grants.len().max(limits.len()).max(1) {
+            let [name, kind, expires] = std::mem::take(&mut first);
+            let at = |list: &[String]| list.get(line).map(|it| plain(it)).unwrap_or_default();
+            rows.push(vec![name, kind, at(&grants), at(&limits), expires]);
+        }
+    }
+    output.table(&["NAME", "KIND", "GRANTS", "LIMITS", "EXPIRES"], &rows)
+}
+
+fn document(account: &Account) -> Value {
+    let quota = account.quota;
+    json!({
+        "name": account.name,
+        "kind": kind(account.kind),
+        "grants": words(&account.grants, &[]),
+        "roles": account.roles,
+        "expires": account.expires.map(moment),
+        "bytes_per_second": quota.bytes_per_second,
+        "requests_per_second": quota.requests_per_second,
+        "connections": quota.connections,
+        "stored_bytes": quota.stored_bytes,
+    })
+}
+
+/// As they are typed.
+fn words(grants: &[Grant], roles: &[String]) -> Vec<String> {
+    roles
+        .iter()
+        .map(|role| format!("role:{role}"))
+        .chain(grants.iter().map(Grant::to_string))
+        .collect()
+}
+
+fn limits(quota: Quota) -> Vec<String> {
+    let all = [
+        (quota.bytes_per_second, format!("{}/s", size_exact(quota.bytes_per_second))),
+        (quota.requests_per_second, format!("{} requests/s", quota.requests_per_second)),
+        (quota.connections, format!("{} connections", quota.connections)),
+        (quota.stored_bytes, format!("{} stored", size_exact(quota.stored_bytes))),
+    ];
+    all.into_iter().filter(|(most, _)| *most > 0).map(|(_, text)| text).collect()
+}
