@@ -32,6 +32,7 @@ mod registry;
 mod routes;
 mod server;
 pub mod start;
+pub mod tls;
 
 pub use access::HttpConfig;
 pub use refusal::{Refusal, answer, json_line};

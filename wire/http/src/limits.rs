@@ -15,6 +15,21 @@ declare_limits! {
     /// Silence after which a connection is closed: twice the usual scrape interval of 15 s, so that keep-alive works.
     pub const IDLE_MAX: Duration = Duration::from_secs(30), "ms";
 
+    /// Connections that have not finished their TLS handshake or sent their first byte: as many as are served.
+    pub const HANDSHAKES_MAX: usize = CONNECTIONS_MAX, "connections";
+
+    /// Longest TLS handshake: two round trips, and a client that starts slowly. rustls takes at most 64 KiB a message.
+    pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10), "ms";
+
+    /// Time between two looks at the files of the certificate: a new one is in use before the operator's next command.
+    pub const CERTIFICATE_PERIOD: Duration = Duration::from_secs(1), "ms";
+
+    /// A file with certificates or a key. All authorities that a system trusts take a quarter of it.
+    pub const CERTIFICATE_BYTES_MAX: u64 = 1 << 20, "bytes";
+
+    /// How long before the expiry of a certificate the warnings begin: longer than a holiday.
+    pub const EXPIRY_WARNING_DAYS: u64 = 30, "days";
+
     /// Longest time a request may wait for the cores before it is answered with `503`. A scrape usually times out at 10 s.
     pub const ANSWER_MAX: Duration = Duration::from_secs(5), "ms";
 

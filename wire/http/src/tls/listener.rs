@@ -1,0 +1,155 @@
+//! Accepting TLS and plain text on one port, on Tokio.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+
+use axum::extract::connect_info::Connected;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::StatusCode;
+use axum::middleware::Next;
+use axum::response::Response;
+use axum::serve::IncomingStream;
+use futures_util::future::{Either, select};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use super::{Certificates, Subject};
+use crate::limits::{HANDSHAKE_MAX, HANDSHAKES_MAX};
+use crate::refusal::Refusal;
+
+/// The first byte of every TLS connection. No HTTP request and no startup message of `psql` begins with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
+/// A connection, encrypted or not.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for S {}
+
+/// The other end of a connection. With [`Listener`], handlers get it as `ConnectInfo<Peer>`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// Its address.
+    pub address: SocketAddr,
+    /// Whether it uses TLS.
+    pub is_encrypted: bool,
+    /// The common name in its certificate, if it has shown one. The certificate is verified.
+    pub name: Option<String>,
+}
+
+impl Peer {
+    fn plain(address: SocketAddr) -> Self {
+        Self { address, is_encrypted: false, name: None }
+    }
+}
+
+type Accepted = (Box<dyn Stream>, Peer);
+
+impl Certificates {
+    /// Does the handshake if there is a certificate and the client begins one; otherwise returns the connection as it is.
+    /// For clients like `psql`, call it after the `S` that answers an `SSLRequest`, and check [`Peer::is_encrypted`].
+    ///
+    /// # Errors
+    /// If the handshake fails, or the client has not sent its first byte and finished within [`HANDSHAKE_MAX`].
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<(Box<dyn Stream>, Peer)> {
+        let plain = Peer::plain(stream.peer_addr()?);
+        let Some(certificate) = self.current() else { return Ok((Box::new(stream), plain)) };
+        let accepting = Box::pin(async {
+            let mut first = [0];
+            stream.peek(&mut first).await?;
+            if first != [HANDSHAKE_RECORD] {
+                return Ok::<Accepted, io::Error>((Box::new(stream), plain));
+            }
+            stream.set_nodelay(true)?; // or an answer of several records waits for an acknowledgement
+            let stream = TlsAcceptor::from(certificate.rustls()).accept(stream).await?;
+            let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let name = shown.and_then(|der| Subject::from_der(der)?.common_name);
+            Ok((Box::new(stream), Peer { is_encrypted: true, name, ..plain }))
+        });
+        timeout(HANDSHAKE_MAX, accepting).await?
+    }
+}
+
+/// A listener for `axum::serve` that takes TLS and plain text. Up to [`HANDSHAKES_MAX`] handshakes run at once, so a slow
+/// client does not hold up the others. It does not refuse plain text: see [`refuse_plain`].
+#[derive(Debug)]
+pub struct Listener {
+    socket: TcpListener,
+    certificates: Certificates,
+    handshakes: JoinSet<Option<Accepted>>,
+}
+
+impl Listener {
+    /// Accepts from `socket`, with the certificate that is current for each connection.
+    #[must_use]
+    pub fn new(socket: TcpListener, certificates: Certificates) -> Self {
+        Self { socket, certificates, handshakes: JoinSet::new() }
+    }
+}
+
+impl axum::serve::Listener for Listener {
+    type Io = Box<dyn Stream>;
+    type Addr = Peer;
+
+    /// May be dropped without losing a connection.
+    async fn accept(&mut self) -> Accepted {
+        loop {
+            let pending = self.handshakes.len();
+            let next = {
+                let ended = pin!(self.handshakes.join_next());
+                let connected = pin!(axum::serve::Listener::accept(&mut self.socket));
+                match pending {
+                    0 => Either::Right(connected.await),
+                    HANDSHAKES_MAX.. => Either::Left(ended.await),
+                    _ => match select(ended, connected).await {
+                        Either::Left((ended, _)) => Either::Left(ended),
+                        Either::Right((connected, _)) => Either::Right(connected),
+                    },
+                }
+            };
+            match next {
+                Either::Left(Some(Ok(Some(accepted)))) => return accepted,
+                Either::Left(_) => {}
+                Either::Right((stream, peer)) => {
+                    let certificates = self.certificates.clone();
+                    self.handshakes.spawn(async move {
+                        let failed = |error| tracing::debug!(%peer, %error, "no TLS handshake");
+                        certificates.accept(stream).await.map_err(failed).ok()
+                    });
+                }
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<Peer> {
+        self.socket.local_addr().map(Peer::plain)
+    }
+}
+
+impl Connected<IncomingStream<'_, Listener>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, Listener>) -> Self {
+        stream.remote_addr().clone()
+    }
+}
+
+/// Middleware for `axum::middleware::from_fn_with_state` that refuses plain text from other machines once there is a
+/// certificate. Probes of health may stay plain.
+///
+/// # Errors
+/// The refusal, with the code `TlsRequired`.
+pub async fn refuse_plain(
+    State(certificates): State<Certificates>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    let is_probe = matches!(request.uri().path(), "/healthz" | "/readyz");
+    if !peer.is_encrypted && !is_probe && certificates.are_required_of(peer.address.ip()) {
+        let text = "this server requires TLS of other machines: use https:// with the same port";
+        return Err(Refusal::new(StatusCode::FORBIDDEN, "TlsRequired", text));
+    }
+    Ok(next.run(request).await)
+}
