@@ -1,4 +1,5 @@
 //! TCP: listeners, streams, and their two halves. Streams between nodes are encrypted: see [`Stream::secure`].
+//! Clients may ask for that too: see [`Stream::accept_tls`].
 
 mod identity;
 mod secure;
@@ -6,6 +7,7 @@ mod secure;
 use crate::body;
 use crate::error::IoError;
 use crate::limits::BACKLOG_DEFAULT;
+use std::cell::Cell;
 use std::fmt;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -118,6 +120,8 @@ enum Side {
 #[derive(Clone)]
 enum Socket {
     Plain(body::Stream),
+    /// Plain, with its first byte taken from the socket. The next read returns that byte.
+    Peeked(body::Stream, Cell<Option<u8>>),
     Secure(Rc<secure::Socket>),
 }
 
@@ -125,6 +129,14 @@ impl Socket {
     fn poll_read(&self, context: &mut Context<'_>, bytes: &mut [u8]) -> Poll<io::Result<usize>> {
         match self {
             Self::Plain(socket) => socket.poll_read(context, bytes),
+            Self::Peeked(socket, first) => match (first.get(), bytes.first_mut()) {
+                (Some(byte), Some(place)) => {
+                    *place = byte;
+                    first.set(None);
+                    Poll::Ready(Ok(1))
+                }
+                _ => socket.poll_read(context, bytes),
+            },
             Self::Secure(socket) => socket.poll_read(context, bytes),
         }
     }
@@ -135,14 +147,14 @@ impl Socket {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self {
-            Self::Plain(socket) => socket.poll_write(context, parts),
+            Self::Plain(socket) | Self::Peeked(socket, _) => socket.poll_write(context, parts),
             Self::Secure(socket) => socket.poll_write(context, parts),
         }
     }
 
     fn shutdown(&self, how: Shutdown) -> Result<(), IoError> {
         let done = match self {
-            Self::Plain(socket) => socket.shutdown(how),
+            Self::Plain(socket) | Self::Peeked(socket, _) => socket.shutdown(how),
             Self::Secure(socket) => secure::shutdown(socket, how),
         };
         done.map_err(|error| IoError::new("shut down a stream", None, error))
@@ -227,7 +239,7 @@ impl Stream {
     /// If the connection is gone.
     pub fn peer_addr(&self) -> Result<SocketAddr, IoError> {
         let peer = match &self.socket {
-            Socket::Plain(socket) => socket.peer_addr(),
+            Socket::Plain(socket) | Socket::Peeked(socket, _) => socket.peer_addr(),
             Socket::Secure(socket) => socket.peer_addr(),
         };
         peer.map_err(|error| IoError::new("ask for the peer", None, error))
@@ -239,7 +251,7 @@ impl Stream {
     /// If the connection is gone.
     pub fn local_addr(&self) -> Result<SocketAddr, IoError> {
         let local = match &self.socket {
-            Socket::Plain(socket) => socket.local_addr(),
+            Socket::Plain(socket) | Socket::Peeked(socket, _) => socket.local_addr(),
             Socket::Secure(socket) => socket.local_addr(),
         };
         local.map_err(|error| IoError::new("ask for the address", None, error))

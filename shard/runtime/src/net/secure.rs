@@ -1,11 +1,12 @@
-//! Encrypted streams between nodes: TLS 1.3 with raw public keys (RFC 7250).
+//! Encrypted streams: TLS 1.3 with raw public keys (RFC 7250) between nodes, and with certificates for [`clients`].
 //!
-//! Each side proves an Ed25519 key and says which keys it takes from the other one. So the list of a cluster's members is
+//! Between nodes, each side proves an Ed25519 key and says which keys it takes from the other one. So the list of a cluster's members is
 //! all that a node has to trust: there is no authority, no expiry and no revocation.
 //!
 //! In TLS 1.3 a client is done before the server has looked at its key. So that it does not send requests to a server which
 //! refuses it, the server says with one byte that it has accepted the client, and [`Stream::secure`] waits for that.
 
+mod clients;
 mod handshake;
 mod records;
 
@@ -17,6 +18,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
 
+use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, Error};
 
 use self::handshake::{Agreed, Handshake};
@@ -37,8 +39,9 @@ const ROOM_BYTES_MIN: usize = 2 * RECORD_BYTES_MAX;
 /// What is encrypted before the socket has to take it.
 const SEND_BYTES: usize = 128 << 10;
 
-/// Most bytes that a peer may need to agree on keys. Ours are a few hundred.
-const HANDSHAKE_BYTES_MAX: usize = RECORD_BYTES_MAX;
+/// Most bytes that a peer may send to agree on keys. Nodes need a few hundred, post-quantum key shares take 2 KiB each, and a
+/// chain of client certificates some more.
+const HANDSHAKE_BYTES_MAX: usize = 48 << 10;
 
 /// By which a server says that it has accepted the client.
 const ACCEPTED: [u8; 1] = [1];
@@ -46,6 +49,7 @@ const ACCEPTED: [u8; 1] = [1];
 const OPERATION: &str = "encrypt a connection";
 
 const _: () = assert!(RECEIVE_BYTES >= RECORD_BYTES_MAX);
+const _: () = assert!(RECEIVE_BYTES >= HANDSHAKE_BYTES_MAX);
 
 impl Stream {
     /// Encrypts the connection. Both sides must do this before anything else is sent; it resolves when each has accepted the
@@ -65,7 +69,7 @@ impl Stream {
         // On the heap: rustls keeps kilobytes until there are keys.
         let agreeing = Box::pin(async {
             let tls = Handshake::new(self.side, identity, accepted).map_err(io::Error::other)?;
-            let socket = agree(stream, tls).await?;
+            let socket = agree(stream, tls, Vec::new()).await?;
             socket.confirm(self.side).await?;
             Ok(socket)
         });
@@ -85,8 +89,8 @@ impl Stream {
     #[must_use]
     pub fn peer_key(&self) -> Option<PeerKey> {
         match &self.socket {
-            super::Socket::Plain(_) => None,
-            super::Socket::Secure(socket) => Some(socket.peer),
+            super::Socket::Plain(_) | super::Socket::Peeked(..) => None,
+            super::Socket::Secure(socket) => PeerKey::from_tls(socket.shown.as_ref()?),
         }
     }
 }
@@ -94,14 +98,19 @@ impl Stream {
 /// An encrypted connection. The tasks of both halves use it; no borrow outlasts a poll.
 pub(super) struct Socket {
     stream: body::Stream,
-    peer: PeerKey,
+    /// The key or the certificate that the peer has proven.
+    shown: Option<CertificateDer<'static>>,
     reading: RefCell<Reading>,
     writing: RefCell<Writing>,
 }
 
-/// Has rustls and the peer agree on keys.
-async fn agree(stream: body::Stream, mut tls: Handshake) -> io::Result<Socket> {
-    let (mut received, mut piece) = (Vec::new(), [0; 2048]);
+/// Has rustls and the peer agree on keys. `received` is what was read from the stream already.
+async fn agree(
+    stream: body::Stream,
+    mut tls: Handshake,
+    mut received: Vec<u8>,
+) -> io::Result<Socket> {
+    let (mut total, mut piece) = (received.len(), [0; 2048]);
     let mut out = Outgoing::default();
     loop {
         let advanced = tls.advance(&mut received, &mut out.bytes);
@@ -117,16 +126,17 @@ async fn agree(stream: body::Stream, mut tls: Handshake) -> io::Result<Socket> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         received.extend_from_slice(&piece[..count]);
-        if received.len() > HANDSHAKE_BYTES_MAX {
+        total += count;
+        if total > HANDSHAKE_BYTES_MAX {
             return Err(io::Error::other("it sends too much before it has agreed on keys"));
         }
     }
-    let Agreed { peer, sealer, opener } = tls.finish().map_err(io::Error::other)?;
+    let Agreed { shown, sealer, opener } = tls.finish().map_err(io::Error::other)?;
     let end = received.len();
     received.resize(RECEIVE_BYTES, 0);
     Ok(Socket {
         stream,
-        peer,
+        shown,
         reading: RefCell::new(Reading {
             opener,
             received,
@@ -134,6 +144,7 @@ async fn agree(stream: body::Stream, mut tls: Handshake) -> io::Result<Socket> {
             start: 0,
             end,
             is_over: false,
+            must_close: true,
         }),
         writing: RefCell::new(Writing { sealer: Some(sealer), out, sealed: 0 }),
     })
@@ -150,6 +161,8 @@ struct Reading {
     data: Range<usize>,
     /// The peer has told the end, or this side reads no more.
     is_over: bool,
+    /// Whether a stream that ends without the peer telling so is an error.
+    must_close: bool,
 }
 
 /// The half that encrypts.
@@ -334,7 +347,8 @@ impl Reading {
     }
 
     /// The socket gives nothing more.
-    fn ended(&self) -> io::Result<()> {
+    fn ended(&mut self) -> io::Result<()> {
+        self.is_over |= !self.must_close;
         if self.is_over {
             return Ok(());
         }

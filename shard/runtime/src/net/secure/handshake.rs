@@ -23,7 +23,7 @@ use rustls::{
     ExtractedSecrets, OtherError, ServerConfig, SignatureScheme,
 };
 
-use super::records::{Opener, Sealer};
+use super::records::{HEADER_BYTES, Opener, Sealer};
 use crate::net::{NodeIdentity, PeerKey, Side};
 
 /// The keys that a peer may prove.
@@ -37,32 +37,45 @@ pub enum Peers {
 }
 
 /// One end of a connection until both sides have keys. It knows no socket.
-pub(super) enum Handshake {
+pub(super) struct Handshake {
+    end: End,
+    /// How much of the received bytes rustls may look at. It gets one record after the other, because it would also decrypt
+    /// the data that a client sends right behind its last message.
+    offered: usize,
+}
+
+enum End {
     Client(UnbufferedClientConnection),
     Server(UnbufferedServerConnection),
 }
 
 /// What both sides have agreed on.
 pub(super) struct Agreed {
-    pub(super) peer: PeerKey,
+    pub(super) shown: Option<CertificateDer<'static>>,
     pub(super) sealer: Sealer,
     pub(super) opener: Opener,
 }
 
 impl Handshake {
     pub(super) fn new(side: Side, identity: &NodeIdentity, accepted: Peers) -> Result<Self, Error> {
-        match side {
+        let end = match side {
             Side::Client => {
                 // The key is what counts; no name is sent.
                 let name = ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into());
                 let config = Arc::new(client(identity, accepted)?);
-                UnbufferedClientConnection::new(config, name).map(Self::Client)
+                UnbufferedClientConnection::new(config, name).map(End::Client)
             }
             Side::Server => {
                 let config = Arc::new(server(identity, accepted)?);
-                UnbufferedServerConnection::new(config).map(Self::Server)
+                UnbufferedServerConnection::new(config).map(End::Server)
             }
-        }
+        };
+        Ok(Self { end: end?, offered: 0 })
+    }
+
+    /// The server's end of a connection from a client.
+    pub(super) fn with_client(config: Arc<ServerConfig>) -> Result<Self, Error> {
+        Ok(Self { end: End::Server(UnbufferedServerConnection::new(config)?), offered: 0 })
     }
 
     /// Takes what it can of `received` and appends what the peer has to get to `out`, also if it fails. Returns whether it
@@ -75,7 +88,13 @@ impl Handshake {
         loop {
             match self.step(received, out) {
                 Ok(true) => {}
-                Ok(false) => return Ok(self.state().is_handshaking()),
+                Ok(false) if !self.state().is_handshaking() => return Ok(false),
+                Ok(false) => {
+                    let Some(&[_, _, _, high, low, ..]) = received.get(self.offered..) else {
+                        return Ok(true);
+                    };
+                    self.offered += HEADER_BYTES + usize::from(u16::from_be_bytes([high, low]));
+                }
                 Err(error) => {
                     // The next step gives what the peer is told, if it is told something. Then it fails again.
                     self.step(received, out).ok();
@@ -87,30 +106,31 @@ impl Handshake {
 
     /// Returns whether there is more to do before anything else is received.
     fn step(&mut self, received: &mut Vec<u8>, out: &mut Vec<u8>) -> Result<bool, Error> {
-        let (used, more) = match self {
-            Self::Client(tls) => take(tls.process_tls_records(received), out),
-            Self::Server(tls) => take(tls.process_tls_records(received), out),
+        let len = self.offered.min(received.len());
+        let (used, more) = match &mut self.end {
+            End::Client(tls) => take(tls.process_tls_records(&mut received[..len]), out),
+            End::Server(tls) => take(tls.process_tls_records(&mut received[..len]), out),
         };
+        self.offered -= used;
         received.drain(..used);
         more
     }
 
     fn state(&self) -> &CommonState {
-        match self {
-            Self::Client(tls) => tls,
-            Self::Server(tls) => tls,
+        match &self.end {
+            End::Client(tls) => tls,
+            End::Server(tls) => tls,
         }
     }
 
     /// The keys, once it needs no more.
     pub(super) fn finish(self) -> Result<Agreed, Error> {
-        let shown = self.state().peer_certificates().and_then(<[_]>::first);
-        let peer = shown.and_then(PeerKey::from_tls).ok_or(Error::NoCertificatesPresented)?;
-        let (sealer, opener) = match self {
-            Self::Client(tls) => ciphers(tls.dangerous_into_kernel_connection()?),
-            Self::Server(tls) => ciphers(tls.dangerous_into_kernel_connection()?),
+        let shown = self.state().peer_certificates().and_then(<[_]>::first).cloned();
+        let (sealer, opener) = match self.end {
+            End::Client(tls) => ciphers(tls.dangerous_into_kernel_connection()?),
+            End::Server(tls) => ciphers(tls.dangerous_into_kernel_connection()?),
         };
-        Ok(Agreed { peer, sealer, opener })
+        Ok(Agreed { shown, sealer, opener })
     }
 }
 

@@ -10,7 +10,9 @@
 
 use std::io::IoSlice;
 
-use ring::aead::{AES_128_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::aead::{
+    AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
+};
 use rustls::crypto::cipher::{self, Iv, make_tls13_aad};
 use rustls::{
     AlertDescription, ConnectionTrafficSecrets, ContentType, Error, InvalidMessage, PeerMisbehaved,
@@ -72,10 +74,13 @@ impl Cipher {
 }
 
 fn read(secrets: &ConnectionTrafficSecrets) -> (LessSafeKey, Iv) {
-    let ConnectionTrafficSecrets::Aes128Gcm { key, iv } = secrets else {
-        unreachable!("no other cipher is offered or accepted");
+    let (cipher, key, iv) = match secrets {
+        ConnectionTrafficSecrets::Aes128Gcm { key, iv } => (&AES_128_GCM, key, iv),
+        ConnectionTrafficSecrets::Aes256Gcm { key, iv } => (&AES_256_GCM, key, iv),
+        ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv } => (&CHACHA20_POLY1305, key, iv),
+        _ => unreachable!("no other cipher is offered or accepted"),
     };
-    let key = UnboundKey::new(&AES_128_GCM, key.as_ref()).expect("a key of AES-128");
+    let key = UnboundKey::new(cipher, key.as_ref()).expect("a key of this cipher");
     let iv = <[u8; NONCE_LEN]>::try_from(iv.as_ref()).expect("as long as a nonce");
     (LessSafeKey::new(key), Iv::from(iv))
 }
@@ -145,7 +150,7 @@ impl Sealer {
     fn finish(&mut self, kind: ContentType, start: usize, out: &mut Vec<u8>) -> Result<(), Error> {
         out.push(kind.into());
         let body = start + HEADER_BYTES;
-        let header = make_tls13_aad(out.len() - body + AES_128_GCM.tag_len());
+        let header = make_tls13_aad(out.len() - body + self.cipher.key.algorithm().tag_len());
         out[start..body].copy_from_slice(&header);
         let nonce = self.cipher.nonce();
         let key = &self.cipher.key;
@@ -216,6 +221,7 @@ impl Opener {
             (ContentType::ApplicationData, data) => Content::Data(data.len()),
             (ContentType::Alert, [_, code]) => match AlertDescription::from(*code) {
                 AlertDescription::CloseNotify => Content::Closed,
+                AlertDescription::UserCanceled => Content::Data(0), // Java, before it closes
                 alert => return Err(Error::AlertReceived(alert)),
             },
             (ContentType::Handshake, [update @ .., wants_ours @ 0..=1]) if update == KEY_UPDATE => {
