@@ -11,7 +11,7 @@ use crate::connection::{Connection, Port, unless};
 use crate::limits::{ACCEPT_RETRY, LINGER, NODE_CONNECTIONS_MAX, REFUSING_AT_ONCE};
 use crate::metrics::Counter;
 use crate::shard::{Phase, Shard};
-use crate::{kafka, reader, writer};
+use crate::{kafka, reader, tls, writer};
 
 /// Accepts until the core is quiet. Dropping it loses no connection that was accepted.
 pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: Port) {
@@ -60,18 +60,20 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: Port, refusing: &Rc<Cell<usize
         return; // dropped without a word: there is no end of them
     }
     refusing.set(refusing.get() + 1);
-    let refusing = Rc::clone(refusing);
+    let (shard, refusing) = (Rc::clone(shard), Rc::clone(refusing));
     spawn(async move {
         let text =
             format!("this shard serves {most} connections already: wait, or share connections");
-        refuse(stream, &ErrorReply::new(ErrorCode::TooManyConnections, text)).await;
+        if let Some(stream) = tls::accept(&shard, stream, port).await {
+            refuse(stream, &ErrorReply::new(ErrorCode::TooManyConnections, text)).await;
+        }
         refusing.set(refusing.get() - 1);
     })
-    .detach(); // ends after LINGER
+    .detach(); // ends after the time for a handshake and LINGER
 }
 
 /// Sends an error and closes, late enough for the peer to read it.
-async fn refuse(mut stream: Stream, error: &ErrorReply) {
+pub(crate) async fn refuse(mut stream: Stream, error: &ErrorReply) {
     let mut bytes = Vec::new();
     if encode_error(&mut bytes, 0, Correlation::CONNECTION, error).is_err() {
         return;
@@ -99,10 +101,15 @@ async fn serve(shard: Rc<Shard>, stream: Stream, port: Port) {
     shard.relieve();
 }
 
-/// Encrypts the connection if it is to the port for nodes. `None` if that failed.
+/// Encrypts the connection if it is to the port for nodes, or the client asks for it. `None` if that failed.
 async fn secure(shard: &Shard, connection: &Connection, stream: Stream) -> Option<Stream> {
     let links = shard.links.as_ref().filter(|_links| connection.port() == Port::Nodes);
-    let Some(links) = links else { return Some(stream) };
+    let Some(links) = links else {
+        let stream =
+            unless(connection.nudged(), tls::accept(shard, stream, Port::Clients)).await??;
+        tls::identify(&stream, &connection.visitor);
+        return Some(stream);
+    };
     let securing = stream.secure(links.identity(), Peers::Any);
     match unless(connection.nudged(), securing).await? {
         Ok(stream) => {

@@ -4,6 +4,7 @@ mod lag;
 
 use std::sync::Arc;
 
+use pyralog_http::tls::Certificates;
 use pyralog_http::{AdminSource, Readiness, Unavailable};
 use pyralog_log::merkle::Hash;
 use pyralog_log::partition::TreeStatus;
@@ -35,6 +36,7 @@ pub(crate) struct Admin {
     data: String,
     started: Monotonic,
     service: Arc<ThreadService>,
+    certificates: Certificates,
     /// Scrapes that overlap take turns.
     positions: Mutex<lag::Positions>,
 }
@@ -45,6 +47,7 @@ impl Admin {
         identity: Identity,
         key: PublicKey,
         outside: Outside<Message>,
+        certificates: Certificates,
     ) -> Self {
         let service = Arc::new(ThreadService::new(outside.clone()));
         let data = match &config.data {
@@ -61,6 +64,7 @@ impl Admin {
             data,
             started: time::now(),
             service,
+            certificates,
             positions: Mutex::default(),
         }
     }
@@ -90,6 +94,7 @@ impl Admin {
             uptime_seconds: time::now().since(self.started).as_secs(),
             shards,
             lags: Vec::new(),
+            certificate_expires: self.certificates.current().map(|current| current.expires),
         })
     }
 

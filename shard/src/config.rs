@@ -7,10 +7,11 @@ mod kafka;
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pyralog_http::HttpConfig;
+use pyralog_http::tls::TlsConfig;
 use pyralog_log::limits::{COMPACTION_DIRTY_PERCENT_DEFAULT, COMPACTION_MEMORY_BYTES_DEFAULT};
 use pyralog_log::limits::{TIER_CACHE_BYTES_DEFAULT, TIER_CACHE_BYTES_MIN};
 use pyralog_replication::members::NodeLimits;
@@ -41,6 +42,8 @@ pub struct ServerConfig {
     pub http: Option<SocketAddr>,
     /// How the server speaks with Kafka's clients, if it does.
     pub kafka: Option<KafkaConfig>,
+    /// The files of the certificate for clients.
+    pub tls: TlsConfig,
     /// Whether other machines may read and write records over protocols that have no accounts yet; the native one is open.
     pub insecure: bool,
     /// How long an idle core looks for work before it parks; zero parks at once.
@@ -164,6 +167,17 @@ pub enum DataConfig {
     },
 }
 
+impl DataConfig {
+    /// The data directory, if there is one.
+    #[must_use]
+    pub fn path(&self) -> Option<&Path> {
+        match self {
+            Self::Dir(path) => Some(path),
+            Self::MemoryOnly { .. } => None,
+        }
+    }
+}
+
 /// How long an idle core looks for work before it sleeps. Waking a sleeping thread costs 30 us on a virtual machine at its
 /// best and was seen to cost 150; the next request of a client that waits for its answer comes within this time, and an idle
 /// core, which wakes a hundred times a second, pays half a percent for it.
@@ -241,6 +255,7 @@ impl Default for ServerConfig {
             data: DataConfig::Dir(PathBuf::from("pyralog-data")),
             http: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 7480))),
             kafka: None,
+            tls: TlsConfig::default(),
             insecure: false,
             spin: SPIN,
             node_id: None,

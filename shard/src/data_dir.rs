@@ -9,6 +9,7 @@
 //! <data>/scarab/        up to which time ids may have been dealt, a file for each shard
 //! <data>/obelisk/       the counters
 //! <data>/keys/          the node's secret key, see `node_key`
+//! <data>/tls/           certificates for clients, if `pyralog tls init` has made them; may precede the first start
 //! <data>/cluster/      if the node belongs to a cluster: see `membership`
 //! <data>/tier/          if there ever was an object store: see `deleted_logs` and `tier_home`
 //! ```
@@ -495,7 +496,7 @@ fn create_directory(path: &Path) -> Result<(), DataDirError> {
 /// What an interrupted first start may leave behind is ours; anything else is somebody's.
 fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
     let entries = blocking::list_dir(path).map_err(|source| failed(path, source))?;
-    let ours = [LOCK_FILE, NODE_FILE_NEW, "cluster", "lost+found"];
+    let ours = [LOCK_FILE, NODE_FILE_NEW, "cluster", pyralog_http::tls::FOLDER, "lost+found"];
     match entries.into_iter().find(|entry| !ours.contains(&entry.name.as_str())) {
         Some(entry) => Err(DataDirError::NotOurs { path: path.into(), entry: entry.name }),
         None => Ok(()),

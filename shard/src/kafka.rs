@@ -27,7 +27,7 @@ use pyralog_runtime::{IoError, IoErrorKind, rng, time};
 use pyralog_wire::{LogOptions, LogStorage, Request};
 
 use crate::config::DataConfig;
-use crate::connection::unless;
+use crate::connection::{Port, unless};
 use crate::limits::APPEND_WAIT;
 use crate::metrics::Counter;
 use crate::outbox::SEND_PIECES;
@@ -112,6 +112,7 @@ impl Drop for Counted {
 /// Serves one connection to its end.
 pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let _counted = Counted::new(&shard);
+    let Some(stream) = crate::tls::accept(&shard, stream, Port::Kafka).await else { return };
     let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |peer| peer.to_string());
     let Ok(reached) = stream.local_addr() else { return }; // it has gone
     let broker = Broker::new(Rc::new(Here(Rc::clone(&shard))), settings(&shard, reached, &peer));

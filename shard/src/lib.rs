@@ -66,6 +66,7 @@ mod space;
 mod stop;
 mod tier_home;
 mod tiering;
+mod tls;
 mod watchdog;
 mod writer;
 

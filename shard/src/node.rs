@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 
 use futures_util::future::{Either, LocalBoxFuture, pending, select};
+use pyralog_http::tls::Certificates;
 use pyralog_log::budget::unwritten_share;
 use pyralog_log::proof::{NodeKey, PublicKey};
 use pyralog_log::remote::RemoteStore;
@@ -78,6 +79,8 @@ pub struct Node {
     report: Option<mpsc::Receiver<Outcome>>,
     data: Option<DataDir>,
     stores: Option<Stores>,
+    /// Only a [`Server`](crate::Server) has any: a thread follows their files.
+    pub(crate) certificates: Certificates,
 }
 
 impl Node {
@@ -126,7 +129,19 @@ impl Node {
         let mesh = Mesh::new(config.shards, LANE_MESSAGES);
         let (reporter, report) = mpsc::channel();
         let (reporter, report) = (Some(reporter), Some(report));
-        Ok(Self { config, identity, key, member, mesh, reporter, report, data, stores })
+        let certificates = Certificates::default();
+        Ok(Self {
+            config,
+            identity,
+            key,
+            member,
+            mesh,
+            reporter,
+            report,
+            data,
+            stores,
+            certificates,
+        })
     }
 
     /// Who it is.
@@ -189,7 +204,8 @@ impl Node {
         let (mesh, stores) = (self.mesh.clone(), self.stores.clone());
         let (identity, key) = (self.identity, self.key.clone());
         let (config, member) = (self.config.clone(), self.member.clone());
-        let node = NodeSettings { config, identity, key, member };
+        let certificates = self.certificates.clone();
+        let node = NodeSettings { config, identity, key, member, certificates };
         move |core: Core| {
             let reporter = reporter.clone();
             let (mesh, node) = (mesh.clone(), node.clone());
@@ -225,7 +241,7 @@ impl Node {
 
     /// The HTTP listener's view of it. `key` is what it signs with.
     pub(crate) fn admin(&self, key: PublicKey) -> Admin {
-        Admin::new(&self.config, self.identity, key, self.mesh.outside())
+        Admin::new(&self.config, self.identity, key, self.mesh.outside(), self.certificates.clone())
     }
 
     /// The way in for programs on threads of their own.

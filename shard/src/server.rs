@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pyralog_http::tls::{Certificates, TlsError};
 use pyralog_http::{HttpError, HttpServer};
 use pyralog_runtime::{JoinError, Machine};
 use pyralog_seq::pharaoh::SlotSet;
@@ -51,6 +52,8 @@ pub enum StartError {
     Tier(pyralog_store::OpenError),
     /// The HTTP listener did not start.
     Http(HttpError),
+    /// The certificate cannot be used.
+    Tls(TlsError),
     /// The cores did not start.
     Runtime(pyralog_runtime::StartError),
     /// The catalog cannot be read.
@@ -75,6 +78,7 @@ impl fmt::Display for StartError {
                 "cannot listen on {address}: {problem}; stop what listens there, or choose another address"
             ),
             Self::Http(error) => write!(formatter, "{error}; choose another address, or none"),
+            Self::Tls(error) => error.fmt(formatter),
             Self::Runtime(error) => error.fmt(formatter),
             Self::Catalog(problem) => formatter.write_str(problem),
             Self::Shard { shard, problem } => {
@@ -91,6 +95,7 @@ impl std::error::Error for StartError {
             Self::DataDir(error) => Some(error),
             Self::Tier(error) => Some(error),
             Self::Http(error) => Some(error),
+            Self::Tls(error) => Some(error),
             Self::Runtime(error) => Some(error),
             Self::Listen { .. } | Self::Catalog(_) | Self::Shard { .. } => None,
         }
@@ -135,6 +140,7 @@ pub struct Server {
     slots: SlotSet,
     recovery: Vec<String>,
     service: Arc<ThreadService>,
+    certificates: Certificates,
     /// Holds the lock for as long as a core may write.
     _data: Option<DataDir>,
 }
@@ -162,7 +168,9 @@ impl Server {
             tracing::info!("clients of Kafka are told to go on at {}", kafka.told(config.shards));
         }
         let (http, cluster, shards) = (config.http_config(), config.cluster.listen, config.shards);
+        let certificates = Certificates::watch(&config.tls, config.data.path());
         let mut node = Node::open(config)?;
+        node.certificates = certificates.map_err(StartError::Tls)?;
         if node.is_member() {
             require_free(cluster, shards)?;
             node.listen_as_before(|address| require_free(address, 0).is_ok());
@@ -185,13 +193,19 @@ impl Server {
             slots: node.slots(),
             recovery: Vec::new(),
             service: node.service(),
+            certificates: node.certificates.clone(),
             _data: node.take_data(),
         };
         // Errors from here on drop the server, which stops and joins what runs.
         let Started { addresses, recovery, key } = node.started()?;
         (server.addresses, server.recovery) = (addresses, recovery);
         if let Some(http) = http {
-            let http = HttpServer::start(http, node.admin(key), server.service());
+            let http = HttpServer::start(
+                http,
+                node.admin(key),
+                server.service(),
+                server.certificates.clone(),
+            );
             let http = http.map_err(StartError::Http)?;
             server.addresses.http = Some(http.address());
             server.http = Some(http);
@@ -233,6 +247,12 @@ impl Server {
     #[must_use]
     pub fn service(&self) -> Arc<dyn Service> {
         Arc::<ThreadService>::clone(&self.service)
+    }
+
+    /// The certificate that it shows to clients, if it has one now.
+    #[must_use]
+    pub fn certificates(&self) -> &Certificates {
+        &self.certificates
     }
 
     /// A handle that stops the server, for a signal's thread.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hashbrown::HashMap;
+use pyralog_http::tls::Certificates;
 use pyralog_log::ids::Timestamp;
 use pyralog_log::pace::Pace;
 use pyralog_log::partition_file::ReadAhead;
@@ -72,6 +73,7 @@ pub(crate) struct NodeSettings {
     pub(crate) key: Option<NodeKey>,
     /// If the node belongs to a cluster.
     pub(crate) member: Option<Member>,
+    pub(crate) certificates: Certificates,
 }
 
 /// The state of a core.
@@ -82,6 +84,8 @@ pub(crate) struct Shard {
     pub(crate) config: Rc<ServerConfig>,
     pub(crate) identity: Identity,
     key: OnceCell<NodeKey>,
+    /// What the node shows to clients that use TLS.
+    pub(crate) certificates: Certificates,
     pub(crate) started: Monotonic,
     pub(crate) metrics: Metrics,
     /// Bytes of requests in flight.
@@ -137,7 +141,7 @@ pub(crate) struct Shard {
 
 impl Shard {
     pub(crate) fn new(lanes: Lanes<Message>, node: NodeSettings, tier: Option<Tier>) -> Self {
-        let NodeSettings { config, identity, key, member } = node;
+        let NodeSettings { config, identity, key, member, certificates } = node;
         let life = member.as_ref().map(|member| member.life);
         let links = member.map(|member| {
             let (node, cluster) = (NodeId::new(identity.node_id), identity.cluster_id);
@@ -154,6 +158,7 @@ impl Shard {
             config: Rc::new(config),
             identity,
             key: key.map(OnceCell::from).unwrap_or_default(),
+            certificates,
             started: time::now(),
             metrics: Metrics::default(),
             in_flight: Budget::new(memory.in_flight_bytes_max),
@@ -495,8 +500,13 @@ impl Shard {
     pub(crate) fn simulated(lanes: Lanes<Message>, data: crate::config::DataConfig) -> Rc<Self> {
         let config = ServerConfig { shards: lanes.shards(), data, ..ServerConfig::default() };
         let identity = Identity { node_id: 1, cluster_id: 1, created_us: 0 };
-        let node =
-            NodeSettings { config, identity, key: Some(crate::node_key::draw()), member: None };
+        let node = NodeSettings {
+            config,
+            identity,
+            key: Some(crate::node_key::draw()),
+            member: None,
+            certificates: Certificates::default(),
+        };
         Rc::new(Self::new(lanes, node, None))
     }
 }

@@ -96,6 +96,8 @@ fn explain(error: &StartError) -> Failure {
             .hint("server.cluster_id says which cluster it must be; 0 takes the stored one"),
         StartError::DataDir(DataDirError::OtherNode { .. }) => Failure::failed(message)
             .hint("server.node_id says which node it must be; 0 takes the stored one"),
+        StartError::Tls(_) => Failure::failed(message)
+            .hint("correct the settings tls.*; without them, `pyralog tls init` writes new files"),
         StartError::Runtime(_) => {
             Failure::failed(message).hint("`pyralog doctor` checks kernel, io_uring and limits")
         }

@@ -16,6 +16,7 @@ mod value;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pyralog_http::tls::TlsConfig;
 use pyralog_shard::{
     ClusterConfig, DataConfig, HousekeepingConfig, IdsConfig, KafkaConfig, MemoryConfig,
     ServerConfig, ServerLimits, TierConfig,
@@ -115,6 +116,18 @@ fn kafka(layers: &Layers) -> Option<KafkaConfig> {
     })
 }
 
+fn file(layers: &Layers, key: &str) -> Option<PathBuf> {
+    Some(layers.text(key)).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+fn tls(layers: &Layers) -> TlsConfig {
+    TlsConfig {
+        certificate: file(layers, "tls.certificate"),
+        key: file(layers, "tls.key"),
+        client_ca: file(layers, "tls.client_ca"),
+    }
+}
+
 fn server(layers: &Layers) -> ServerConfig {
     let shards: usize = layers.number("server.shards");
     let node_id = layers.integer("server.node_id");
@@ -131,6 +144,7 @@ fn server(layers: &Layers) -> ServerConfig {
         data,
         http: layers.address("http.listen"),
         kafka: kafka(layers),
+        tls: tls(layers),
         insecure: layers.flag("server.insecure"),
         spin: layers.duration("server.spin"),
         node_id: Some(node_id).filter(|id| *id != 0),

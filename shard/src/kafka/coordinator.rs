@@ -39,7 +39,7 @@ pub(crate) struct Coordinator {
     is_watched: Cell<bool>,
     pub(super) has_watched_transactions: Cell<bool>,
     pub(super) has_watched_shares: Cell<bool>,
-    pub(super) complaints: Complaints,
+    pub(crate) complaints: Complaints,
     /// Open connections of Kafka's clients.
     pub(crate) connections: Cell<usize>,
 }

@@ -124,6 +124,8 @@ pub struct NodeSnapshot {
     pub shards: Vec<ShardSnapshot>,
     /// How far consumer groups are behind, by group and log.
     pub lags: Vec<GroupLag>,
+    /// When the certificate for clients expires, in seconds since 1970, if there is one.
+    pub certificate_expires: Option<u64>,
 }
 
 impl NodeSnapshot {

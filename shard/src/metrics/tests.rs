@@ -30,7 +30,8 @@ fn node() -> NodeSnapshot {
         ShardSnapshot { shard: 1, partitions: vec![partition], ..second.snapshot() },
     ];
     let lags = vec![GroupLag { group: "g".into(), log: "a".into(), records: 5 }];
-    NodeSnapshot { node: "n".into(), node_id: 7, shards, lags, ..NodeSnapshot::default() }
+    let node = NodeSnapshot { certificate_expires: Some(1), ..NodeSnapshot::default() };
+    NodeSnapshot { node: "n".into(), node_id: 7, shards, lags, ..node }
 }
 
 #[test]

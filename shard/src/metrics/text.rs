@@ -80,6 +80,10 @@ fn encode_build(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enc
         .encode_descriptor("build_info", help, None, MetricType::Gauge)?
         .encode_family(&labels.as_slice())?
         .encode_gauge::<u64>(&1)?;
+    if let Some(expires) = snapshot.certificate_expires {
+        let help = "When the certificate for clients expires, in seconds since 1970";
+        gauge(encoder, "tls_certificate_expiry_seconds", help, expires)?;
+    }
     gauge(encoder, "uptime_seconds", "Seconds since the start", snapshot.uptime_seconds)
 }
 

@@ -74,9 +74,10 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
         cluster_id: shard.identity.cluster_id,
         uptime_seconds: time::now().since(shard.started).as_secs(),
         shards: shards.await?,
-        lags: Vec::new(),
+        ..NodeSnapshot::default()
     };
-    let mut problems = snapshot.problems();
+    // Not among the problems of the snapshot: those make the node unready.
+    let mut problems = [shard.certificates.warnings(), snapshot.problems()].concat();
     let untold = problems.len().saturating_sub(PROBLEMS_TOLD_MAX);
     if untold > 0 {
         problems.truncate(PROBLEMS_TOLD_MAX);

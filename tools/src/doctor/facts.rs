@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pyralog_http::tls::{Certificate, TlsError};
 use pyralog_perf::environment::file_system;
 use pyralog_runtime::probe::{Kernel, ProcessLimit, UringFeatures};
 use pyralog_runtime::{memory, probe};
@@ -31,6 +32,8 @@ pub(super) struct Facts {
     pub(super) segment_bytes: u64,
     /// `None` if Kafka's protocol is off.
     pub(super) kafka: Option<KafkaConfig>,
+    /// `None` if the server has no certificate.
+    pub(super) certificate: Option<Result<Certificate, TlsError>>,
     /// `None` for a memory-only server.
     pub(super) storage: Option<Storage>,
 }
@@ -78,6 +81,8 @@ pub(super) fn collect(settings: &Settings, read_only: bool) -> Facts {
         clock: clock(),
         segment_bytes: settings.log_defaults.segment_bytes,
         kafka: settings.server.kafka.clone(),
+        certificate: Certificate::load(&settings.server.tls, settings.server.data.path())
+            .transpose(),
         storage: match &settings.server.data {
             DataConfig::Dir(path) => Some(storage(path, read_only)),
             DataConfig::MemoryOnly { .. } => None,

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pyralog_http::moment::rfc3339;
+use pyralog_http::tls::{Certificate, TlsError, date};
 use pyralog_log::partition::Fault;
 use pyralog_runtime::IoErrorKind;
 use pyralog_runtime::limits::MEMLOCK_BYTES_MIN;
@@ -86,6 +87,8 @@ pub(super) fn all(facts: &Facts) -> Vec<Verdict> {
         clock(&facts.clock),
     ];
     verdicts.extend(facts.kafka.as_ref().map(|config| kafka(config, facts.shards)));
+    let now = facts.clock.unix_seconds;
+    verdicts.extend(facts.certificate.as_ref().map(|found| certificate(found, now)));
     match &facts.storage {
         Some(storage) => {
             verdicts.push(file_system(storage));
@@ -101,6 +104,20 @@ pub(super) fn all(facts: &Facts) -> Vec<Verdict> {
         None => verdicts.push(Verdict::new("storage", Level::Skip, "memory-only: not needed")),
     }
     verdicts
+}
+
+fn certificate(found: &Result<Certificate, TlsError>, now: u64) -> Verdict {
+    let certificate = match found {
+        Ok(certificate) => certificate,
+        Err(error) => return Verdict::new("certificate", Level::Fail, error.to_string()),
+    };
+    let found = format!("until {}, for {}", date(certificate.expires), certificate.names.join(" "));
+    let warnings = certificate.warnings(now);
+    if warnings.is_empty() {
+        return Verdict::new("certificate", Level::Ok, found);
+    }
+    let level = if certificate.expires < now { Level::Fail } else { Level::Warn };
+    Verdict::new("certificate", level, found).advice(warnings.join("; "))
 }
 
 fn kernel(facts: &Facts) -> Verdict {

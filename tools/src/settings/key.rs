@@ -32,7 +32,7 @@ impl Key {
 }
 
 /// What each section is about, in the order in which they are printed.
-pub(crate) const SECTIONS: [(&str, &str); 16] = [
+pub(crate) const SECTIONS: [(&str, &str); 17] = [
     (
         "server",
         "The node: who it is, where its data lives, where it listens, how many cores it uses.",
@@ -41,6 +41,7 @@ pub(crate) const SECTIONS: [(&str, &str); 16] = [
     ("integrity", "Logs with proofs, see docs/PROOFS.md."),
     ("http", "Metrics, health, and records over HTTP, see docs/HTTP.md."),
     ("kafka", "The protocol of Kafka, see docs/KAFKA.md."),
+    ("tls", "The certificate of the server, for all its ports for clients, see docs/TLS.md."),
     ("memory", "Memory budgets, of each shard unless said otherwise."),
     ("limits", "Limits of connections."),
     ("cluster", "How a node speaks with the others of its cluster, if it belongs to one."),
@@ -253,6 +254,27 @@ pub(crate) const KEYS: &[Key] = &[
         doc: &[
             "After such a silence others take over the partitions of a member, if the server assigns",
             "them: with group.protocol=consumer, consume --split, and in share groups.",
+        ],
+    },
+    Key {
+        name: "tls.certificate",
+        kind: Kind::File,
+        default: "",
+        doc: &["PEM file with the certificate and its chain. Empty = that of `pyralog tls init`."],
+    },
+    Key {
+        name: "tls.key",
+        kind: Kind::File,
+        default: "",
+        doc: &["PEM file with its private key."],
+    },
+    Key {
+        name: "tls.client_ca",
+        kind: Kind::File,
+        default: "",
+        doc: &[
+            "PEM file with the authorities of client certificates, whose common name is an account.",
+            "Empty = the authority of `pyralog tls init`, or none if tls.certificate is set.",
         ],
     },
     Key {

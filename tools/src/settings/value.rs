@@ -25,6 +25,8 @@ pub(crate) enum Kind {
     Url,
     /// A path, not empty.
     Path,
+    /// The path of a file, or nothing.
+    File,
     /// `address:port`, or `off` where that is possible.
     Address { off: bool },
     /// A whole number.
@@ -46,7 +48,7 @@ pub(crate) enum Kind {
 /// The value of a key, already of its kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Value {
-    /// Of [`Kind::Text`], [`Kind::Host`], [`Kind::Url`] and [`Kind::Path`].
+    /// Of [`Kind::Text`], [`Kind::Host`], [`Kind::Url`], [`Kind::Path`] and [`Kind::File`].
     Text(String),
     /// Of [`Kind::Address`]; `None` is `off`.
     Address(Option<SocketAddr>),
@@ -84,7 +86,7 @@ impl Kind {
             },
             Self::Url => text_value(text, 1..=URL_BYTES_MAX),
             Self::Path if text.is_empty() => Err("expected a path".to_owned()),
-            Self::Path => Ok(Value::Text(text.to_owned())),
+            Self::Path | Self::File => Ok(Value::Text(text.to_owned())),
             Self::Address { off } => address_value(text, off),
             Self::Integer { min, max } => match text.trim().replace('_', "").parse() {
                 Ok(number) if (min..=max).contains(&number) => Ok(Value::Integer(number)),
@@ -131,7 +133,7 @@ impl Kind {
             Self::Host => "host".to_owned(),
             Self::HostPort => "host:port".to_owned(),
             Self::Url => "URL".to_owned(),
-            Self::Path => "path".to_owned(),
+            Self::Path | Self::File => "path".to_owned(),
             Self::Address { off: false } => "address:port".to_owned(),
             Self::Address { off: true } => "address:port or `off`".to_owned(),
             Self::Integer { min, max } => format!("integer, {min} to {max}"),

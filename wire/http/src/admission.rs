@@ -6,51 +6,57 @@
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use axum::serve::Listener;
+use axum::extract::connect_info::Connected;
+use axum::serve::{IncomingStream, Listener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::limits::{CONNECTIONS_MAX, IDLE_MAX};
+use crate::tls::{self, Peer};
 
-/// A TCP listener with [`CONNECTIONS_MAX`] permits.
+/// A listener with [`CONNECTIONS_MAX`] permits.
 pub(crate) struct Admission {
-    listener: TcpListener,
+    listener: tls::Listener,
     permits: Arc<Semaphore>,
 }
 
 /// A connection that gives its permit back when it is dropped.
 pub(crate) struct Admitted {
-    stream: TcpStream,
+    stream: Box<dyn tls::Stream>,
     silence: Pin<Box<Sleep>>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Admission {
-    pub(crate) fn new(listener: TcpListener) -> Self {
+    pub(crate) fn new(listener: tls::Listener) -> Self {
         Self { listener, permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
     }
 }
 
 impl Listener for Admission {
     type Io = Admitted;
-    type Addr = SocketAddr;
+    type Addr = Peer;
 
-    async fn accept(&mut self) -> (Admitted, SocketAddr) {
+    async fn accept(&mut self) -> (Admitted, Peer) {
         let permits = Arc::clone(&self.permits);
         let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
         let (stream, peer) = Listener::accept(&mut self.listener).await;
         (Admitted { stream, silence: Box::pin(sleep(IDLE_MAX)), _permit: permit }, peer)
     }
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
+    fn local_addr(&self) -> io::Result<Peer> {
         self.listener.local_addr()
+    }
+}
+
+impl Connected<IncomingStream<'_, Admission>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, Admission>) -> Self {
+        stream.remote_addr().clone()
     }
 }
 
@@ -90,6 +96,10 @@ impl AsyncWrite for Admitted {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // TLS says goodbye, which waits for a peer that does not read.
+        if self.silence.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

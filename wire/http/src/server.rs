@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use axum::Router;
+use axum::middleware::from_fn_with_state;
 use pyralog_wire::Service;
 use tokio::sync::oneshot;
 
@@ -16,6 +17,7 @@ use crate::admission::Admission;
 use crate::limits::STOP_GRACE;
 use crate::records;
 use crate::routes::{AdminSource, router};
+use crate::tls::{self, Certificates, Peer};
 
 /// The HTTP listener could not start.
 #[derive(Debug)]
@@ -68,6 +70,7 @@ impl HttpServer {
         config: HttpConfig,
         source: impl AdminSource,
         service: Arc<dyn Service>,
+        certificates: Certificates,
     ) -> Result<Self, HttpError> {
         let address = config.address;
         let bind = |source| HttpError::Bind { address, source };
@@ -79,11 +82,14 @@ impl HttpServer {
             .build()
             .map_err(HttpError::Start)?;
         let (stop, stopped) = oneshot::channel();
+        let required = if config.insecure { Certificates::default() } else { certificates.clone() };
         let routes = router(Arc::new(source)).merge(records::router(service, config));
+        let routes = routes.layer(from_fn_with_state(required, tls::refuse_plain));
         let thread = std::thread::Builder::new()
             .name("pyralog-http".into())
             .spawn(move || {
-                if let Err(error) = runtime.block_on(serve(listener, routes, stopped)) {
+                if let Err(error) = runtime.block_on(serve(listener, certificates, routes, stopped))
+                {
                     tracing::error!(%error, "the HTTP listener ended");
                 }
                 // Connections that outlived the grace are cut here instead of being waited for.
@@ -125,10 +131,13 @@ impl Drop for HttpServer {
 
 async fn serve(
     listener: TcpListener,
+    certificates: Certificates,
     routes: Router,
     stopped: oneshot::Receiver<()>,
 ) -> io::Result<()> {
-    let listener = Admission::new(tokio::net::TcpListener::from_std(listener)?);
+    let listener = tokio::net::TcpListener::from_std(listener)?;
+    let listener = Admission::new(tls::Listener::new(listener, certificates));
+    let routes = routes.into_make_service_with_connect_info::<Peer>();
     let (drain, draining) = oneshot::channel::<()>();
     let serving = axum::serve(listener, routes).with_graceful_shutdown(async {
         // A dropped sender means stop as well; and if nobody waits for the drain, the loop below has ended.

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
+use pyralog_http::tls::Certificates;
 use pyralog_http::{
     AdminSource, HttpConfig, HttpError, HttpServer, METRICS_CONTENT_TYPE,
     METRICS_TEXT_CONTENT_TYPE, Readiness, Unavailable,
@@ -46,7 +47,7 @@ impl Service for Closed {
 
 fn try_start(address: SocketAddr, source: impl AdminSource) -> Result<HttpServer, HttpError> {
     let config = HttpConfig { address, names: Vec::new(), insecure: false };
-    HttpServer::start(config, source, Arc::new(Closed))
+    HttpServer::start(config, source, Arc::new(Closed), Certificates::default())
 }
 
 fn start(source: impl AdminSource) -> HttpServer {

@@ -11,6 +11,7 @@ use std::sync::mpsc::{Sender, channel};
 use pyralog_formats::batch::Batch;
 use pyralog_formats::ids::{LogId, Offset, Timestamp};
 use pyralog_http::limits::{APPEND_LINES_MAX, RECORD_CALLS_MAX};
+use pyralog_http::tls::Certificates;
 use pyralog_http::{AdminSource, HttpConfig, HttpServer, Readiness, Unavailable};
 use pyralog_wire::message::{Append, Appended, LogRoute, Pong, Routes};
 use pyralog_wire::service::{PendingReply, ServiceReply};
@@ -78,7 +79,7 @@ impl AdminSource for NoAdmin {
 fn start(service: impl Service) -> HttpServer {
     let address = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = HttpConfig { address, names: Vec::new(), insecure: false };
-    HttpServer::start(config, NoAdmin, Arc::new(service)).unwrap()
+    HttpServer::start(config, NoAdmin, Arc::new(service), Certificates::default()).unwrap()
 }
 
 fn send(server: &HttpServer, path: &str, body: &str) -> TcpStream {

@@ -43,6 +43,7 @@ fn good() -> Facts {
         clock: Clock { unix_seconds: NOW_SECONDS, source: Some("tsc".to_owned()) },
         segment_bytes: 1 << 30,
         kafka: Some(kafka_at("127.0.0.1:9092", "localhost")),
+        certificate: None,
         storage: Some(Storage {
             directory: "/data".into(),
             file_system: Ok("ext4".to_owned()),
