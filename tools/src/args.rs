@@ -18,6 +18,7 @@ mod produce;
 mod proof;
 mod sequence;
 mod sql;
+mod tls;
 mod txn;
 
 use std::path::PathBuf;
@@ -52,6 +53,7 @@ pub(crate) use sequence::{
     CounterStatArgs, IdCommand, IdDecodeArgs, IdFormat, IdNextArgs, ObeliskCommand,
 };
 pub(crate) use sql::SqlArgs;
+pub(crate) use tls::{TlsCommand, TlsInitArgs, TlsIssueArgs};
 pub(crate) use txn::{TxnAbortArgs, TxnCommand, TxnListArgs};
 
 const EXIT_CODES: &str = "\
@@ -191,6 +193,9 @@ pub(crate) enum Command {
     /// Named durable counters
     #[command(subcommand)]
     Obelisk(ObeliskCommand),
+    /// Certificates, so that clients can encrypt their connections
+    #[command(subcommand)]
+    Tls(TlsCommand),
     /// Show the public key that a server signs checkpoints with
     Key(KeyArgs),
     /// Put a commitment to a file into a log and get a receipt

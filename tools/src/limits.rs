@@ -10,6 +10,9 @@ pub(crate) const CONFIG_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Shortest password that is set, in bytes: what NIST SP 800-63B asks of any. Passwords that the command makes have 32.
 pub(crate) const PASSWORD_BYTES_MIN: usize = 8;
 
+/// Days for which the authority of `tls init` is valid: twenty years, because every client needs its successor.
+pub(crate) const AUTHORITY_DAYS: u64 = 7305;
+
 /// Edit distance up to which an unknown key is answered with the known key nearest to it. Three covers
 /// a transposed pair plus a forgotten letter; at four, short keys start to resemble each other.
 pub(crate) const SUGGESTION_DISTANCE_MAX: usize = 3;

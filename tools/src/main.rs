@@ -39,6 +39,7 @@ mod settings;
 mod sql;
 mod status;
 mod stopwatch;
+mod tls_command;
 mod txn;
 
 use std::process::ExitCode;
@@ -95,6 +96,7 @@ fn run(command: Command, global: &GlobalArgs, session: Session) -> Result<(), Fa
         Command::Partition(command) => partition_command::run(&session, &command),
         Command::Id(command) => id_command::run(&session, &command),
         Command::Obelisk(command) => obelisk_command::run(&session, &command),
+        Command::Tls(command) => tls_command::run(session, &command),
         Command::Key(args) => key_command::run(session, args),
         Command::Notarize(args) => notary::notarize(&session, &args),
         Command::Audit(args) => audit::run(&session, &args),

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 70] = [
+const COMMANDS: [&str; 74] = [
     "",
     "serve",
     "log",
@@ -53,6 +53,10 @@ const COMMANDS: [&str; 70] = [
     "cluster undrain",
     "cluster remove",
     "cluster token",
+    "tls",
+    "tls init",
+    "tls issue",
+    "tls show",
     "key",
     "notarize",
     "verify",

@@ -1,0 +1,327 @@
+//! `pyralog tls`: a small authority in the data directory, and the certificates that it signs.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pyralog_http::tls::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, DAY_SECONDS, FOLDER, KEY_FILE, Subject,
+    TlsConfig, date, now,
+};
+use pyralog_runtime::file::blocking;
+use pyralog_shard::ServerConfig;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
+};
+use serde_json::json;
+
+use crate::args::{TlsCommand, TlsInitArgs, TlsIssueArgs};
+use crate::exit::Failure;
+use crate::limits::AUTHORITY_DAYS;
+use crate::output::{Output, Tone, plain};
+use crate::session::Session;
+
+/// The key of the authority, beside its certificate.
+const AUTHORITY_KEY_FILE: &str = "ca.key";
+
+/// A certificate is valid from so long before it was made, for clients whose clocks are behind.
+const CLOCK_SKEW_SECONDS: u64 = 3600;
+
+/// Longest common name (RFC 5280, appendix A).
+const USER_BYTES_MAX: usize = 64;
+
+/// Runs the command.
+///
+/// # Errors
+/// If a name or the settings are wrong (exit code 2), or a file cannot be read or written (1).
+pub(crate) fn run(mut session: Session, command: &TlsCommand) -> Result<(), Failure> {
+    let place = match command {
+        TlsCommand::Init(args) => &args.place,
+        TlsCommand::Issue(args) => &args.place,
+        TlsCommand::Show(args) => &args.place,
+    };
+    session.flag("data-dir", "server.data_dir", place.data_dir.clone());
+    let (server, output) = (session.settings()?.server, session.output);
+    let data = server.data.path().map(|data| std::path::absolute(data).unwrap_or(data.into()));
+    let folder = || {
+        let none = Failure::usage("a memory-only server has no folder for certificates")
+            .hint("make them with a data directory, and set tls.certificate and tls.key");
+        data.as_ref().map(|data| data.join(FOLDER)).ok_or(none)
+    };
+    match command {
+        TlsCommand::Init(args) => {
+            init(&folder()?, &server, args)?;
+            show(output, &TlsConfig::default(), data.as_deref())?;
+            advise(output, &folder()?, &server);
+            Ok(())
+        }
+        TlsCommand::Issue(args) => issue(output, &folder()?, args),
+        TlsCommand::Show(_) => show(output, &server.tls, data.as_deref()),
+    }
+}
+
+/// Writes the certificate last: a running server looks for that first.
+fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), Failure> {
+    let before = std::fs::read(folder.join(CERTIFICATE_FILE)).unwrap_or_default();
+    let before = Subject::from_pem(&before).map(|it| it.names).unwrap_or_default();
+    let names = names(&args.host, before, server)?;
+    let own = std::fs::read_to_string(folder.join(AUTHORITY_FILE)).ok(); // Err: `read` says why
+    let authority = match &args.authority {
+        Some(other) => Authority::read(other)?,
+        None if folder.join(AUTHORITY_FILE).exists() => Authority::read(folder)?,
+        None => Authority::new()?,
+    };
+    if own.is_some_and(|own| own != authority.pem) {
+        return Err(Failure::failed(format!("{} has another authority", folder.display()))
+            .hint("remove that folder to replace it; clients then need the new ca.pem"));
+    }
+    let mut params = CertificateParams::new(names)?;
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    let (pem, key) = authority.sign(params, "Pyralog server", args.days)?;
+    blocking::create_dir_all(folder).map_err(|error| unwritable(folder, &error))?;
+    write_key(&folder.join(AUTHORITY_KEY_FILE), &authority.key)?;
+    write_certificate(&folder.join(AUTHORITY_FILE), &authority.pem)?;
+    write_key(&folder.join(KEY_FILE), &key)?;
+    write_certificate(&folder.join(CERTIFICATE_FILE), &pem)
+}
+
+/// The names of a server's certificate, each once: first those that the user gave.
+fn names(
+    given: &[String],
+    before: Vec<String>,
+    server: &ServerConfig,
+) -> Result<Vec<String>, Failure> {
+    if let Some(wrong) = given.iter().find(|name| host(name).is_none()) {
+        return Err(Failure::usage(format!(
+            "--host {wrong:?}: expected a host name or an address, without a port"
+        )));
+    }
+    let kafka = server.kafka.as_ref().and_then(|kafka| Some(kafka.advertised.clone()?.0));
+    let told = [server.advertised.clone(), server.cluster.advertised.clone(), kafka];
+    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    // Err: the user sees which names there are, and can add the addresses.
+    let addresses = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip().to_be_bytes()));
+        let v6 = address.as_sockaddr_in6().map(nix::sys::socket::SockaddrIn6::ip);
+        let v6 = v6.filter(|ip| !ip.is_unicast_link_local()).map(IpAddr::from);
+        v4.or(v6).filter(|ip| !ip.is_loopback()).map(|ip| ip.to_string())
+    });
+    let all = given.iter().cloned().chain(before).chain(told.into_iter().flatten());
+    let all = all.chain([machine]).chain(addresses);
+    let mut names = Vec::new();
+    for name in all.chain(["localhost", "127.0.0.1", "::1"].map(String::from)) {
+        let name = host(&name).filter(|name| !names.contains(name));
+        names.extend(name);
+    }
+    Ok(names)
+}
+
+/// A name or an address as certificates have it; `None` if it is neither.
+fn host(text: &str) -> Option<String> {
+    if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        return Some(address.to_string());
+    }
+    let is_label = |label: &str| {
+        (1..64).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    text.strip_prefix("*.").unwrap_or(text).split('.').all(is_label).then(|| text.to_lowercase())
+}
+
+fn advise(output: Output, folder: &Path, server: &ServerConfig) {
+    if output.json() {
+        return;
+    }
+    if server.tls.certificate.is_some() {
+        return output.note("the server does not use these files while tls.certificate is set");
+    }
+    output.note(&format!(
+        "A running server uses it within a second; clients on other machines must then use TLS.\n\
+         Copy {} to them, and no other file. Then:\n  pyralog status --server HOST:{} --ca ca.pem",
+        folder.join(AUTHORITY_FILE).display(),
+        server.listen.port()
+    ));
+}
+
+fn issue(output: Output, folder: &Path, args: &TlsIssueArgs) -> Result<(), Failure> {
+    let user = &args.user;
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
+    if !(1..=USER_BYTES_MAX).contains(&user.len()) || !user.bytes().all(is_allowed) {
+        return Err(Failure::usage(format!(
+            "user {user:?}: expected 1 to {USER_BYTES_MAX} letters, digits or characters of -_.@"
+        )));
+    }
+    let authority = Authority::read(folder)?;
+    let [file, key_file] = ["pem", "key"].map(|end| args.out.join(format!("{user}.{end}")));
+    if let Some(taken) = [&file, &key_file].into_iter().find(|path| path.exists()) {
+        return Err(Failure::failed(format!("{} exists already", taken.display()))
+            .hint("remove it, or name another folder with --out DIR"));
+    }
+    let mut params = CertificateParams::default();
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    let (pem, key) = authority.sign(params, user, args.days)?;
+    blocking::create_dir_all(&args.out).map_err(|error| unwritable(&args.out, &error))?;
+    write_key(&key_file, &key)?;
+    write_certificate(&file, &pem)?;
+    let expires = Subject::from_pem(pem.as_bytes()).map_or(0, |subject| subject.expires);
+    let (file, key_file) = (file.display().to_string(), key_file.display().to_string());
+    if output.json() {
+        let issued =
+            json!({ "certificate": file, "key": key_file, "expires_unix_seconds": expires });
+        return output.document(&issued);
+    }
+    output.line(&format!("wrote {file} and {key_file}, valid until {}", date(expires)))?;
+    output.note(&format!(
+        "  pyralog status --ca ca.pem --set client.certificate={file} --set client.key={key_file}"
+    ));
+    Ok(())
+}
+
+fn show(output: Output, config: &TlsConfig, data: Option<&Path>) -> Result<(), Failure> {
+    let loaded = Certificate::load(config, data).map_err(|it| Failure::failed(it.to_string()))?;
+    let certificate = loaded.ok_or_else(|| {
+        Failure::failed("this server has no certificate")
+            .hint("`pyralog tls init` makes one; --data-dir DIR names another directory")
+    })?;
+    let warnings = certificate.warnings(now());
+    let shown = |path: &PathBuf| path.display().to_string();
+    let (authority, client_ca) = (certificate.authority.as_ref(), certificate.client_ca.as_ref());
+    if output.json() {
+        return output.document(&json!({
+            "certificate": shown(&certificate.file),
+            "names": certificate.names,
+            "expires_unix_seconds": certificate.expires,
+            "authority": authority.map(shown),
+            "client_ca": client_ca.map(shown),
+            "warnings": warnings,
+        }));
+    }
+    let lines = [
+        ("certificate", Some(shown(&certificate.file))),
+        ("names", Some(certificate.names.join(" "))),
+        ("expires", Some(date(certificate.expires))),
+        ("authority", authority.map(shown)),
+        ("client ca", client_ca.filter(|_| client_ca != authority).map(shown)),
+    ];
+    let warnings = warnings.into_iter().map(|warning| ("warning", Some(warning)));
+    for (name, value) in lines.into_iter().chain(warnings) {
+        let Some(value) = value else { continue };
+        let name = output.paint(Tone::Faint, &format!("{name:<11}"));
+        output.line(&format!("{name} {}", plain(&value)))?;
+    }
+    Ok(())
+}
+
+/// An authority that `tls init` has made. Its name is derived from its key, so signing needs no parser of certificates, and
+/// the name shows that the two files belong together.
+struct Authority {
+    pem: String,
+    key: KeyPair,
+    /// In seconds since 1970.
+    expires: u64,
+}
+
+impl Authority {
+    fn new() -> Result<Self, Failure> {
+        let (key, expires) = (new_key()?, now() + AUTHORITY_DAYS * DAY_SECONDS);
+        let pem = Self::params(&key, expires).self_signed(&key)?.pem();
+        Ok(Self { pem, key, expires })
+    }
+
+    fn read(folder: &Path) -> Result<Self, Failure> {
+        let read = |name| {
+            let path = folder.join(name);
+            std::fs::read_to_string(&path).map_err(|error| {
+                Failure::failed(format!("cannot read the authority {}: {error}", path.display()))
+                    .hint("`pyralog tls init` makes ca.pem and ca.key in the folder tls of the data directory")
+            })
+        };
+        let (pem, key) = (read(AUTHORITY_FILE)?, read(AUTHORITY_KEY_FILE)?);
+        let refused = |problem: &str| {
+            Failure::failed(format!("the authority in {} {problem}", folder.display())).hint(
+                "without that folder, `pyralog tls init` makes a new one; certificates of other authorities go in \
+                 tls.certificate and tls.key",
+            )
+        };
+        match (Subject::from_pem(pem.as_bytes()), KeyPair::from_pem(&key)) {
+            (Some(subject), _) if subject.expires < now() => Err(refused("has expired")),
+            (Some(subject), Ok(key)) if subject.common_name == Some(Self::name(&key)) => {
+                Ok(Self { pem, key, expires: subject.expires })
+            }
+            _ => Err(refused("is damaged, or `pyralog tls init` has not made it")),
+        }
+    }
+
+    fn name(key: &KeyPair) -> String {
+        format!("Pyralog authority {}", &blake3::hash(key.public_key_raw()).to_hex()[..16])
+    }
+
+    fn params(key: &KeyPair, expires: u64) -> CertificateParams {
+        let mut params = described(CertificateParams::default(), &Self::name(key), expires);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        params
+    }
+
+    /// A new key and its certificate. That never outlives the authority, so one warning covers the expiry of both.
+    fn sign(
+        &self,
+        params: CertificateParams,
+        name: &str,
+        days: u64,
+    ) -> Result<(String, KeyPair), Failure> {
+        let expires = now() - CLOCK_SKEW_SECONDS + days * DAY_SECONDS;
+        let mut params = described(params, name, expires.min(self.expires));
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.use_authority_key_identifier_extension = true;
+        let key = new_key()?;
+        let issuer = Issuer::new(Self::params(&self.key, self.expires), &self.key);
+        Ok((params.signed_by(&key, &issuer)?.pem(), key))
+    }
+}
+
+/// Every client knows this curve, and a handshake signs with it many times faster than with P-384.
+fn new_key() -> Result<KeyPair, Failure> {
+    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
+}
+
+/// `params` with a common name and a validity.
+fn described(mut params: CertificateParams, name: &str, expires: u64) -> CertificateParams {
+    let at = |seconds| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    (params.not_before, params.not_after) = (at(now() - CLOCK_SKEW_SECONDS), at(expires));
+    params
+}
+
+/// Replaces a key at once, with a file that only its owner can read.
+fn write_key(path: &Path, key: &KeyPair) -> Result<(), Failure> {
+    let write = || {
+        let folder = path.parent().unwrap_or(Path::new("."));
+        let mut file = tempfile::NamedTempFile::new_in(folder)?; // mode 600
+        io::Write::write_all(&mut file, key.serialize_pem().as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        blocking::sync_dir(folder)
+    };
+    write().map_err(|error| unwritable(path, &error))
+}
+
+fn write_certificate(path: &Path, pem: &str) -> Result<(), Failure> {
+    blocking::write_atomic(path, ".certificate.new", pem.as_bytes())
+        .map_err(|error| unwritable(path, &error))
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::failed(format!("cannot write {}: {error}", path.display()))
+}
+
+impl From<rcgen::Error> for Failure {
+    fn from(error: rcgen::Error) -> Self {
+        Self::failed(format!("cannot make a certificate: {error}"))
+    }
+}
