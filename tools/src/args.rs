@@ -234,6 +234,9 @@ pub(crate) struct ClientArgs {
     /// How long to wait for a server and for each answer [default: setting client.timeout]
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<String>,
+    /// Use TLS, and trust the authority in this file [default: setting client.ca]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ca: Option<PathBuf>,
 }
 
 /// Arguments of `status`.

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use pyralog_client::blocking::Client;
-use pyralog_client::{ClientConfig, ClientError, ErrorCode, Security};
+use pyralog_client::{ClientConfig, ClientError, ErrorCode, Security, Tls};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -16,7 +16,7 @@ use crate::exit::{Failure, Status};
 use crate::output::Output;
 use crate::quantity::{duration_exact, parse_duration};
 use crate::session::Session;
-use crate::settings::Settings;
+use crate::settings::{ClientTls, Settings};
 use crate::stopwatch::{Stopwatch, pause};
 
 /// After this time a command says that it waits for a server. A server that was started in the line before is ready sooner, and a
@@ -73,7 +73,7 @@ pub(crate) fn connect_as(
         return Err(Failure::usage("--timeout 0: a server needs time to answer; 1s is short"));
     }
     let servers = servers(&settings, args)?;
-    let mut security = Security::default();
+    let mut security = encryption(&settings.tls, args).map_err(|error| explain(&error))?;
     if let Some(Credentials { user, password }) = credentials {
         security = security.with_password(user, password);
     }
@@ -86,6 +86,27 @@ pub(crate) fn connect_as(
     show_warnings(session.output);
     let client = await_server(session.output, &servers, &config, &security)?;
     Ok(Connected { client, settings, servers, config, security })
+}
+
+/// TLS as the flags and settings want it, or plain text.
+fn encryption(settings: &ClientTls, args: &ClientArgs) -> Result<Security, ClientError> {
+    let shown = match (&settings.certificate, &settings.key) {
+        (Some(certificate), Some(key)) => Some((certificate, key)),
+        (None, None) => None,
+        _ => {
+            let problem = "set both client.certificate and client.key, or neither".to_owned();
+            return Err(ClientError::Config { setting: "client.key", problem });
+        }
+    };
+    let mut tls = match args.ca.as_ref().or(settings.ca.as_ref()) {
+        Some(ca) => Tls::trusting(ca)?,
+        None if settings.is_on || shown.is_some() => Tls::trusting_system()?,
+        None => return Ok(Security::default()),
+    };
+    if let Some((certificate, key)) = shown {
+        tls = tls.with_certificate(certificate, key)?;
+    }
+    Ok(Security::default().with_tls(tls))
 }
 
 fn await_server(
@@ -117,7 +138,8 @@ fn await_server(
 fn may_come(error: &ClientError) -> bool {
     match error {
         ClientError::Connect { source, .. } => source.kind() == io::ErrorKind::ConnectionRefused,
-        ClientError::Disconnected { .. } => true,
+        // That kind is a refusal in the TLS handshake.
+        ClientError::Disconnected { source, .. } => source.kind() != io::ErrorKind::InvalidData,
         error => error.reply().is_some_and(|reply| reply.is(ErrorCode::ShuttingDown)),
     }
 }
@@ -154,6 +176,8 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
     };
     let failure = Failure::new(status, message);
     match cause_of(error) {
+        // Errors of TLS say what to do.
+        ClientError::Connect { source, .. } if source.kind() == io::ErrorKind::InvalidData => failure,
         ClientError::Connect { source, .. } => failure.hint(match source.kind() {
             io::ErrorKind::ConnectionRefused => {
                 "start a server with `pyralog serve`, or name another one with --server HOST:PORT"
@@ -211,6 +235,9 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
         ),
         ErrorCode::LoginFailed => Some(
             "`pyralog login NAME` saves another password; on the server's machine `pyralog user recover NAME` sets one",
+        ),
+        ErrorCode::TlsRequired => Some(
+            "add --ca FILE, with a copy of the authority that `pyralog tls show` names on the server",
         ),
         ErrorCode::ShuttingDown => Some("run the command again when the server is back"),
         ErrorCode::UnknownCounter => Some(

@@ -45,8 +45,20 @@ pub(crate) struct Settings {
     pub(crate) servers: Vec<String>,
     /// How long a client command waits for an answer.
     pub(crate) timeout: Duration,
+    /// Whether and how client commands encrypt.
+    pub(crate) tls: ClientTls,
     /// What a query may use.
     pub(crate) query: QuerySettings,
+}
+
+/// The settings of TLS in `client`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClientTls {
+    /// Whether TLS is used even if no file is named.
+    pub(crate) is_on: bool,
+    pub(crate) ca: Option<PathBuf>,
+    pub(crate) certificate: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
 }
 
 /// Limits of a query; 0 is none.
@@ -81,6 +93,12 @@ impl Settings {
             log_format: layers.choice("observability.log_format"),
             servers: layers.list("client.servers").to_vec(),
             timeout: layers.duration("client.timeout"),
+            tls: ClientTls {
+                is_on: layers.flag("client.tls"),
+                ca: file(layers, "client.ca"),
+                certificate: file(layers, "client.certificate"),
+                key: file(layers, "client.key"),
+            },
             query: QuerySettings {
                 memory: layers.size("query.max_memory"),
                 time: layers.duration("query.max_time"),

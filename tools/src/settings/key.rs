@@ -520,6 +520,30 @@ pub(crate) const KEYS: &[Key] = &[
         doc: &["How long to wait for a server and for each answer."],
     },
     Key {
+        name: "client.tls",
+        kind: Kind::Flag,
+        default: "false",
+        doc: &["Use TLS, with the authorities of the system. The next three settings imply TLS."],
+    },
+    Key {
+        name: "client.ca",
+        kind: Kind::File,
+        default: "",
+        doc: &["PEM file with the authorities to trust instead of those of the system."],
+    },
+    Key {
+        name: "client.certificate",
+        kind: Kind::File,
+        default: "",
+        doc: &["PEM file with a client certificate, as `pyralog tls issue` writes it."],
+    },
+    Key {
+        name: "client.key",
+        kind: Kind::File,
+        default: "",
+        doc: &["PEM file with its private key."],
+    },
+    Key {
         name: "query.max_memory",
         kind: Kind::Size { min: 64 << 20, max: 1 << 40 },
         default: "1GiB",

@@ -75,6 +75,7 @@ mod security;
 mod session_token;
 mod slot;
 mod stored;
+mod tls;
 mod tree;
 mod trust_file;
 mod verify;
@@ -102,6 +103,7 @@ pub use record::Record;
 pub use security::Security;
 pub use session_token::SessionToken;
 pub use stored::{Stored, StoredBatches, StoredReader};
+pub use tls::Tls;
 pub use tree::{TreeNodes, TreeState};
 pub use verifying::Unverified;
 

@@ -1,4 +1,4 @@
-//! How a client says who it is.
+//! How a client says who it is, and whether it encrypts.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,8 +11,9 @@ use tokio::sync::{Mutex, oneshot};
 use crate::error::ClientError;
 use crate::host::Host;
 use crate::link::{Link, Outgoing, ReplyTo};
+use crate::tls::Tls;
 
-/// What a client needs for a server with accounts. The default is nothing.
+/// What a client needs for a server with accounts or TLS. The default is nothing.
 ///
 /// ```no_run
 /// use pyralog_client::{Client, ClientConfig, ClientError, Security};
@@ -25,6 +26,7 @@ use crate::link::{Link, Outgoing, ReplyTo};
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     credentials: Option<Arc<Credentials>>,
+    pub(crate) tls: Option<Tls>,
 }
 
 struct Credentials {
@@ -38,6 +40,13 @@ struct Credentials {
 impl std::panic::RefUnwindSafe for Credentials {}
 
 impl Security {
+    /// Every connection is encrypted. The client never falls back to plain text.
+    #[must_use]
+    pub fn with_tls(mut self, tls: Tls) -> Self {
+        self.tls = Some(tls);
+        self
+    }
+
     /// Every connection logs in with this name and password, by SCRAM: the password is not sent. A server without accounts is used
     /// without a login.
     #[must_use]

@@ -62,9 +62,12 @@ impl Host for Tokio {
     fn dial(&self, address: &str) -> Dialling {
         let (host, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
-            let found = tokio::net::lookup_host(address).await?;
+            let found = tokio::net::lookup_host(&address).await?;
             let stream = dial_any(&host, alternating(found.collect())).await?;
-            Ok(Box::new(stream) as Box<dyn Stream>)
+            match &host.security.tls {
+                Some(tls) => tls.secure(&address, stream).await,
+                None => Ok(Box::new(stream) as Box<dyn Stream>),
+            }
         })
     }
 }

@@ -1,0 +1,189 @@
+//! TLS for the connections of a client: whom it trusts, which certificate it shows, and errors that say what to do.
+
+use std::io::{self, IoSlice};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::client::Resumption;
+use tokio_rustls::rustls::crypto::ring::default_provider;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{
+    AlertDescription, CertificateError, ClientConfig, Error, RootCertStore,
+};
+
+use crate::error::ClientError;
+use crate::host::Stream;
+
+/// What is received or sent with one system call. By itself rustls would make one for each record of 16 KiB, or more.
+const BUFFER_BYTES: usize = 128 << 10;
+
+/// How a client encrypts its connections. The certificate of each server must be valid for the host name or address by which
+/// the client reaches it.
+///
+/// ```no_run
+/// use pyralog_client::{Client, ClientConfig, ClientError, Security, Tls};
+///
+/// async fn connect() -> Result<Client, ClientError> {
+///     let security = Security::default().with_tls(Tls::trusting("ca.pem")?);
+///     Client::connect_with(["logs.example.org:7400"], ClientConfig::default(), security).await
+/// }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Tls(Arc<ClientConfig>);
+
+// The settings never change, and no sessions are kept in them.
+impl RefUnwindSafe for Tls {}
+impl UnwindSafe for Tls {}
+
+impl Tls {
+    /// Trusts the authorities in a PEM file, such as the `ca.pem` of `pyralog tls init`, and no others. Blocks while it reads.
+    ///
+    /// # Errors
+    /// [`ClientError::Config`] if the file cannot be read or has no certificate.
+    pub fn trusting(authorities: impl AsRef<Path>) -> Result<Self, ClientError> {
+        Self::new(certificates("client.ca", authorities.as_ref())?)
+    }
+
+    /// Trusts the authorities of the operating system, or those that `SSL_CERT_FILE` names. Blocks while it reads.
+    ///
+    /// # Errors
+    /// [`ClientError::Config`] if there are none.
+    pub fn trusting_system() -> Result<Self, ClientError> {
+        Self::new(rustls_native_certs::load_native_certs().certs)
+    }
+
+    fn new(authorities: Vec<CertificateDer<'static>>) -> Result<Self, ClientError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities);
+        if roots.is_empty() {
+            return Err(ClientError::config("client.ca", "found no authority to trust"));
+        }
+        let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("the default ciphers fit the default versions")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        config.resumption = Resumption::disabled();
+        Ok(Self(Arc::new(config)))
+    }
+
+    /// Shows this certificate to servers that ask for one; its common name is the account. Both files are PEM. Blocks while
+    /// it reads.
+    ///
+    /// # Errors
+    /// [`ClientError::Config`] if a file cannot be read, or the key belongs to another certificate.
+    pub fn with_certificate(
+        mut self,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, ClientError> {
+        let (certificate, path) = (certificate.as_ref(), key.as_ref());
+        let chain = certificates("client.certificate", certificate)?;
+        let refused =
+            |text| ClientError::config("client.key", format!("{}: {text}", path.display()));
+        let key = PrivateKeyDer::from_pem_file(path).map_err(|error| {
+            refused(format!("cannot read a private key in PEM format: {error}"))
+        })?;
+        let key =
+            CertifiedKey::from_der(chain, key, self.0.crypto_provider()).map_err(|error| {
+                refused(format!("cannot be the key of {}: {error}", certificate.display()))
+            })?;
+        Arc::make_mut(&mut self.0).client_auth_cert_resolver =
+            Arc::new(SingleCertAndKey::from(key));
+        Ok(self)
+    }
+
+    /// Does the handshake over a connection to `address`, which is `host:port`.
+    pub(crate) async fn secure(
+        &self,
+        address: &str,
+        stream: TcpStream,
+    ) -> io::Result<Box<dyn Stream>> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+        let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let stream = BufReader::with_capacity(BUFFER_BYTES, stream);
+        let connecting = Box::pin(TlsConnector::from(Arc::clone(&self.0)).connect(name, stream));
+        let mut stream = connecting.await.map_err(explain)?;
+        stream.get_mut().1.set_buffer_limit(Some(BUFFER_BYTES));
+        Ok(Box::new(stream))
+    }
+}
+
+impl Stream for TlsStream<BufReader<TcpStream>> {
+    fn poll_read(&mut self, cx: &mut Context<'_>, space: &mut [u8]) -> Poll<io::Result<usize>> {
+        // A write resolves before the socket has taken its last records. The task of a connection always reads after it has
+        // written, so they are sent here. If that fails, the read says why.
+        drop(Pin::new(&mut *self).poll_flush(cx));
+        let mut space = ReadBuf::new(space);
+        ready!(AsyncRead::poll_read(Pin::new(self), cx, &mut space)).map_err(explain)?;
+        Poll::Ready(Ok(space.filled().len()))
+    }
+
+    fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(self).poll_write_vectored(cx, parts)
+    }
+}
+
+fn certificates(
+    setting: &'static str,
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, ClientError> {
+    let problem = match CertificateDer::pem_file_iter(path).and_then(Iterator::collect) {
+        Ok(found) if !Vec::is_empty(&found) => return Ok(found),
+        Ok(_) => "expected certificates in PEM format".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(ClientError::config(setting, format!("{}: {problem}", path.display())))
+}
+
+/// An error of TLS with what to do about it. Its kind is `InvalidData`; errors of the socket stay as they are.
+fn explain(error: io::Error) -> io::Error {
+    let text = match error.get_ref().and_then(|source| source.downcast_ref::<Error>()) {
+        Some(Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        )) => "the server's certificate is from an unknown authority: trust the file that `pyralog tls show` names on the \
+               server, with --ca FILE"
+            .to_owned(),
+        Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+            expected,
+            ..
+        })) => {
+            let name = expected.to_str();
+            format!(
+                "the server's certificate is not valid for {name}: use a name that `pyralog tls show` lists on the server, \
+                 or run `pyralog tls init --host {name}` there"
+            )
+        }
+        Some(Error::InvalidCertificate(
+            CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. },
+        )) => "the server's certificate has expired, or a clock is wrong: `pyralog tls init` on the server renews it".to_owned(),
+        Some(Error::AlertReceived(
+            alert @ (AlertDescription::UnknownCA
+            | AlertDescription::BadCertificate
+            | AlertDescription::CertificateExpired
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::UnsupportedCertificate),
+        )) => format!(
+            "the server refuses the client certificate ({alert:?}): `pyralog tls issue USER` on the server writes a new one"
+        ),
+        Some(Error::InvalidMessage(_)) => {
+            "the server does not speak TLS: run `pyralog tls init` there, or connect without TLS".to_owned()
+        }
+        _ => return error,
+    };
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
