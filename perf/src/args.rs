@@ -99,6 +99,9 @@ pub struct RunArgs {
     /// Process of that server, if it runs here: to see what it uses
     #[arg(long, value_name = "PID", requires = "address")]
     pub server_pid: Option<u32>,
+    /// Use TLS to that server, and trust the authority in this file
+    #[arg(long, value_name = "FILE", requires = "address")]
+    pub ca: Option<PathBuf>,
     /// Print the scenario with all its keys as TOML, and run nothing
     #[arg(long)]
     pub print: bool,

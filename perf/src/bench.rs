@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context as _;
+use pyralog_client::{Security, Tls};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::args::{BenchArgs, BenchCommand, PlaceArgs, RunArgs, cpu_list};
@@ -16,7 +17,7 @@ use crate::limits::SCENARIO_BYTES_MAX;
 use crate::live::Live;
 use crate::result::{Ceiling, FORMAT, ResultFile, Run};
 use crate::run::{self, Setting};
-use crate::scenario::{BuiltIn, Scenario, built_in, built_ins};
+use crate::scenario::{BuiltIn, Driver, Scenario, built_in, built_ins};
 use crate::server::{self, Place, Server, cpus};
 use crate::{life, memory, sequencers, suite, summary};
 
@@ -147,6 +148,7 @@ impl Grounds {
     pub(crate) fn setting(&self, server: &Server) -> Setting {
         Setting {
             address: server.address().to_owned(),
+            security: Security::default(),
             server_pid: Some(server.pid()),
             load_cpus: self.load_cpus.clone(),
             interrupted: Arc::clone(&self.interrupted),
@@ -186,6 +188,7 @@ fn one(args: &RunArgs, form: Form) -> Result<(), Failure> {
         Some(address) => {
             let setting = Setting {
                 address: address.clone(),
+                security: security(args, &scenario)?,
                 server_pid: args.server_pid,
                 load_cpus: grounds.load_cpus.clone(),
                 interrupted: Arc::clone(&grounds.interrupted),
@@ -197,6 +200,18 @@ fn one(args: &RunArgs, form: Form) -> Result<(), Failure> {
     let server_cpus = if own { grounds.server_cpus(scenario.shards) } else { Vec::new() };
     let file = file(began_us, ceilings, runs, &grounds, &server_cpus);
     summary::write(&file, &args.place, form)
+}
+
+/// TLS, if the flags ask for it.
+fn security(args: &RunArgs, scenario: &Scenario) -> Result<Security, Failure> {
+    let Some(ca) = &args.ca else { return Ok(Security::default()) };
+    if scenario.driver == Driver::Frames || scenario.idle_connections > 0 {
+        return Err(Failure::Usage(
+            "--ca: the driver frames and idle connections have no TLS".into(),
+        ));
+    }
+    let tls = Tls::trusting(ca).map_err(|error| Failure::Usage(error.to_string()))?;
+    Ok(Security::default().with_tls(tls))
 }
 
 /// Every repetition of a scenario on a server of its own.

@@ -16,7 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::driver::client::{connect, recreate, remove};
+use pyralog_client::{Client, Security};
+
+use crate::driver::client::{connect_with, recreate, remove};
 use crate::driver::lookup::write_keys;
 use crate::failure::Failure;
 use crate::limits::{MEASURE_MAX, STEP_DRAIN_MAX, STEPS_MAX};
@@ -36,6 +38,8 @@ const LOG: &str = "pyralog-bench";
 pub(crate) struct Setting {
     /// The server.
     pub(crate) address: String,
+    /// How clients connect to it.
+    pub(crate) security: Security,
     /// Its process, if that is on this machine.
     pub(crate) server_pid: Option<u32>,
     /// CPUs of the load.
@@ -45,6 +49,10 @@ pub(crate) struct Setting {
 }
 
 impl Setting {
+    async fn connect(&self) -> Result<Client, Failure> {
+        connect_with(&self.address, self.security.clone()).await
+    }
+
     fn check(&self) -> Result<(), Failure> {
         if self.interrupted.load(Ordering::Relaxed) { Err(Failure::Interrupted) } else { Ok(()) }
     }
@@ -78,13 +86,13 @@ pub(crate) fn scenario_then<T>(
 ) -> Result<(Run, T), Failure> {
     setting.check()?;
     administer(async {
-        let client = connect(&setting.address).await?;
+        let client = setting.connect().await?;
         recreate(&client, LOG, scenario).await
     })?;
     if scenario.workload == Workload::Lookup {
         live.note(&format!("writing {} keys", many(to_f64(scenario.keys.count()))));
         administer(async {
-            let client = connect(&setting.address).await?;
+            let client = setting.connect().await?;
             write_keys(&client, LOG, scenario, &setting.interrupted).await
         })?;
     }
@@ -100,7 +108,7 @@ pub(crate) fn scenario_then<T>(
     outcome.judge(scenario);
     let seen = after(LOG)?;
     // A server that has ended has no log to remove, and the result says that it did.
-    administer(async { remove(&connect(&setting.address).await?, LOG).await }).ok();
+    administer(async { remove(&setting.connect().await?, LOG).await }).ok();
     Ok((outcome.into_run(scenario, repetition), seen))
 }
 

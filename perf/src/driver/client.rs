@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use pyralog_client::{
     Client, ClientConfig, ClientError, Codec, Delivery, ErrorCode, LogConfig, PartitionId,
-    Partitioner as Chooser, Producer, ProducerConfig, Record, Retention,
+    Partitioner as Chooser, Producer, ProducerConfig, Record, Retention, Security,
 };
 
 use super::{Answer, Counters, NotTaken, Outgoing, Taken, Target};
@@ -147,8 +147,13 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
 
 /// A client of the server at `address`.
 pub(crate) async fn connect(address: &str) -> Result<Client, Failure> {
+    connect_with(address, Security::default()).await
+}
+
+/// The same for a server that needs more than an address.
+pub(crate) async fn connect_with(address: &str, security: Security) -> Result<Client, Failure> {
     let config = ClientConfig { name: "pyralog-bench".to_owned(), ..ClientConfig::default() };
-    Client::connect([address], config).await.map_err(|error| explain(&error))
+    Client::connect_with([address], config, security).await.map_err(|error| explain(&error))
 }
 
 /// Makes the log of a scenario anew, so that every repetition begins with an empty one.

@@ -11,7 +11,7 @@ use tokio::task::{JoinHandle, LocalSet};
 
 use super::drive::{Event, Load};
 use crate::clock::Timer;
-use crate::driver::client::{ClientTarget, connect};
+use crate::driver::client::ClientTarget;
 use crate::driver::consumer::{at_tail, catch_up, tail};
 use crate::driver::lookup::LookupTarget;
 use crate::driver::producer::{Plan, Producer, Route};
@@ -68,12 +68,12 @@ impl Share {
     /// Connects. Connection c belongs to thread c modulo their number, producer i uses connection i modulo theirs;
     /// consumers are dealt from the last thread on, with a connection each.
     async fn connect(load: &Load, part: Part) -> Result<Self, Failure> {
-        let (scenario, address) = (&load.job.scenario, &load.job.setting.address);
+        let (scenario, setting) = (&load.job.scenario, &load.job.setting);
         let log = &load.job.log;
         let (mut clients, mut producers, mut callers) = (Vec::new(), Vec::new(), Vec::new());
         if scenario.sends() {
             for _ in (part.index..scenario.clients()).step_by(part.of as usize) {
-                clients.push(connect(address).await?);
+                clients.push(setting.connect().await?);
             }
         }
         for index in 0..if scenario.sends() { scenario.producers } else { 0 } {
@@ -91,10 +91,10 @@ impl Share {
         let ours = |index: &u32| part.of - 1 - index % part.of == part.index;
         let (mut tailers, mut readers) = (Vec::new(), Vec::new());
         for _ in (0..scenario.tailers()).filter(ours) {
-            tailers.push(at_tail(&connect(address).await?, log, scenario).await?);
+            tailers.push(at_tail(&setting.connect().await?, log, scenario).await?);
         }
         for _ in (0..scenario.readers()).filter(ours) {
-            readers.push(connect(address).await?);
+            readers.push(setting.connect().await?);
         }
         Ok(Self { producers, callers, tailers, readers, _clients: clients })
     }
