@@ -36,6 +36,7 @@ mod settings;
 mod sql;
 mod tamper;
 mod tiering;
+mod tls;
 mod tour;
 mod usage;
 mod verify;

@@ -1,0 +1,287 @@
+//! TLS for clients: certificates, the three ports, and what users are told when something is wrong.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use pyralog_http::tls::{Subject, now};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::{cipher_suite, default_provider};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedCipherSuite};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::process::{Done, Served, run};
+
+/// `ApiVersions` of version 0 with the number 7, and how its answer goes on behind the length.
+const KAFKA_REQUEST: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 255, 255];
+const KAFKA_ANSWER: [u8; 6] = [0, 0, 0, 7, 0, 0];
+
+/// A data directory.
+struct Data(TempDir);
+
+impl Data {
+    fn empty() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn with_certificate() -> Self {
+        let data = Self::empty();
+        data.tls(&["init"]).text();
+        data
+    }
+
+    fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    fn file(&self, name: &str) -> String {
+        self.path().join("tls").join(name).to_str().unwrap().to_owned()
+    }
+
+    fn tls(&self, words: &[&str]) -> Done {
+        run(&[&["tls"], words, &["--data-dir", self.path().to_str().unwrap()]].concat())
+    }
+}
+
+fn port<'s>(served: &'s Served, name: &str) -> &'s str {
+    served.ready[name].as_str().unwrap()
+}
+
+/// Sends `request` in one piece with the end of the handshake, and returns the first `len` bytes of the answer. The hello is
+/// large and comes in many records.
+fn over_tls(
+    data: &Data,
+    address: &str,
+    cipher: SupportedCipherSuite,
+    request: &[u8],
+    len: usize,
+) -> Vec<u8> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(data.file("ca.pem")).unwrap()).unwrap();
+    let provider = CryptoProvider { cipher_suites: vec![cipher], ..default_provider() };
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider));
+    let builder = builder.with_safe_default_protocol_versions().unwrap();
+    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
+    (config.alpn_protocols, config.max_fragment_size) = (vec![vec![b'x'; 250]; 80], Some(1000));
+    let name = address.parse::<SocketAddr>().unwrap().ip().into();
+    let mut tls = ClientConnection::new(Arc::new(config), name).unwrap();
+    let mut socket = TcpStream::connect(address).unwrap();
+    tls.writer().write_all(request).unwrap();
+    let mut answer = Vec::new();
+    while answer.len() < len {
+        let mut flight = Vec::new();
+        while tls.write_tls(&mut flight).unwrap() > 0 {}
+        socket.write_all(&flight).unwrap();
+        assert!(tls.read_tls(&mut socket).unwrap() > 0, "closed after {answer:?}");
+        tls.process_new_packets().unwrap();
+        tls.reader().read_to_end(&mut answer).ok(); // Err: there is no more for now
+    }
+    answer[..len].to_vec()
+}
+
+/// The first `len` bytes of the answer, or fewer if the server closes.
+fn in_plain(address: &str, request: &[u8], len: u64) -> Vec<u8> {
+    let mut socket = TcpStream::connect(address).unwrap();
+    socket.write_all(request).unwrap();
+    let mut answer = Vec::new();
+    socket.take(len).read_to_end(&mut answer).ok(); // Err: closed with the request unread
+    answer
+}
+
+fn get(path: &str) -> Vec<u8> {
+    format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").into_bytes()
+}
+
+fn metrics(served: &Served) -> String {
+    String::from_utf8(in_plain(port(served, "http"), &get("/metrics"), u64::MAX)).unwrap()
+}
+
+/// Asks until the answer is the wanted one: the server looks at its files once a second.
+fn until(mut is_there: impl FnMut() -> bool) {
+    let deadline = now() + 60;
+    while !is_there() {
+        assert!(now() < deadline, "the server has not noticed it");
+    }
+}
+
+#[test]
+fn records_pass_encrypted_and_plain_on_the_same_port() {
+    let data = Data::with_certificate();
+    let served = Served::start(data.path(), &[]);
+    let ca = data.file("ca.pem");
+    served.run(&["log", "create", "a", "--partitions", "1", "--ca", &ca]).text();
+    let lines: String =
+        (0..3000).map(|number| format!("{number:01000}\n")).collect::<Vec<_>>().concat();
+    served.run_with(&["produce", "a", "--ca", &ca], lines.as_bytes()).text();
+    assert!(served.run(&["consume", "a", "--from", "earliest", "--ca", &ca]).text() == lines);
+    assert!(served.run(&["consume", "a", "--from", "earliest"]).text() == lines);
+    served.run(&["id", "next", "--ca", &ca]).text();
+    let backup = Data::empty();
+    served.run(&["backup", backup.path().to_str().unwrap(), "--ca", &ca]).text();
+    let _silent = TcpStream::connect(served.address()).unwrap();
+    assert_eq!(served.stop().0, 0);
+    run(&["inspect", data.path().to_str().unwrap()]).text();
+}
+
+#[test]
+fn kafka_and_http_take_every_cipher_and_data_right_behind_the_handshake() {
+    let data = Data::with_certificate();
+    let served = Served::start(data.path(), &["--kafka", "127.0.0.1:0"]);
+    let (kafka, http) = (port(&served, "kafka"), port(&served, "http"));
+    // Handshakes that never end hold up no other.
+    let _stuck = [kafka, http].map(|address| {
+        let mut socket = TcpStream::connect(address).unwrap();
+        socket.write_all(&[0x16, 3, 1]).unwrap();
+        socket
+    });
+    for cipher in [
+        cipher_suite::TLS13_AES_128_GCM_SHA256,
+        cipher_suite::TLS13_AES_256_GCM_SHA384,
+        cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+    ] {
+        assert_eq!(over_tls(&data, kafka, cipher, &KAFKA_REQUEST, 10)[4..], KAFKA_ANSWER);
+        assert_eq!(over_tls(&data, http, cipher, &get("/logs"), 12), b"HTTP/1.1 200");
+    }
+    assert_eq!(in_plain(kafka, &KAFKA_REQUEST, 10)[4..], KAFKA_ANSWER);
+    assert_eq!(in_plain(kafka, &[0x16, 3, 1, 0, 4, 9, 0, 0, 0], 1), [0x15], "an alert");
+    let counted = "pyralog_connections_failed_total 1\n"; // the others closed without a word, which is no failure
+    until(|| metrics(&served).contains(counted));
+}
+
+#[test]
+fn other_machines_must_use_tls_unless_the_server_is_insecure() {
+    let data = Data::empty();
+    let names = data.tls(&["init", "--json"]).json()["names"].clone();
+    let addresses = names.as_array().unwrap().iter().filter_map(|it| it.as_str()?.parse().ok());
+    // What comes from the address of a network interface counts as another machine.
+    let Some(own) = addresses.into_iter().find(|ip: &IpAddr| ip.is_ipv4() && !ip.is_loopback())
+    else {
+        return eprintln!("this machine has no address but loopback");
+    };
+    let at = format!("{own}:0");
+    let served = Served::start(data.path(), &["--listen", &at, "--http", &at]);
+    let refusal = served.run(&["status"]).failed(1);
+    assert!(refusal.contains("requires TLS") && refusal.contains("--ca"), "{refusal}");
+    served.run(&["status", "--ca", &data.file("ca.pem")]).text();
+    let (http, cipher) = (port(&served, "http"), cipher_suite::TLS13_AES_128_GCM_SHA256);
+    assert!(metrics(&served).contains(r#""code":"TlsRequired""#));
+    assert_eq!(in_plain(http, &get("/readyz"), 12), b"HTTP/1.1 200");
+    assert_eq!(over_tls(&data, http, cipher, &get("/metrics"), 12), b"HTTP/1.1 200");
+    served.kill();
+    let served = Served::start(data.path(), &["--listen", &at, "--http", &at, "--insecure"]);
+    served.run(&["status"]).text();
+    assert!(metrics(&served).starts_with("HTTP/1.1 200"));
+}
+
+#[test]
+fn a_running_server_follows_its_files_and_keeps_what_works() {
+    let (data, other) = (Data::empty(), Data::with_certificate());
+    let served = Served::start(data.path(), &[]);
+    let refusal = served.run(&["status", "--ca", &other.file("ca.pem")]).failed(3);
+    assert!(refusal.contains("does not speak TLS"), "{refusal}");
+
+    let ca = data.file("ca.pem");
+    let problems = || served.run(&["status", "--json", "--ca", &ca]).json()["problems"].to_string();
+    let first = data.tls(&["init", "--days", "20", "--host", "a.example", "--json"]).json();
+    let has = |certificate: &Value| {
+        let expires = &certificate["expires_unix_seconds"];
+        metrics(&served).contains(&format!("pyralog_tls_certificate_expiry_seconds {expires}\n"))
+    };
+    until(|| has(&first));
+    assert!(problems().contains("`pyralog tls init` renews it"));
+    assert_eq!(served.status()["ready"], true);
+    let doctor = run(&["doctor", "--read-only", "--data-dir", data.path().to_str().unwrap()]);
+    assert!(String::from_utf8(doctor.stdout).unwrap().contains("warn  certificate"));
+
+    fs::copy(other.file("server.key"), data.file("server.key")).unwrap();
+    until(|| problems().contains("this is not the key of"));
+    fs::remove_file(data.file("server.key")).unwrap();
+    until(|| problems().contains("cannot be read"));
+
+    let authority = fs::read(&ca).unwrap();
+    let renewed = data.tls(&["init", "--json"]).json();
+    until(|| has(&renewed));
+    assert_eq!(problems(), "[]");
+    assert_eq!((&renewed["names"], fs::read(&ca).unwrap()), (&first["names"], authority));
+
+    fs::set_permissions(data.file("server.key"), fs::Permissions::from_mode(0o644)).unwrap();
+    until(|| problems().contains("chmod 600"));
+    fs::remove_file(data.file("server.pem")).unwrap();
+    until(|| problems().contains("the file is gone"));
+}
+
+#[test]
+fn a_client_is_told_what_is_wrong_with_a_certificate() {
+    let (data, other) = (Data::with_certificate(), Data::with_certificate());
+    // On Linux all of 127/8 is this machine, and the certificate names only the first address.
+    let misnamed = Served::start(other.path(), &["--listen", "127.0.0.2:0"]);
+    let refusal = misnamed.run(&["status", "--ca", &other.file("ca.pem")]).failed(3);
+    assert!(refusal.contains("tls init --host 127.0.0.2"), "{refusal}");
+    let served = Served::start(data.path(), &[]);
+    let refusal = served.run(&["status", "--ca", &other.file("ca.pem")]).failed(3);
+    assert!(refusal.contains("unknown authority"), "{refusal}");
+    assert!(served.run(&["status", "--ca", "absent.pem"]).failed(2).contains("absent.pem"));
+
+    let showing = |issuer: &Data, name: &str| {
+        let certificate = format!("client.certificate={}", issuer.file(&format!("{name}.pem")));
+        let key = format!("client.key={}", issuer.file(&format!("{name}.key")));
+        served.run(&["whoami", "--ca", &data.file("ca.pem"), "--set", &certificate, "--set", &key])
+    };
+    for issuer in [&data, &other] {
+        issuer.tls(&["issue", "alice", "--out", &issuer.file("")]).text();
+    }
+    served.run_with(&["user", "add", "alice", "--password-stdin"], b"a password\n").text();
+    assert!(showing(&data, "alice").text().contains("alice"));
+    assert!(
+        served.run(&["log", "list", "--ca", &data.file("ca.pem")]).failed(1).contains("log in")
+    );
+    for (issuer, name) in [(&other, "alice"), (&data, "server")] {
+        let refusal = showing(issuer, name).failed(3);
+        assert!(refusal.contains("refuses the client certificate"), "{refusal}");
+    }
+}
+
+#[test]
+fn nodes_share_an_authority_and_settings_name_other_files() {
+    let (first, second) = (Data::with_certificate(), Data::empty());
+    second.tls(&["init", "--authority", &first.file("")]).text();
+    let refusal = Data::with_certificate().tls(&["init", "--authority", &first.file("")]).failed(1);
+    assert!(refusal.contains("has another authority"), "{refusal}");
+    for key in ["ca.key", "server.key"] {
+        assert_eq!(fs::metadata(second.file(key)).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+    let certificate = format!("tls.certificate={}", second.file("server.pem"));
+    let key = |data: &Data| format!("tls.key={}", data.file("server.key"));
+    let flags = ["--memory-only", "--set", &certificate, "--set"];
+    let served = Served::start(second.path(), &[&flags[..], &[&key(&second)]].concat());
+    served.run(&["status", "--ca", &first.file("ca.pem")]).text();
+    let serve = ["serve", "--listen", "127.0.0.1:0", "--http", "off", "--kafka", "off"];
+    let refusal = run(&[&serve[..], &flags, &[&key(&first)]].concat()).failed(1);
+    assert!(refusal.contains("this is not the key of"), "{refusal}");
+    assert!(first.tls(&["init", "--host", "a.example:7400"]).failed(2).contains("without a port"));
+    first.tls(&["issue", "../alice"]).failed(2);
+}
+
+#[test]
+fn a_certificate_names_its_user_and_no_damage_makes_its_reader_panic() {
+    let data = Data::with_certificate();
+    let issued = data.tls(&["issue", "alice", "--out", &data.file(""), "--json"]).json();
+    let expires = issued["expires_unix_seconds"].as_u64().unwrap();
+    let alice = Subject { common_name: Some("alice".into()), names: Vec::new(), expires };
+    assert_eq!(Subject::from_pem(&fs::read(data.file("alice.pem")).unwrap()), Some(alice));
+    let der = CertificateDer::from_pem_file(data.file("server.pem")).unwrap().to_vec();
+    for place in 0..der.len() {
+        assert_eq!(Subject::from_der(&der[..place]), None);
+        for byte in [0, 0x80, 0x83, 0xff] {
+            let mut damaged = der.clone();
+            damaged[place] = byte;
+            drop(Subject::from_der(&damaged));
+        }
+    }
+}
