@@ -21,6 +21,7 @@ mod tiering;
 mod tree;
 mod writer;
 
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,7 @@ use std::rc::{Rc, Weak};
 use pyralog_runtime::channel::{Event, Gate, Turns};
 use pyralog_runtime::{file, rng, spawn_durable, time};
 
+use crate::batch::Decoder;
 use crate::checkpoint::{CHECKPOINT_NAME, DAMAGED_NAME};
 use crate::durability::{Acks, Durability};
 use crate::ids::{LogId, Offset, PartitionId, SessionId, Timestamp};
@@ -129,6 +131,18 @@ struct Shell {
     /// The index of keys, if there is one.
     keys: RefCell<Option<Rc<keys::Keys>>>,
     compaction: RefCell<compaction::Memory>,
+}
+
+impl Shell {
+    /// Opens the bodies of this partition.
+    fn decoder(&self) -> Decoder {
+        Decoder::with_key(self.config.key.clone())
+    }
+
+    /// What the index of keys has for the key of a record.
+    fn indexed<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
+        self.config.key.as_ref().map_or(key.into(), |secret| secret.blind(key).to_vec().into())
+    }
 }
 
 /// Both clocks, now.

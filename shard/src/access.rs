@@ -126,6 +126,9 @@ async fn judge(
             Ok(Verdict::Filter(Rc::clone(rights)))
         }
         (Request::Fetch(fetch), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log))),
+        (Request::FetchEncrypted(fetch), _) => {
+            Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log)))
+        }
         (Request::FetchKey(fetch), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log))),
         (Request::Append(_), _) => Ok(Verdict::CarryOut(Afterwards::Nothing)),
         _ => {

@@ -15,7 +15,7 @@ use std::ops::Bound;
 
 use pyralog_log::ids::{LogId, Timestamp};
 use pyralog_wire::config::ConfigError;
-use pyralog_wire::message::ChangeAccount;
+use pyralog_wire::message::{ChangeAccount, WrappedKey};
 use pyralog_wire::name::{self, NameError};
 use pyralog_wire::{LogConfig, limits as wire};
 
@@ -41,6 +41,24 @@ pub enum Command {
         /// When the proposer took the request.
         created: Timestamp,
     },
+    /// Creates a log that is encrypted at rest.
+    CreateEncrypted {
+        /// Its name.
+        name: String,
+        /// Its configuration.
+        config: LogConfig,
+        /// When the proposer took the request.
+        created: Timestamp,
+        /// Its key.
+        key: WrappedKey,
+    },
+    /// Has an encrypted log keep its key in another wrapping.
+    Rewrap {
+        /// The log.
+        id: LogId,
+        /// The same key as before.
+        key: WrappedKey,
+    },
     /// Gives a log another configuration.
     Alter {
         /// The log.
@@ -62,6 +80,35 @@ pub enum Command {
     },
     /// Changes an account.
     Account(ChangeAccount),
+}
+
+impl Command {
+    /// The command that creates a log, encrypted if there is a key.
+    #[must_use]
+    pub fn create(
+        name: String,
+        config: LogConfig,
+        created: Timestamp,
+        key: Option<WrappedKey>,
+    ) -> Self {
+        match key {
+            Some(key) => Self::CreateEncrypted { name, config, created, key },
+            None => Self::Create { name, config, created },
+        }
+    }
+
+    /// The log that it creates, if it had this id, and its key.
+    #[must_use]
+    pub fn creation(&self, id: LogId) -> Option<(LogEntry, Option<WrappedKey>)> {
+        let (name, config, created, key) = match self.clone() {
+            Self::Create { name, config, created } => (name, config, created, None),
+            Self::CreateEncrypted { name, config, created, key } => {
+                (name, config, created, Some(key))
+            }
+            _ => return None,
+        };
+        Some((LogEntry { id, name, config, created }, key))
+    }
 }
 
 /// What a command did.
@@ -189,6 +236,8 @@ pub struct Catalog {
     names: BTreeMap<String, LogId>,
     /// Logs that were given more partitions: a key may have records in two of them.
     parted: BTreeSet<LogId>,
+    /// The keys of the logs that are encrypted.
+    keys: BTreeMap<LogId, WrappedKey>,
     accounts: Accounts,
     next_id: u64,
     partitions: u64,
@@ -201,6 +250,7 @@ impl Default for Catalog {
             logs: BTreeMap::new(),
             names: BTreeMap::new(),
             parted: BTreeSet::new(),
+            keys: BTreeMap::new(),
             accounts: Accounts::default(),
             next_id: 1,
             partitions: 0,
@@ -222,6 +272,14 @@ impl Catalog {
         self.check(command)?;
         let applied = match command {
             Command::Create { name, config, created } => self.create(name, *config, *created),
+            Command::CreateEncrypted { name, config, created, key } => {
+                self.keys.insert(LogId::new(self.next_id), key.clone());
+                self.create(name, *config, *created)
+            }
+            Command::Rewrap { id, key } => {
+                self.keys.insert(*id, key.clone());
+                Applied::Altered(self.logs[id].clone())
+            }
             Command::Alter { id, config } => {
                 let entry = self.logs.get_mut(id).expect("checked above");
                 entry.config = *config;
@@ -242,6 +300,7 @@ impl Catalog {
                 self.names.remove(&entry.name).expect("names and logs describe the same logs");
                 self.partitions -= u64::from(entry.config.partitions);
                 self.parted.remove(id);
+                self.keys.remove(id);
                 Applied::Deleted(entry)
             }
             Command::Account(change) => {
@@ -259,7 +318,11 @@ impl Catalog {
     /// The [`Refusal`] that [`Catalog::apply`] would return.
     pub fn check(&self, command: &Command) -> Result<(), Refusal> {
         match command {
-            Command::Create { name, config, .. } => self.check_create(name, config),
+            Command::Create { name, config, .. }
+            | Command::CreateEncrypted { name, config, .. } => self.check_create(name, config),
+            Command::Rewrap { id, .. } => {
+                self.key(*id).map(drop).ok_or(Refusal::UnknownLog { id: *id })
+            }
             Command::Alter { id, config } => self.check_alter(*id, config),
             Command::AddPartitions { id, partitions } => self.check_add(*id, *partitions),
             Command::Delete { id } => self.known(*id).map(drop),
@@ -328,6 +391,12 @@ impl Catalog {
         let replaced = self.logs.insert(id, entry.clone());
         assert!(replaced.is_none(), "id {id} was dealt twice");
         Applied::Created(entry)
+    }
+
+    /// The key of a log, if it is encrypted.
+    #[must_use]
+    pub fn key(&self, id: LogId) -> Option<&WrappedKey> {
+        self.keys.get(&id)
     }
 
     /// The users, roles and tokens.

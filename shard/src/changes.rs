@@ -113,6 +113,8 @@ async fn answer(shard: &Rc<Shard>, kind: Kind, applied: Applied) -> Result<Respo
     Ok(match kind {
         Kind::CreateLog => Response::CreateLog(description),
         Kind::CreateLogWith => Response::CreateLogWith(description),
+        Kind::CreateEncryptedLog => Response::CreateEncryptedLog(description),
+        Kind::RewrapKey => Response::RewrapKey(description),
         Kind::AddPartitions => Response::AddPartitions(description),
         _ => Response::AlterLog(description),
     })

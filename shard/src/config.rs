@@ -20,6 +20,7 @@ use pyralog_seq::scarab;
 use pyralog_store::StoreConfig;
 use pyralog_wire::{LogConfig, limits as wire};
 
+use crate::encryption::EncryptionConfig;
 use crate::limits;
 
 pub use kafka::KafkaConfig;
@@ -70,6 +71,8 @@ pub struct ServerConfig {
     pub housekeeping: HousekeepingConfig,
     /// The object store for closed segments of tiered logs, if there is one.
     pub tier: Option<TierConfig>,
+    /// Where the master keys of encrypted logs are.
+    pub encryption: EncryptionConfig,
     /// What a new log gets when its creator does not say.
     pub log_defaults: LogConfig,
 }
@@ -269,6 +272,7 @@ impl Default for ServerConfig {
             checkpoint_interval: pyralog_log::limits::CHECKPOINT_INTERVAL_DEFAULT,
             housekeeping: HousekeepingConfig::default(),
             tier: None,
+            encryption: EncryptionConfig::default(),
             log_defaults: LogConfig { partitions: 4, ..LogConfig::default() },
         }
     }
@@ -360,6 +364,7 @@ impl ServerConfig {
         self.limits.validate()?;
         self.cluster.validate(self.shards)?;
         self.tier.as_ref().map_or(Ok(()), TierConfig::validate)?;
+        self.encryption.validate()?;
         self.log_defaults.check().map_err(|error| ConfigError {
             key: "logs",
             value: "…".into(),

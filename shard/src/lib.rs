@@ -43,6 +43,7 @@ mod cluster;
 mod connection;
 mod counters;
 mod deleted_logs;
+mod encryption;
 mod flight;
 mod growth;
 mod housekeeping;
@@ -75,5 +76,6 @@ pub use config::{
     MemoryConfig, ServerConfig, ServerLimits, TierConfig,
 };
 pub use data_dir::DataDirError;
+pub use encryption::EncryptionConfig;
 pub use node::{GivenStore, Node, Started};
 pub use server::{Addresses, Server, StartError, StopError, Stopper};

@@ -119,6 +119,14 @@ declare_limits! {
     pub const PORT_RELEASE_STEP: Duration = Duration::from_millis(10), "ms";
     /// Refused connections that are told why at the same time; more are closed without a word.
     pub const REFUSING_AT_ONCE: usize = 64, "connections";
+    /// Shortest master key: 128 bits in hexadecimal digits.
+    pub const MASTER_KEY_BYTES_MIN: usize = 32, "bytes";
+    /// Longest master key: a file or an output that is longer is something else.
+    pub const MASTER_KEY_BYTES_MAX: usize = 4096, "bytes";
+    /// How long a core keeps a master key that it has read, or the reason why it could not: until the next partition is opened.
+    pub const MASTER_KEY_KEPT: Duration = Duration::from_secs(2), "ms";
+    /// How long the program that prints a master key may take.
+    pub const KEY_COMMAND_WAIT: Duration = Duration::from_secs(5), "ms";
     /// How long a wrong password waits for its answer, and the next try of that name from that address for its turn.
     pub const LOGIN_PAUSE: Duration = Duration::from_millis(500), "ms";
     /// How long a login waits for its turn; well within the time that a connection has to log in.

@@ -431,23 +431,21 @@ impl Shard {
         let proofs = proofs(&entry.config, self.identity.cluster_id, self.key(), interval);
         let directory = self.directory.as_ref();
         let is_replica = directory.is_some_and(|directory| directory.is_replicated(entry.id));
-        let config = PartitionConfig {
-            tail_bytes,
-            proofs,
-            is_replica,
-            ..partition_config(entry, partition, storage)
+        let config = partition_config(entry, partition, storage);
+        let opened = async {
+            let key = self.key_of(entry.id).await?;
+            let config = PartitionConfig { tail_bytes, proofs, key, is_replica, ..config };
+            let opened = Partition::open_in(config, Rc::new(Landing::new(self)), self.tier.clone());
+            opened.await.map_err(|error| error.to_string())
         };
-        let opened =
-            Partition::open_in(config, Rc::new(Landing::new(self)), self.tier.clone()).await;
         let place = format!("log {} partition {partition}", entry.name);
-        let (state, line) = match opened {
+        let (state, line) = match opened.await {
             Ok((partition, report)) => {
                 self.count_recovery(&report);
                 let line = recovery_line(&report).map(|line| format!("{place}: {line}"));
                 (State::Open(partition), line)
             }
-            Err(error) => {
-                let cause = error.to_string();
+            Err(cause) => {
                 let line = Some(format!("{place} could not be opened: {cause}"));
                 (State::Failed(cause), line)
             }

@@ -7,6 +7,7 @@ use pyralog_kafka::members;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use crate::changes;
+use crate::encryption::for_reader;
 use crate::kafka::transactions::broker;
 use crate::partitions::Owned;
 use crate::service::{CoreReply, Outcome, PendingRequest};
@@ -35,8 +36,15 @@ pub(crate) async fn of_partition(
     request: Request,
 ) -> Outcome {
     let answer = match request {
-        Request::Fetch(fetch) => return fetch::read(pending, owned, fetch).await,
-        Request::FetchKey(fetch) => return keys::look_up(pending, owned, fetch).await,
+        Request::Fetch(fetch) => {
+            return for_reader(owned, fetch::read(pending, owned, fetch).await?).await;
+        }
+        Request::FetchKey(fetch) => {
+            return for_reader(owned, keys::look_up(pending, owned, fetch).await?).await;
+        }
+        Request::FetchEncrypted(fetch) => {
+            return fetch::read_encrypted(pending, owned, fetch).await;
+        }
         Request::ReadTree(read) => return proofs::read_tree(pending, owned, read).await,
         Request::CopyTree(copy) => return proofs::copy_tree(pending, owned, copy).await,
         Request::FindOffset(find) => fetch::find_offset(pending, owned, find).await,
@@ -71,6 +79,7 @@ pub(crate) fn at_once(
         Request::HandOverKey(_) => Some(Ok(proofs::hand_over_key(shard))),
         Request::Metadata(metadata) => Some(Ok(logs::metadata(shard, metadata))),
         Request::ListLogs(list) => Some(Ok(logs::list(shard, list))),
+        Request::DescribeKey(describe) => Some(logs::describe_key(shard, &describe.name)),
         Request::FindReplicas(find) => Some(Ok(logs::find_replicas(shard, *find))),
         Request::DealIds(deal) => shard.deal_ids_now(*deal),
         Request::TakeNumbers(take) => sequence::take_now(shard, take).map(Ok),

@@ -30,8 +30,9 @@ use pyralog_runtime::{Class, spawn, spawn_into, time};
 use pyralog_seq::pharaoh::Role;
 use pyralog_wire::message::{
     Append, AskCoordinator, CommitRecords, CopyTree, CreateCounter, DescribeCounter, Fetch,
-    FetchKey, FindFile, FindOffset, FollowLeader, GetCheckpoint, KeepCheckpoint, ProveConsistency,
-    ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate, Scrub, TakeNumbers, TruncateLog,
+    FetchEncrypted, FetchKey, FindFile, FindOffset, FollowLeader, GetCheckpoint, KeepCheckpoint,
+    ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate, Scrub,
+    TakeNumbers, TruncateLog,
 };
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request};
 
@@ -89,6 +90,7 @@ impl<'r> Subject<'r> {
             | Request::FindOffset(FindOffset { log, partition, .. })
             | Request::FindFile(FindFile { log, partition, .. })
             | Request::AskCoordinator(AskCoordinator { log, partition })
+            | Request::FetchEncrypted(FetchEncrypted { log, partition, .. })
             | Request::FetchKey(FetchKey { log, partition, .. })
             | Request::TruncateLog(TruncateLog { log, partition, .. })
             | Request::GetCheckpoint(GetCheckpoint { log, partition })
@@ -108,6 +110,8 @@ impl<'r> Subject<'r> {
             | Request::RaiseCounter(RaiseCounter { name, .. }) => Self::Counter(name),
             Request::CreateLog(_)
             | Request::CreateLogWith(_)
+            | Request::CreateEncryptedLog(_)
+            | Request::RewrapKey(_)
             | Request::AlterLog(_)
             | Request::AddPartitions(_)
             | Request::DeleteLog(_)
@@ -131,6 +135,7 @@ impl<'r> Subject<'r> {
             | Request::ListAccounts(_)
             | Request::Metadata(_)
             | Request::DescribeLog(_)
+            | Request::DescribeKey(_)
             | Request::ListLogs(_)
             | Request::MeasureLogs(_)
             | Request::FindReplicas(_)
@@ -158,7 +163,10 @@ impl<'r> Subject<'r> {
 fn payload_bytes_max(request: &Request) -> u32 {
     let bytes = |bytes: usize| u32::try_from(bytes).expect("a payload has a length of 32 bits");
     match request {
-        Request::Fetch(fetch) => fetch.bytes_max.min(FORWARDED_FETCH_BYTES_MAX),
+        Request::Fetch(Fetch { bytes_max, .. })
+        | Request::FetchEncrypted(FetchEncrypted { bytes_max, .. }) => {
+            (*bytes_max).min(FORWARDED_FETCH_BYTES_MAX)
+        }
         Request::FetchKey(_) => bytes(BATCH_BYTES_MAX),
         Request::ReadTree(ReadTree { count, .. }) | Request::CopyTree(CopyTree { count, .. }) => {
             count.saturating_mul(bytes(NODE_BYTES))
@@ -177,6 +185,7 @@ fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
     let text = match kind {
         Kind::CreateLog
         | Kind::CreateLogWith
+        | Kind::CreateEncryptedLog
         | Kind::AlterLog
         | Kind::AddPartitions
         | Kind::DeleteLog
@@ -397,6 +406,8 @@ async fn make_room(pending: &mut PendingRequest, request: &mut Request) -> Resul
     let granted = pending.make_room(bytes).await?;
     if let Request::Fetch(fetch) = request {
         (fetch.bytes_min, fetch.bytes_max) = (fetch.bytes_min.min(granted), granted);
+    } else if let Request::FetchEncrypted(fetch) = request {
+        fetch.bytes_max = granted;
     }
     Ok(())
 }
@@ -480,6 +491,7 @@ impl Shard {
         match request {
             Request::Metadata(metadata) => metadata.names.iter().any(is_unknown),
             Request::DescribeLog(describe) => is_unknown(&describe.name),
+            Request::DescribeKey(describe) => is_unknown(&describe.name),
             Request::ListReplicas(list) => is_unknown(&list.name),
             Request::DescribePartition(describe) => is_unknown(&describe.name),
             Request::ListLogs(_) => true,

@@ -36,6 +36,7 @@ use crate::config::ServerConfig;
 use crate::connection::{Connection, Port};
 use crate::counters::Counters;
 use crate::data_dir::Identity;
+use crate::encryption::Masters;
 use crate::flight::PendingOperation;
 use crate::ids::Ids;
 use crate::inbox;
@@ -98,6 +99,7 @@ pub(crate) struct Shard {
     pub(crate) ahead: Rc<ReadAhead>,
     pub(crate) catalog: RefCell<Catalog>,
     pub(crate) access: Access,
+    pub(crate) masters: Masters,
     pub(crate) partitions: Partitions,
     pub(crate) ids: Ids,
     pub(crate) counters: Counters,
@@ -167,6 +169,7 @@ impl Shard {
             ahead: Rc::new(ReadAhead::new(fetched)),
             catalog: RefCell::default(),
             access: Access::default(),
+            masters: Masters::default(),
             partitions: Partitions::default(),
             ids: Ids::default(),
             counters: Counters::default(),

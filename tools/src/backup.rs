@@ -182,10 +182,8 @@ struct Before<'a> {
 impl<'a> Before<'a> {
     fn of(log: &LogDescription, known: Option<&'a Manifest>, age_us: i64) -> Self {
         let before = known.and_then(|known| known.log(log.id.get()));
-        let configured = before.and_then(|before| match before.create() {
-            Ok(Command::Create { config, .. }) => Some(config.compaction),
-            _ => None,
-        });
+        let configured =
+            before.and_then(|before| Some(before.creation().ok()?.0.config.compaction));
         let compactions = [Some(log.config.compaction), configured].into_iter().flatten();
         let kept_ms = compactions.filter(|found| found.is_on).map(|found| found.tombstone_ms).min();
         let passed_ms = u64::try_from(age_us / 1000).unwrap_or(0);
@@ -249,8 +247,9 @@ fn take_log(
     before: Before<'_>,
     tally: &mut Tally,
 ) -> Result<LogBackup, Failure> {
-    let command =
-        Command::Create { name: log.name.clone(), config: log.config, created: log.created };
+    let key = connected.client.wrapped_key(&log.name, log.id).map_err(|error| explain(&error))?;
+    let is_encrypted = key.is_some();
+    let command = Command::create(log.name.clone(), log.config, log.created, key);
     let create = catalog::encode(&command).map_err(|error| Failure::failed(error.to_string()))?;
     let mut taken = LogBackup {
         id: log.id.get(),
@@ -279,6 +278,7 @@ fn take_log(
             // What the checkpoint holds is to be there, and may have come since the log was described.
             high: partition.high.get().max(stated.as_ref().map_or(0, Stated::end)),
             is_copied_whole: before.is_too_old,
+            is_encrypted,
         };
         let mut known = before.log.iter().flat_map(|known| &known.partitions);
         let known = known.find(|one| one.partition == number);

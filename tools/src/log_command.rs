@@ -88,7 +88,8 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
     let connected = connect(session, client)?;
     let log = connected.client.describe_log(name).map_err(|error| explain(&error))?;
     let usages = usage::of_partitions(&connected.client, &log)?;
-    print(session.output, &log, &usages)
+    let key = connected.client.wrapped_key(name, log.id).map_err(|error| explain(&error))?;
+    print(session.output, &log, &usages, key.map(|key| key.master))
 }
 
 /// Has as many nodes keep the log as the flags say, if they say so.
@@ -170,13 +171,25 @@ fn confirmed(output: Output, name: &str, what: &str) -> Result<bool, Failure> {
     Ok(answer.trim() == name)
 }
 
-fn print(output: Output, log: &LogDescription, usages: &[Usage]) -> Result<(), Failure> {
+fn print(
+    output: Output,
+    log: &LogDescription,
+    usages: &[Usage],
+    master: Option<String>,
+) -> Result<(), Failure> {
     if output.json() {
-        return output.document(&log_json(log, Some(usages)));
+        let mut document = log_json(log, Some(usages));
+        if let Some(master) = master {
+            document["master_key"] = master.into();
+        }
+        return output.document(&document);
     }
     output.line(&format!("{}  {}", output.paint(Tone::Strong, &log.name), summary(log)))?;
     let created = rfc3339(log.created.get())[..19].replace('T', " ");
     output.line(&output.paint(Tone::Faint, &format!("id {}, created {created} UTC", log.id)))?;
+    if let Some(master) = master {
+        output.line(&format!("encrypted at rest, under the master key {master}"))?;
+    }
     let rows: Vec<Vec<String>> = log
         .partitions
         .iter()

@@ -1,8 +1,7 @@
 //! `pyralog restore`: a data directory from a backup, without a server.
 
-use pyralog_log::ids::{LogId, Offset, PartitionId};
+use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_seq::clock::BACK_MS_MAX;
-use pyralog_shard::catalog::{Command, LogEntry};
 use pyralog_shard::offline::restore::{
     RestoreCounter, RestoreLog, RestoreOrder, RestorePartition, RestoreTree, restore,
 };
@@ -96,9 +95,7 @@ fn order(dir: &std::path::Path, manifest: &Manifest) -> Result<RestoreOrder, Fai
 }
 
 fn log(dir: &std::path::Path, log: &LogBackup) -> Result<RestoreLog, String> {
-    let Command::Create { name: log_name, config, created } = log.create()? else {
-        return Err(format!("log {} has no configuration", log.name));
-    };
+    let (entry, key) = log.creation()?;
     let partitions = log.partitions.iter().map(|partition| {
         let folder = folder(dir, log.id, partition.partition);
         let tree = partition.tree.as_ref().map(|kept| {
@@ -118,9 +115,8 @@ fn log(dir: &std::path::Path, log: &LogBackup) -> Result<RestoreLog, String> {
             tree: tree.transpose()?,
         })
     });
-    let entry = LogEntry { id: LogId::new(log.id), name: log_name, config, created };
     let partitions = partitions.collect::<Result<_, String>>()?;
-    Ok(RestoreLog { entry, partitions })
+    Ok(RestoreLog { entry, key, partitions })
 }
 
 fn counter(counter: &CounterBackup) -> Result<RestoreCounter, String> {

@@ -57,6 +57,8 @@ kinds! {
     AskCoordinator = 20,
     /// A member of a consumer group joins, commits or leaves, and is told its partitions.
     GroupHeartbeat = 21,
+    /// Reads batches of an encrypted log as they are stored.
+    FetchEncrypted = 22,
     /// Where the partitions of some logs live.
     Metadata = 32,
     /// Creates a log.
@@ -81,6 +83,12 @@ kinds! {
     FindReplicas = 42,
     /// Which file of the server has a record, for programs on the same machine.
     FindFile = 43,
+    /// Creates a log that is encrypted at rest.
+    CreateEncryptedLog = 44,
+    /// Wraps the key of a log with another master key.
+    RewrapKey = 45,
+    /// The wrapped key of a log, if it has one.
+    DescribeKey = 46,
     /// Takes a run of Scarab ids.
     DealIds = 48,
     /// Creates a counter.
@@ -163,6 +171,7 @@ impl Kind {
             self,
             Self::Fetch
                 | Self::FetchKey
+                | Self::FetchEncrypted
                 | Self::AskCoordinator
                 | Self::ReadTree
                 | Self::Consensus

@@ -11,6 +11,7 @@ mod check;
 pub mod cluster;
 pub mod counters;
 pub mod data;
+pub mod encryption;
 pub mod groups;
 pub mod handshake;
 pub mod ids;
@@ -42,6 +43,9 @@ pub use counters::{
 pub use data::{
     Append, Appended, AskCoordinator, CoordinatorAnswered, Fetch, FetchFrom, Fetched, FindOffset,
     OffsetFound, ReadLevel,
+};
+pub use encryption::{
+    CreateEncryptedLog, DescribeKey, FetchEncrypted, KeyDescription, RewrapKey, WrappedKey,
 };
 pub use groups::{GroupAssignment, GroupHeartbeat, GroupPosition, MemberIntent};
 pub use handshake::{ConnectionLimits, Hello, ShardAddress, Welcome};
@@ -167,6 +171,7 @@ messages! {
     FetchKey => FetchKey, KeyFetched;
     AskCoordinator => AskCoordinator, CoordinatorAnswered;
     GroupHeartbeat => GroupHeartbeat, GroupAssignment;
+    FetchEncrypted => FetchEncrypted, Fetched;
     Metadata => Metadata, Routes;
     CreateLog => CreateLog, LogDescription;
     DescribeLog => DescribeLog, LogDescription;
@@ -179,6 +184,9 @@ messages! {
     MeasureLogs => MeasureLogs, LogsMeasured;
     FindReplicas => FindReplicas, ReplicasFound;
     FindFile => FindFile, FileFound;
+    CreateEncryptedLog => CreateEncryptedLog, LogDescription;
+    RewrapKey => RewrapKey, LogDescription;
+    DescribeKey => DescribeKey, KeyDescription;
     DealIds => DealIds, IdsDealt;
     CreateCounter => CreateCounter, CounterInfo;
     TakeNumbers => TakeNumbers, NumbersTaken;

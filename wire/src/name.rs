@@ -161,6 +161,17 @@ pub fn check_account(name: &str) -> Result<(), String> {
     ))
 }
 
+/// Whether a master key may be called so: as a log, but with a letter or a digit first.
+///
+/// # Errors
+/// The rule, for people.
+pub fn check_master(name: &str) -> Result<(), String> {
+    if check(name).is_ok() && !name.starts_with('-') {
+        return Ok(());
+    }
+    Err("the name of a master key begins with a letter or a digit, followed by these, '.', '_' and '-'".to_owned())
+}
+
 /// The user that an account belongs to: `bob` for the token `bob+ci`, and for `bob`.
 #[must_use]
 pub fn user_of(account: &str) -> &str {

@@ -560,6 +560,7 @@ const fn reply_bytes_max(kind: u16) -> u64 {
             Kind::Ping
                 | Kind::Append
                 | Kind::Fetch
+                | Kind::FetchEncrypted
                 | Kind::FindOffset
                 | Kind::DeleteLog
                 | Kind::TruncateLog

@@ -31,6 +31,7 @@
 
 mod arrow_rows;
 mod builder;
+mod cipher;
 mod codec;
 mod columns;
 mod directory;
@@ -52,6 +53,7 @@ pub use arrow_buffer::{Buffer, MutableBuffer};
 
 pub use arrow_rows::ArrowRows;
 pub use builder::{ArrowBody, BuilderConfig, PushError, Record, RowsBuilder};
+pub use cipher::{ENCRYPTION_BYTES, Salt, SecretKey};
 pub use codec::Decoder;
 pub use error::{BatchError, ColumnFault};
 pub use header::{
@@ -62,7 +64,7 @@ pub use kinds::{BodyKind, Codec, Flags};
 pub use placer::{Placer, nothing_in};
 pub use restamp::restamp;
 pub use rows::{Headers, RecordView, Rows};
-pub use stream::{Item, Items, MARK_BYTES, MARK_MAGIC, has_kafka_body, split_first};
+pub use stream::{Item, Items, MARK_BYTES, MARK_MAGIC, has_body, split_first};
 pub use thinner::Thinner;
 pub use transaction::{Outcome, marker, reflag};
 

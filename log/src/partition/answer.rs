@@ -11,6 +11,7 @@ use pyralog_runtime::{IoError, IoErrorKind};
 use super::tiering::Tiering;
 use crate::FormatError;
 use crate::batch::BatchError;
+use crate::batch::SecretKey;
 use crate::budget::Budget;
 use crate::durability::Durability;
 use crate::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
@@ -68,6 +69,9 @@ pub struct PartitionConfig {
     pub extent: Extent,
     /// What its Merkle tree needs, if it has one. A partition in memory has none.
     pub proofs: Option<Proofs>,
+    /// The key of its batches, if they are encrypted. Whoever appends and reads does that; the partition needs it to compact, to
+    /// index keys and to prove.
+    pub key: Option<SecretKey>,
     /// How its records age; nothing of it is for a partition in memory.
     pub life: Life,
     /// What goes to the object store, if it has one.
@@ -114,6 +118,7 @@ impl PartitionConfig {
             key_index_keys_max: KEY_INDEX_KEYS_DEFAULT,
             extent: Extent::Unvouched,
             proofs: None,
+            key: None,
             life: Life { segment_age: None, retention: Bounds { age: None, bytes: None } },
             tiering: Tiering { is_on: false, local_age: Duration::ZERO, local_bytes: 0 },
             is_replica: false,

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use pyralog_runtime::{IoError, file, rng, time, yield_if_needed};
 
 use super::{Files, Partition, Shell};
-use crate::batch::{Batch, Decoder, Items, Rows, Thinner, seal_behind_gap};
+use crate::batch::{Batch, Decoder, Items, Rows, SecretKey, Thinner, seal_behind_gap};
 use crate::compaction::map::OffsetMap;
 use crate::compaction::plan::{Facts, Left, Plan, Progress, Work, groups, plan, work};
 use crate::compaction::sift::{Sift, Stays, Tally};
@@ -153,7 +153,7 @@ impl Partition {
             let Some(pass) = shell.background.enter() else { return Ok(()) };
             let stops = shell.compaction.borrow().stops;
             let _turn = files.compacting.take().await;
-            let (decoder, thinner) = (Decoder::new(), Thinner::default());
+            let (decoder, thinner) = (shell.decoder(), Thinner::default());
             let mut run = Run {
                 shell,
                 files,
@@ -472,7 +472,7 @@ impl Run<'_> {
         last: Offset,
         writer: &mut SegmentWriter,
     ) -> Result<(), CompactError> {
-        let Self { decoder, thinner, batch: out, left_records, .. } = self;
+        let Self { shell, decoder, thinner, batch: out, left_records, .. } = self;
         let header = batch.header();
         let mut records = header.record_count as usize;
         let gap = header.owner.base_offset.since(writer.end());
@@ -483,7 +483,8 @@ impl Run<'_> {
                 Stays::Nothing => return Ok(()),
                 Stays::Whole => false,
                 Stays::Some(keep) => {
-                    let is_thin = thinner.thin(header, rows, |row| keep[row], out);
+                    let is_thin = thinner.thin(header, rows, |row| keep[row], out)
+                        && shell.config.key.as_ref().is_none_or(|key| encrypt_again(key, out));
                     if is_thin {
                         records = keep.iter().filter(|stays| **stays).count();
                     }
@@ -505,6 +506,12 @@ impl Run<'_> {
         writer.push(&self.batch).await?;
         Ok(())
     }
+}
+
+/// Encrypts a batch that was thinned. False if that makes it too large.
+fn encrypt_again(key: &SecretKey, batch: &mut Vec<u8>) -> bool {
+    let plain = std::mem::take(batch);
+    Batch::parse(&plain).and_then(|plain| key.encrypt(&plain, rng::entropy_bytes(), batch)).is_ok()
 }
 
 /// The record that a group ends with.

@@ -26,7 +26,7 @@ use pyralog_runtime::channel::Event;
 use pyralog_runtime::{rng, yield_if_needed};
 
 use super::{Partition, Shell};
-use crate::batch::{Decoder, Flags, Items};
+use crate::batch::{Flags, Items};
 use crate::ids::Offset;
 use crate::index::key_table::{Found, KeyTable};
 use crate::index::pphm;
@@ -318,10 +318,11 @@ impl Partition {
         segment: &Segment,
         key: &[u8],
     ) -> Result<Option<Latest>, ReadError> {
+        let indexed = self.shell.indexed(key);
         let found = match &segment.index {
             Index::Table(table) => {
                 let table = table.borrow();
-                let found = table.find(pphm::hash(keys.seed, key));
+                let found = table.find(pphm::hash(keys.seed, &indexed));
                 match (found, table.unread()) {
                     (Found::At(offset), Some(unread)) if unread.end <= offset => found,
                     (Found::At(_) | Found::Absent, Some(unread)) => {
@@ -330,7 +331,7 @@ impl Partition {
                     _ => found,
                 }
             }
-            Index::File(closed) => self.find_in_file(keys, closed, key).await,
+            Index::File(closed) => self.find_in_file(keys, closed, &indexed).await,
         };
         match found {
             Found::Absent => return Ok(None),
@@ -356,7 +357,7 @@ impl Partition {
         key: &[u8],
     ) -> Result<Option<Latest>, ReadError> {
         let read = self.read(offset, 1).await?;
-        let (mut decoder, mut found) = (Decoder::new(), false);
+        let (mut decoder, mut found) = (self.shell.decoder(), false);
         for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()).flatten() {
             if let Ok(rows) = decoder.rows(&batch)
                 && let Some(record) = rows.at(offset)
@@ -413,7 +414,7 @@ impl Partition {
                 table = keys.open_table();
             }
             Visit::Key(key, offset) => {
-                table.borrow_mut().insert(pphm::hash(keys.seed, key), offset);
+                table.borrow_mut().insert(pphm::hash(keys.seed, &shell.indexed(key)), offset);
             }
             Visit::End(end) => table.borrow_mut().advance(end),
         };
@@ -440,7 +441,7 @@ impl Partition {
         mut visit: impl FnMut(Visit<'_>),
     ) -> Result<Offset, ReadError> {
         let read = self.read(next, READ_BYTES_MAX).await?;
-        let mut decoder = Decoder::new();
+        let mut decoder = self.shell.decoder();
         for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()).flatten() {
             let (base, end) = (batch.header().owner.base_offset, batch.header().next_offset());
             visit(Visit::Batch(base));

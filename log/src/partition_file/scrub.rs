@@ -124,7 +124,7 @@ impl Partition {
             for event in events.drain(..) {
                 let Event::Batch { header, position } = event else { continue };
                 let end = position.plus(header.total_len() as u64);
-                let leaf = leaf_of(&bytes, need, position).await;
+                let leaf = leaf_of(&bytes, need, position, shell.config.key.as_ref()).await;
                 let Some((leaf, offsets)) = leaf else { continue };
                 match self.altered(leaf, offsets, segment, position..end).await {
                     Ok(damage) => altered.extend(damage),
@@ -211,7 +211,8 @@ impl Shell {
                     Event::Batch { header, position } => {
                         index.observe(&header, position);
                         if let Some(fold) = &mut fold
-                            && let Some((leaf, _)) = leaf_of(&bytes, need, position).await
+                            && let Some((leaf, _)) =
+                                leaf_of(&bytes, need, position, self.config.key.as_ref()).await
                         {
                             fold.push(leaf);
                         }

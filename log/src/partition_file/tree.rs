@@ -24,18 +24,18 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use blake3::Hasher;
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::Monotonic;
-use pyralog_runtime::{IoError, away, file, time, yield_if_needed};
+use pyralog_runtime::{IoError, away, file, time};
 
+use self::roots::{hash_slowly, proven};
 use super::{Files, Partition, Shell};
-use crate::batch::{Batch, HEADER_BYTES, Items};
+use crate::batch::{Batch, Items, SecretKey};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::{
-    FETCH_READ_BYTES_MAX, MERKLE_AWAY_BYTES_MIN, MERKLE_HASH_BYTES, MERKLE_PENDING_NODES_MAX,
-    MERKLE_TRIP_BYTES, READ_BYTES_MAX, UNSYNCED_AGE_MAX,
+    FETCH_READ_BYTES_MAX, MERKLE_AWAY_BYTES_MIN, MERKLE_PENDING_NODES_MAX, MERKLE_TRIP_BYTES,
+    READ_BYTES_MAX, UNSYNCED_AGE_MAX,
 };
 use crate::merkle::{Frontier, Hash, Node, TREE_STATE_NAME, TreeState, leaf};
 use crate::partition::{
@@ -413,8 +413,12 @@ async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool, TreeFault
         Err(_) => return Err(TreeFault::Unreadable { from: offsets.start }),
     };
     tree.count(&read);
-    let Some(turn) = turn else { return hash_here(tree, &read.slices, offsets.end).await };
-    let hashing = turn.read(read.slices, move |pieces| leaves(pieces, &offsets)).await;
+    let key = shell.config.key.clone();
+    let Some(turn) = turn else {
+        return hash_here(tree, &read.slices, offsets.end, key.as_ref()).await;
+    };
+    let hashing =
+        turn.read(read.slices, move |pieces| leaves(pieces, &offsets, key.as_ref())).await;
     drop(turn);
     match hashing {
         Ok(hashed) => {
@@ -435,13 +439,17 @@ async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool, TreeFault
 
 /// The leaves of the batches in `pieces` that are below the end of `offsets`, the first of which begins where they do; and why
 /// they end early, if they do. On a thread of the pool.
-fn leaves(pieces: &[&[u8]], offsets: &Range<Offset>) -> (Vec<Node>, Option<TreeFault>) {
+fn leaves(
+    pieces: &[&[u8]],
+    offsets: &Range<Offset>,
+    key: Option<&SecretKey>,
+) -> (Vec<Node>, Option<TreeFault>) {
     let (mut leaves, mut from) = (Vec::new(), offsets.start);
     for batch in pieces.iter().flat_map(|piece| Items::new(piece).batches()).flatten() {
         match place(&batch, from, offsets.end) {
             Ok(None) => break,
             Ok(Some(next)) => {
-                let hash = Hash::new(*blake3::hash(stored(&batch)).as_bytes());
+                let hash = Hash::new(*blake3::hash(&proven(&batch, key)).as_bytes());
                 leaves.push(leaf(hash, next.since(from)));
                 from = next;
             }
@@ -452,12 +460,17 @@ fn leaves(pieces: &[&[u8]], offsets: &Range<Offset>) -> (Vec<Node>, Option<TreeF
 }
 
 /// The same on this core, in pieces between which others run.
-async fn hash_here(tree: &Tree, slices: &[Slice], until: Offset) -> Result<bool, TreeFault> {
+async fn hash_here(
+    tree: &Tree,
+    slices: &[Slice],
+    until: Offset,
+    key: Option<&SecretKey>,
+) -> Result<bool, TreeFault> {
     let mut is_any = false;
     for batch in slices.iter().flat_map(|slice| Items::new(slice).batches()).flatten() {
         let from = Offset::new(tree.grown.borrow().frontier.records());
         let Some(next) = place(&batch, from, until)? else { break };
-        let hash = hash_slowly(stored(&batch)).await;
+        let hash = hash_slowly(&proven(&batch, key)).await;
         tree.grown.borrow_mut().push(leaf(hash, next.since(from)))?;
         is_any = true;
     }
@@ -472,21 +485,6 @@ fn place(batch: &Batch<'_>, from: Offset, until: Offset) -> Result<Option<Offset
         false if base == from => Ok(Some(next)),
         false => Err(TreeFault::Unreadable { from: base }),
     }
-}
-
-/// What of a batch is hashed.
-fn stored<'a>(batch: &Batch<'a>) -> &'a [u8] {
-    &batch.bytes()[..HEADER_BYTES + batch.header().body_len as usize]
-}
-
-/// The hash of a batch as stored, made in pieces between which others run.
-async fn hash_slowly(stored: &[u8]) -> Hash {
-    let mut hasher = Hasher::new();
-    for piece in stored.chunks(MERKLE_HASH_BYTES) {
-        hasher.update(piece);
-        yield_if_needed().await;
-    }
-    Hash::new(*hasher.finalize().as_bytes())
 }
 
 /// Writes the nodes that are only in memory.

@@ -64,6 +64,12 @@ pub fn entropy_u64() -> u64 {
     getrandom::u64().expect("getrandom works on every kernel that has io_uring")
 }
 
+/// Sixteen such bytes: a salt, or a nonce.
+#[must_use]
+pub fn entropy_bytes() -> [u8; 16] {
+    (u128::from(entropy_u64()) << 64 | u128::from(entropy_u64())).to_le_bytes()
+}
+
 /// The finaliser of splitmix64: a bijection whose output bits depend on all input bits.
 pub(crate) const fn mix(value: u64) -> u64 {
     let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);

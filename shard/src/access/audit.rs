@@ -54,6 +54,10 @@ impl Change {
             _ if catalog.accounts().are_open() => return None,
             Request::CreateLog(create) => create.name.clone(),
             Request::CreateLogWith(create) => create.name.clone(),
+            Request::CreateEncryptedLog(create) => {
+                format!("{} with {}", create.name, create.master)
+            }
+            Request::RewrapKey(rewrap) => format!("{} with {}", rewrap.name, rewrap.master),
             Request::AlterLog(alter) => format!("{} {:?}", alter.name, alter.changes),
             Request::AddPartitions(add) => format!("{} to {}", add.name, add.partitions),
             Request::DeleteLog(delete) => delete.name.clone(),

@@ -15,7 +15,7 @@ use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{file, rng, spawn_blocking};
 use pyralog_wire::message::{Login, LoginStep, Mechanism};
 use pyralog_wire::name::{MACHINE_ACCOUNT, MACHINE_FILE};
-use pyralog_wire::scram::{Hash, MachineLogin, Random, ServerExchange, Verifier};
+use pyralog_wire::scram::{Hash, MachineLogin, ServerExchange, Verifier};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::audit;
@@ -97,7 +97,7 @@ pub(super) async fn step(
         Some(login) => login.verifier,
         None => attempt.verifier()?,
     };
-    let message = exchange.challenge(&verifier, random());
+    let message = exchange.challenge(&verifier, rng::entropy_bytes());
     visitor.exchange.replace(Some(Box::new((exchange, verifier))));
     Ok(LoginStep { message, is_done: false })
 }
@@ -205,7 +205,7 @@ impl<'a> Attempt<'a> {
 
 impl Logins {
     fn fingerprint(&self, first: &[u8], second: &[u8]) -> Fingerprint {
-        let key = self.key.get_or_init(|| Secret(*blake3::hash(&random()).as_bytes()));
+        let key = self.key.get_or_init(|| Secret(*blake3::hash(&rng::entropy_bytes()).as_bytes()));
         let mut hasher = blake3::Hasher::new_keyed(&key.0);
         hasher.update(first).update(&[0]).update(second).finalize()
     }
@@ -216,8 +216,4 @@ fn read_plain(message: &[u8]) -> Option<(&str, &[u8])> {
     let mut parts = message.splitn(3, |byte| *byte == 0);
     let (acts_for, name, password) = (parts.next()?, parts.next()?, parts.next()?);
     (acts_for.is_empty() || acts_for == name).then_some((str::from_utf8(name).ok()?, password))
-}
-
-fn random() -> Random {
-    (u128::from(rng::entropy_u64()) << 64 | u128::from(rng::entropy_u64())).to_le_bytes()
 }

@@ -6,10 +6,10 @@
 use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
-    AccountKind, AddPartitions, AlterLog, ChangeAccount, CreateLog, CreateLogWith, DeleteLog,
-    DescribeLog, DescribePartition, FindFile, FindOffset, FindReplicas, GetCheckpoint,
-    ListReplicas, MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree, Scrub,
-    SetReplicas, TruncateLog,
+    AccountKind, AddPartitions, AlterLog, ChangeAccount, CreateEncryptedLog, CreateLog,
+    CreateLogWith, DeleteLog, DescribeKey, DescribeLog, DescribePartition, FetchEncrypted,
+    FindFile, FindOffset, FindReplicas, GetCheckpoint, ListReplicas, MeasureLogs, Metadata,
+    ProveConsistency, ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
 };
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
 use pyralog_wire::positions::PositionKey;
@@ -89,6 +89,7 @@ impl Limited<'_> {
                 names.iter().try_for_each(|name| self.sees(name))
             }
             Request::DescribeLog(DescribeLog { name })
+            | Request::DescribeKey(DescribeKey { name })
             | Request::ListReplicas(ListReplicas { name })
             | Request::DescribePartition(DescribePartition { name, .. }) => self.sees(name),
             Request::FindOffset(FindOffset { log, .. })
@@ -111,9 +112,9 @@ impl Limited<'_> {
                 POSITIONS_LOG => rights.require(Read, Scope::Group, &group_of(Some(&fetch.key))?),
                 name => on_log(Read)(name),
             }),
-            Request::FindFile(FindFile { log, .. }) | Request::ReadTree(ReadTree { log, .. }) => {
-                self.by_id(*log, on_log(Read))
-            }
+            Request::FetchEncrypted(FetchEncrypted { log, .. })
+            | Request::FindFile(FindFile { log, .. })
+            | Request::ReadTree(ReadTree { log, .. }) => self.by_id(*log, on_log(Read)),
             Request::GroupHeartbeat(heartbeat) => {
                 rights.require(Read, Scope::Group, &heartbeat.group)?;
                 on_log(Read)(&heartbeat.name)
@@ -123,6 +124,7 @@ impl Limited<'_> {
             Request::CreateLog(CreateLog { name, .. }) if name == POSITIONS_LOG => Ok(()),
             Request::CreateLog(CreateLog { name, .. })
             | Request::CreateLogWith(CreateLogWith { name, .. })
+            | Request::CreateEncryptedLog(CreateEncryptedLog { name, .. })
             | Request::AlterLog(AlterLog { name, .. })
             | Request::AddPartitions(AddPartitions { name, .. })
             | Request::SetReplicas(SetReplicas { name, .. })
@@ -139,6 +141,8 @@ impl Limited<'_> {
             Request::Stats(_) | Request::Health(_) | Request::DescribeCluster(_) => on_server(Read),
             Request::MoveLeader(_) | Request::ChangeMember(_) => on_server(Manage),
             Request::ChangeAccount(change) => self.changes(change),
+            // Who chooses the master key decides whether destroying one destroys the log.
+            Request::RewrapKey(rewrap) => on_log(Admin)(&rewrap.name),
             // The coordinator answers for any group and any transaction, and who has the token can become a node.
             Request::AskCoordinator(_) | Request::RenewToken(_) => on_server(Admin),
 

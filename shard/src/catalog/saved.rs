@@ -33,7 +33,7 @@ impl Catalog {
     pub fn save(&self) -> Result<Vec<u8>, MalformedCommand> {
         let saved = |entry: &LogEntry| {
             let LogEntry { id, name, config, created } = entry.clone();
-            let creation = encode(&Command::Create { name, config, created })?;
+            let creation = encode(&Command::create(name, config, created, self.key(id).cloned()))?;
             Ok(SavedLog { id: id.get(), is_parted: self.parted.contains(&id), creation })
         };
         let accounts = self.accounts.save().map(|change| {
@@ -55,25 +55,25 @@ impl Catalog {
         let saved = rkyv::from_bytes::<SavedCatalog, rancor::Error>(bytes)
             .map_err(MalformedCommand::Archive)?;
         let (mut logs, mut parted) = (BTreeMap::new(), BTreeSet::new());
-        let mut accounts = Accounts::default();
+        let (mut accounts, mut keys) = (Accounts::default(), BTreeMap::new());
         for SavedLog { id, is_parted, creation } in saved.logs {
             let id = LogId::new(id);
-            let (name, config, created) = match decode(&creation)? {
-                Command::Create { name, config, created } => (name, config, created),
+            let (entry, key) = match decode(&creation)? {
                 Command::Account(ChangeAccount::Add(account, verifier)) => {
                     accounts.restore(account, verifier);
                     continue;
                 }
-                _ => return Err(MalformedCommand::NotACreation),
+                command => command.creation(id).ok_or(MalformedCommand::NotACreation)?,
             };
+            keys.extend(key.map(|key| (id, key)));
             if is_parted {
                 parted.insert(id);
             }
-            logs.insert(id, LogEntry { id, name, config, created });
+            logs.insert(id, entry);
         }
         let names = logs.values().map(|entry| (entry.name.clone(), entry.id)).collect();
         let partitions = logs.values().map(|entry| u64::from(entry.config.partitions)).sum();
         let (next_id, version) = (saved.next_id, saved.version);
-        Ok(Self { logs, names, parted, accounts, next_id, partitions, version })
+        Ok(Self { logs, names, parted, keys, accounts, next_id, partitions, version })
     }
 }

@@ -1,13 +1,13 @@
 //! How a command lies in the catalog's partition: the value of a record in a control batch.
 //!
 //! ```text
-//! 0 version u8 = 3 to 6 | 1.. rkyv archive of the command, unaligned, little-endian
+//! 0 version u8 = 3 to 7 | 1.. rkyv archive of the command, unaligned, little-endian
 //! ```
 //!
 //! Versions 4 and 5 are for the commands that earlier releases would refuse: they would then go on without them and deal
 //! other ids. Each command has the lowest version that is safe, so earlier releases can still open a data directory that has
 //! none of these. Version 6 is a change of an account, in the layout of the wire: a release that knows no accounts does not start on
-//! it, and so does not serve the logs to everybody.
+//! it, and so does not serve the logs to everybody. Version 7 has the key of a log, for the same reason.
 //!
 //! Enums are numbers of their own here, not those of a library or of the wire, so that neither can change what an old
 //! catalog means. Golden bytes are in the tests and stay for good.
@@ -17,6 +17,7 @@ use std::fmt;
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{LogId, Timestamp};
 use pyralog_wire::config::{Compaction, Integrity, Retention};
+use pyralog_wire::message::WrappedKey;
 use pyralog_wire::name::{POSITIONS_LOG, VIEWS_LOG};
 use pyralog_wire::{LogConfig, LogStorage};
 use rkyv::api::high::{HighDeserializer, HighValidator};
@@ -26,8 +27,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::Command;
 
+/// The version of commands with the key of a log.
+const VERSION: u8 = 7;
 /// The version of changes of accounts.
-const VERSION: u8 = 6;
+const VERSION_WITH_ACCOUNTS: u8 = 6;
 /// The version of logs whose names begin with `_` and that came after version 4.
 const VERSION_WITH_NAMES: u8 = 5;
 /// The version of what came after version 3: more partitions, and the first internal logs. The archive is the same.
@@ -53,6 +56,9 @@ enum StoredCommand<C> {
     Alter { id: u64, config: C },
     Delete { id: u64 },
     AddPartitions { id: u64, partitions: u32 },
+    // Behind a pointer, because a larger variant would change the layout of all.
+    CreateEncrypted(Box<(String, i64, C, WrappedKey)>),
+    Rewrap(Box<(u64, WrappedKey)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -156,9 +162,16 @@ pub fn encode(command: &Command) -> Result<Vec<u8>, MalformedCommand> {
             StoredCommand::AddPartitions { id: id.get(), partitions: *partitions }
         }
         Command::Delete { id } => StoredCommand::Delete { id: id.get() },
+        Command::CreateEncrypted { name, config, created, key } => StoredCommand::CreateEncrypted(
+            Box::new((name.clone(), created.get(), config.into(), key.clone())),
+        ),
+        Command::Rewrap { id, key } => StoredCommand::Rewrap(Box::new((id.get(), key.clone()))),
         Command::Account(change) => {
-            return rkyv::api::high::to_bytes_in::<_, rancor::Error>(change, vec![VERSION])
-                .map_err(MalformedCommand::Archive);
+            return rkyv::api::high::to_bytes_in::<_, rancor::Error>(
+                change,
+                vec![VERSION_WITH_ACCOUNTS],
+            )
+            .map_err(MalformedCommand::Archive);
         }
     };
     rkyv::api::high::to_bytes_in::<_, rancor::Error>(&stored, vec![version_of(command)])
@@ -173,6 +186,7 @@ pub(crate) fn is_new_name(name: &str) -> bool {
 /// The oldest version whose readers carry the command out.
 fn version_of(command: &Command) -> u8 {
     match command {
+        Command::CreateEncrypted { .. } | Command::Rewrap { .. } => VERSION,
         Command::AddPartitions { .. } => VERSION_WITH_GROWTH,
         Command::Create { name, .. } if is_new_name(name) => VERSION_WITH_NAMES,
         Command::Create { name, .. } if name.starts_with('_') => VERSION_WITH_GROWTH,
@@ -189,10 +203,10 @@ pub fn decode(bytes: &[u8]) -> Result<Command, MalformedCommand> {
         return Err(MalformedCommand::UnknownVersion { found: None });
     };
     match *version {
-        VERSION => rkyv::from_bytes::<_, rancor::Error>(archive)
+        VERSION_WITH_ACCOUNTS => rkyv::from_bytes::<_, rancor::Error>(archive)
             .map(Command::Account)
             .map_err(MalformedCommand::Archive),
-        VERSION_WITH_NAMES | VERSION_WITH_GROWTH | VERSION_WITHOUT_GROWTH => {
+        VERSION | VERSION_WITH_NAMES | VERSION_WITH_GROWTH | VERSION_WITHOUT_GROWTH => {
             read::<StoredConfig>(archive)
         }
         VERSION_WITHOUT_LIFE => read::<ConfigWithoutLife>(archive),
@@ -223,6 +237,13 @@ where
             Command::AddPartitions { id: LogId::new(id), partitions }
         }
         StoredCommand::Delete { id } => Command::Delete { id: LogId::new(id) },
+        StoredCommand::CreateEncrypted(fields) => {
+            let (name, created_us, config, key) = *fields;
+            Command::create(name, config.try_into()?, Timestamp::new(created_us), Some(key))
+        }
+        StoredCommand::Rewrap(fields) => {
+            Command::Rewrap { id: LogId::new(fields.0), key: fields.1 }
+        }
     })
 }
 

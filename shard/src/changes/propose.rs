@@ -21,7 +21,7 @@ use crate::space;
 /// The [`FEATURE_LEVEL`] from which on logs may have the names of [`is_new_name`].
 const LEVEL_OF_NEW_NAMES: u32 = 2;
 
-/// The [`FEATURE_LEVEL`] from which on nodes know accounts.
+/// The [`FEATURE_LEVEL`] from which on nodes know accounts and encrypted logs.
 const LEVEL_OF_ACCOUNTS: u32 = 4;
 
 /// The command that does what is asked for. Nothing has changed yet.
@@ -30,16 +30,26 @@ const LEVEL_OF_ACCOUNTS: u32 = 4;
 /// If the catalog or the node does not allow it.
 pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command, ErrorReply> {
     let command = match request {
-        Request::CreateLog(create) => create_command(shard, &create.name, create.config)?,
+        Request::CreateLog(create) => {
+            create_command(shard, &create.name, create.config, None).await?
+        }
         Request::CreateLogWith(create) => {
             let config = create.options.over(shard.config.log_defaults);
-            create_command(shard, &create.name, config)?
+            create_command(shard, &create.name, config, None).await?
+        }
+        Request::CreateEncryptedLog(create) => {
+            let config = create.options.over(shard.config.log_defaults);
+            create_command(shard, &create.name, config, Some(&create.master)).await?
+        }
+        Request::RewrapKey(rewrap) => {
+            let id = entry_of(shard, &rewrap.name)?.id;
+            Command::Rewrap { id, key: shard.wrap_key(Some(id), &rewrap.master).await? }
         }
         Request::AlterLog(alter) => alter_command(shard, alter)?,
         Request::AddPartitions(add) => add_command(shard, add)?,
         Request::DeleteLog(delete) => Command::Delete { id: entry_of(shard, &delete.name)?.id },
         Request::ChangeAccount(change) => {
-            require_accounts(shard)?;
+            require_level(shard, "accounts", ErrorCode::AccountRefused)?;
             Command::Account(change.clone())
         }
         other => {
@@ -56,7 +66,12 @@ fn entry_of(shard: &Shard, name: &str) -> Result<LogEntry, ErrorReply> {
     shard.catalog.borrow().by_name(name).cloned().ok_or_else(|| unknown_log(name))
 }
 
-fn create_command(shard: &Shard, name: &str, mut config: LogConfig) -> Result<Command, ErrorReply> {
+async fn create_command(
+    shard: &Shard,
+    name: &str,
+    mut config: LogConfig,
+    master: Option<&String>,
+) -> Result<Command, ErrorReply> {
     let is_internal = name::is_internal(name);
     if is_internal {
         config = if name == name::AUDIT_LOG { LogConfig::audit() } else { LogConfig::internal() };
@@ -78,8 +93,18 @@ fn create_command(shard: &Shard, name: &str, mut config: LogConfig) -> Result<Co
     require_store(shard, &config)?;
     require_members(shard, config.partitions)?;
     require_release(shard, name)?;
-    let created = shard.wall();
-    Ok(Command::Create { name: name.to_owned(), config, created })
+    let key = match (config.storage, master, &shard.config.encryption.default) {
+        (LogStorage::Durable, Some(master), _) | (LogStorage::Durable, None, Some(master)) => {
+            require_level(shard, "encrypted logs", ErrorCode::InvalidConfig)?;
+            Some(shard.wrap_key(None, master).await?)
+        }
+        (LogStorage::Memory, Some(_), _) => {
+            let text = "a log in memory has nothing at rest: leave its encryption out";
+            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+        }
+        (_, None, _) => None,
+    };
+    Ok(Command::create(name.to_owned(), config, shard.wall(), key))
 }
 
 fn alter_command(shard: &Shard, alter: &AlterLog) -> Result<Command, ErrorReply> {
@@ -105,13 +130,18 @@ fn add_command(shard: &Shard, add: &AddPartitions) -> Result<Command, ErrorReply
 /// Refuses partitions that the disk has no space for.
 async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
     match command {
-        Command::Create { config, .. } => space::require(shard, config, config.partitions).await,
+        Command::Create { config, .. } | Command::CreateEncrypted { config, .. } => {
+            space::require(shard, config, config.partitions).await
+        }
         Command::AddPartitions { id, partitions } => {
             let config = shard.catalog.borrow().get(*id).map(|entry| entry.config);
             let Some(config) = config else { return Ok(()) };
             space::require(shard, &config, partitions.saturating_sub(config.partitions)).await
         }
-        Command::Alter { .. } | Command::Delete { .. } | Command::Account(_) => Ok(()),
+        Command::Alter { .. }
+        | Command::Rewrap { .. }
+        | Command::Delete { .. }
+        | Command::Account(_) => Ok(()),
     }
 }
 
@@ -179,14 +209,14 @@ fn require_release(shard: &Shard, name: &str) -> Result<(), ErrorReply> {
     Err(ErrorReply::new(ErrorCode::InvalidName, text))
 }
 
-/// Refuses accounts while a node of the cluster knows none.
-fn require_accounts(shard: &Shard) -> Result<(), ErrorReply> {
+/// Refuses accounts or encryption while a node of the cluster knows neither.
+fn require_level(shard: &Shard, what: &str, code: ErrorCode) -> Result<(), ErrorReply> {
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level >= LEVEL_OF_ACCOUNTS {
         return Ok(());
     }
-    let text = "an older node of the cluster knows no accounts: upgrade it first";
-    Err(ErrorReply::new(ErrorCode::AccountRefused, text))
+    let text = format!("an older node of the cluster knows no {what}: upgrade it first");
+    Err(ErrorReply::new(code, text))
 }
 
 /// Refuses more partitions than every node of the cluster takes: an older one would not have the log that the others have.

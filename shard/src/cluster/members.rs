@@ -371,7 +371,10 @@ impl Cluster {
         let turn = self.placing.take().await;
         let command = propose::command(&self.shard, request).await?;
         let part = match command {
-            catalog::Command::Create { config, .. } if can_have_replicas(&config) => {
+            catalog::Command::Create { config, .. }
+            | catalog::Command::CreateEncrypted { config, .. }
+                if can_have_replicas(&config) =>
+            {
                 let place = self.place_new(config.partitions)?.encode();
                 Part::Placed { creation: command, place }
             }

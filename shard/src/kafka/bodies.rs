@@ -4,7 +4,7 @@
 //! the server reads or proves itself store columns, so that it converts once.
 
 use pyralog_log::batch::kafka::{Packing, to_columns};
-use pyralog_log::batch::{BatchError, BodyKind, Items, has_kafka_body};
+use pyralog_log::batch::{BatchError, BodyKind, Items, has_body};
 use pyralog_runtime::yield_if_needed;
 use pyralog_wire::{Integrity, LogConfig, Response};
 
@@ -24,7 +24,7 @@ pub(crate) fn for_log(
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     let is_read_here =
         config.key_index || config.compaction.is_on || config.integrity != Integrity::None;
-    if (!is_read_here && level >= LEVEL_OF_BODIES) || !has_kafka_body(payload) {
+    if (!is_read_here && level >= LEVEL_OF_BODIES) || !has_body(payload, BodyKind::Kafka) {
         return None;
     }
     let converted = Items::new(payload).batches().map(|batch| match batch? {
@@ -37,7 +37,7 @@ pub(crate) fn for_log(
 /// Whether an answer has records that [`for_reader`] would change.
 pub(crate) fn are_in(reply: &CoreReply) -> bool {
     matches!(reply.response, Response::Fetch(_) | Response::FetchKey(_))
-        && reply.payload.pieces().any(has_kafka_body)
+        && reply.payload.pieces().any(|piece| has_body(piece, BodyKind::Kafka))
 }
 
 /// The answer with columns only. It ends sooner if they are more than `bytes_max`, and has at least one batch.

@@ -12,6 +12,7 @@ use pyralog_log::partition::{AppendError, AppendNow, Wanted};
 use pyralog_wire::message::Append;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
+use crate::encryption;
 use crate::flight::PendingOperation;
 use crate::ids::Wanting;
 use crate::kafka::bodies;
@@ -48,14 +49,22 @@ pub(crate) fn take(
     payload: &[u8],
 ) -> Result<(), NoRoom> {
     let shard = Rc::clone(pending.shard());
-    let columns = match bodies::for_log(&shard, &owned.config(), payload).transpose() {
-        Ok(columns) => columns,
+    let key = owned.partition().ok().and_then(|partition| partition.config().key.clone());
+    let is_made = pending.has_made_batches();
+    let replaced =
+        bodies::for_log(&shard, &owned.config(), payload).transpose().and_then(|columns| {
+            let encrypted =
+                encryption::for_log(key.as_ref(), columns.as_deref().unwrap_or(payload), is_made)?;
+            Ok(encrypted.or(columns))
+        });
+    let replaced = match replaced {
+        Ok(replaced) => replaced,
         Err(error) => {
             pending.refuse(ErrorReply::new(ErrorCode::InvalidBatch, error.to_string()));
             return Ok(());
         }
     };
-    let payload = columns.as_deref().unwrap_or(payload);
+    let (payload, is_sound) = (replaced.as_deref().unwrap_or(payload), is_made || key.is_some());
     if let Some(error) = too_long(&shard, payload) {
         pending.refuse(error);
         return Ok(());
@@ -69,8 +78,7 @@ pub(crate) fn take(
             return Ok(());
         }
     };
-    let (bytes, is_sound) = (payload.len() as u64, pending.has_made_batches());
-    let operation = PendingOperation::Append { pending, level, bytes };
+    let operation = PendingOperation::Append { pending, level, bytes: payload.len() as u64 };
     let key = shard.flights.borrow_mut().insert(operation);
     let guard = AbortOnPanic;
     let ticket = PendingOperation::ticket(key);

@@ -12,7 +12,7 @@ use pyralog_log::partition::{Read, ReadError};
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::time;
 use pyralog_wire::message::{
-    Fetch, FetchFrom, Fetched, FileFound, FindFile, FindOffset, OffsetFound,
+    Fetch, FetchEncrypted, FetchFrom, Fetched, FileFound, FindFile, FindOffset, OffsetFound,
 };
 use pyralog_wire::{ErrorReply, Response};
 
@@ -70,6 +70,19 @@ pub(super) async fn read(pending: &PendingRequest, owned: &Owned, fetch: Fetch) 
     Ok(CoreReply { response, payload, held: Some(hold) })
 }
 
+/// The same for a backup, which keeps them as they are stored.
+pub(super) async fn read_encrypted(
+    pending: &PendingRequest,
+    owned: &Owned,
+    fetch: FetchEncrypted,
+) -> Outcome {
+    let mut reply = Box::pin(read(pending, owned, fetch.into())).await?;
+    if let Response::Fetch(fetched) = reply.response {
+        reply.response = Response::FetchEncrypted(fetched);
+    }
+    Ok(reply)
+}
+
 /// The offset of a position, if the partition has it.
 pub(super) async fn find_offset(
     pending: &PendingRequest,
@@ -92,7 +105,8 @@ pub(super) async fn find_offset(
 pub(super) async fn find_file(owned: &Owned, find: FindFile) -> Result<Response, ErrorReply> {
     let place =
         owned.partition()?.file_of(find.offset).await.map_err(|error| read_error(&error))?;
-    let found = place.and_then(|place| {
+    let is_plain = owned.partition()?.config().key.is_none();
+    let found = place.filter(|_| is_plain).and_then(|place| {
         let path = path::absolute(&place.path).ok()?.into_os_string().into_string().ok()?;
         let Start { position, offset } = place.start;
         let (name, position) = (place.key.name(), position.get());

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_runtime::time;
 use pyralog_wire::message::{
-    DescribeLog, FindReplicas, ListLogs, LogDescription, LogPage, LogRoute, LogsMeasured,
-    MeasureLogs, Metadata, PartitionInfo, PartitionUsage, ReplicasFound, Routes,
+    DescribeLog, FindReplicas, KeyDescription, ListLogs, LogDescription, LogPage, LogRoute,
+    LogsMeasured, MeasureLogs, Metadata, PartitionInfo, PartitionUsage, ReplicasFound, Routes,
 };
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
@@ -57,6 +57,13 @@ fn route(entry: &LogEntry, shards: usize) -> LogRoute {
             .map(|partition| shard_number(ownership::owner(entry.id, partition, shards)))
             .collect(),
     }
+}
+
+/// The wrapped key of a log.
+pub(super) fn describe_key(shard: &Shard, name: &str) -> Result<Response, ErrorReply> {
+    let catalog = shard.catalog.borrow();
+    let log = catalog.by_name(name).ok_or_else(|| unknown_log(name))?.id;
+    Ok(Response::DescribeKey(KeyDescription { log, key: catalog.key(log).cloned() }))
 }
 
 /// A page of the logs.

@@ -62,6 +62,9 @@ pub(crate) struct CreateArgs {
     /// Index keys, so that `log get` finds the newest record with a key without a scan
     #[arg(long)]
     pub(crate) key_index: bool,
+    /// Encrypt its records at rest, under this master key of the server; fixed for good
+    #[arg(long, value_name = "KEY", conflicts_with = "memory")]
+    pub(crate) encrypt: Option<String>,
     /// Nodes of the cluster that keep it.
     #[command(flatten, next_help_heading = "Replicas")]
     pub(crate) replicas: ReplicaArgs,
@@ -206,6 +209,9 @@ pub(crate) struct AlterArgs {
     /// Whether keys are indexed
     #[arg(long, value_name = "on|off", value_enum)]
     pub(crate) key_index: Option<Switch>,
+    /// Put an encrypted log under another master key; no record is written again
+    #[arg(long, value_name = "KEY")]
+    pub(crate) encrypt: Option<String>,
     /// Nodes of the cluster that keep it.
     #[command(flatten, next_help_heading = "Replicas")]
     pub(crate) replicas: ReplicaArgs,

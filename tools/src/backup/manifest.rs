@@ -13,13 +13,15 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use pyralog_log::ids::LogId;
 use pyralog_log::merkle::nodes_before;
 use pyralog_log::proof::checkpoint::CHECKPOINT_BYTES;
 use pyralog_log::proof::{Checkpoint, SignedCheckpoint};
 use pyralog_runtime::file::blocking;
-use pyralog_shard::catalog::{self, Command};
+use pyralog_shard::catalog::{self, LogEntry};
 use pyralog_wire::LogStorage;
 use pyralog_wire::message::CounterMode;
+use pyralog_wire::message::WrappedKey;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{Failure, Status};
@@ -237,9 +239,7 @@ impl Manifest {
 impl LogBackup {
     /// Whether it has the name and the partitions of the log that its command makes.
     fn check(&self) -> Result<(), String> {
-        let Command::Create { name, config, .. } = self.create()? else {
-            return Err(format!("log {} has no configuration", self.name));
-        };
+        let (LogEntry { name, config, .. }, _) = self.creation()?;
         let count = match config.storage {
             LogStorage::Durable => config.partitions,
             LogStorage::Memory => 0,
@@ -257,12 +257,11 @@ impl LogBackup {
     ///
     /// # Errors
     /// If it is not one of this log.
-    pub(crate) fn create(&self) -> Result<Command, String> {
+    pub(crate) fn creation(&self) -> Result<(LogEntry, Option<WrappedKey>), String> {
         let wrong = || format!("log {} has no sound configuration", self.name);
         let bytes = from_hex(&self.create).ok_or_else(wrong)?;
         match catalog::decode(&bytes) {
-            Ok(command @ Command::Create { .. }) => Ok(command),
-            Ok(_) => Err(wrong()),
+            Ok(command) => command.creation(LogId::new(self.id)).ok_or_else(wrong),
             Err(error) => Err(format!("{}: {error}", wrong())),
         }
     }

@@ -30,6 +30,8 @@ pub(super) struct Target {
     pub(super) high: u64,
     /// What a former backup has is of no use if there are new records.
     pub(super) is_copied_whole: bool,
+    /// Its batches are kept encrypted.
+    pub(super) is_encrypted: bool,
 }
 
 /// What has been copied, by all partitions.
@@ -75,8 +77,11 @@ pub(super) fn partition(
     let (backup, part) = found(&folder, known)?;
     let end = part.as_ref().map(Part::next).or(backup.end());
     let number = PartitionId::new(target.partition);
-    let reader =
+    let mut reader =
         client.stored(&target.name, number, offset(target.low)).map_err(|error| explain(&error))?;
+    if target.is_encrypted {
+        reader.keep_encrypted();
+    }
     // Logs are copied one after another: this one may have been deleted since it was described, and its name been taken.
     if reader.log().1.get() != target.log {
         return Err(Failure::failed(format!("another log is called {} now", target.name))

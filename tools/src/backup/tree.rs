@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{LogDescription, PartitionId, TreeState};
-use pyralog_log::batch::BatchHeader;
+use pyralog_log::batch::{BatchHeader, BodyKind};
 use pyralog_log::limits::MERKLE_NODES_READ_MAX;
 use pyralog_log::merkle::{
     Frontier, GrownLeaf, NODE_BYTES, Node, Regrowth, batch_hash, cover, leaf, nodes_before,
@@ -222,7 +222,8 @@ impl Check {
     /// Whether a batch is the one in the tree; what lies behind the tree is in none yet.
     pub(super) fn batch(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), Fault> {
         let (base, next) = (header.owner.base_offset, header.next_offset());
-        if base >= self.checkpoint.end_offset {
+        // The tree has what readers get, and only the server can decrypt.
+        if base >= self.checkpoint.end_offset || header.body_kind == BodyKind::Encrypted {
             return Ok(());
         }
         while self.leaf.as_ref().is_none_or(|leaf| leaf.offsets.start < base) {

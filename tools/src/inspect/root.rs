@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use pyralog_log::batch::BatchHeader;
+use pyralog_log::batch::{BatchHeader, BodyKind};
 use pyralog_log::ids::Offset;
 use pyralog_log::limits::DAMAGES_MAX;
 use pyralog_log::merkle::{
@@ -69,6 +69,7 @@ pub(super) struct Rehash {
     /// The nodes of the partition, if they are there.
     nodes: Option<File>,
     altered: Vec<Damage>,
+    is_encrypted: bool,
 }
 
 impl Rehash {
@@ -76,12 +77,14 @@ impl Rehash {
     pub(super) fn new(dir: &Path, root: &SegmentRoot) -> Self {
         let fold = SegmentFold::new(root.batches.start);
         let nodes = OpenOptions::new().read(true).open(dir.join(TREE_NAME)).ok();
-        Self { root: root.clone(), fold, nodes, altered: Vec::new() }
+        Self { root: root.clone(), fold, nodes, altered: Vec::new(), is_encrypted: false }
     }
 
     /// Takes the next batch, which lies at `position`.
     pub(super) fn take(&mut self, header: &BatchHeader, position: FilePosition, batch: &[u8]) {
-        let Some(hash) = batch_hash(batch) else { return };
+        // The tree has what readers get, and only the server can decrypt.
+        self.is_encrypted |= header.body_kind == BodyKind::Encrypted;
+        let Some(hash) = batch_hash(batch).filter(|_| !self.is_encrypted) else { return };
         let offsets = header.owner.base_offset..header.next_offset();
         let found = leaf(hash, offsets.end.since(offsets.start));
         let expected = self.node(NodeId::leaf(self.fold.next()));
@@ -102,7 +105,7 @@ impl Rehash {
 
     /// What came of it, if all of `offsets` was read.
     pub(super) fn finish(self, offsets: &Range<Offset>) -> RootReport {
-        if *offsets != self.root.offsets {
+        if *offsets != self.root.offsets || self.is_encrypted {
             return RootReport::Unread(self.root);
         }
         let made = (self.fold.node(), self.fold.next());

@@ -93,6 +93,7 @@ fn batch(
 const fn codec(header: &BatchHeader) -> &'static str {
     match header.codec {
         Codec::None if matches!(header.body_kind, BodyKind::Kafka) => "kafka",
+        Codec::None if matches!(header.body_kind, BodyKind::Encrypted) => "encrypted",
         Codec::None => "plain",
         Codec::Lz4 => "lz4",
         Codec::Zstd => "zstd",

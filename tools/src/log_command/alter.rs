@@ -26,7 +26,8 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
         ..LogChanges::default()
     });
     let has_changes = changes != LogChanges::default();
-    if !has_changes && args.partitions.is_none() && args.replicas.replicas.is_none() {
+    let has_others = args.partitions.or(args.replicas.replicas).is_some() || args.encrypt.is_some();
+    if !has_changes && !has_others {
         return Err(Failure::usage(format!("no change of {} is given", args.name))
             .hint("`pyralog log alter --help` shows what can be changed"));
     }
@@ -45,6 +46,9 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
             explain(&error)
         });
         log = Some(altered?);
+    }
+    if let Some(master) = &args.encrypt {
+        log = Some(client.rewrap_key(&args.name, master).map_err(|error| explain(&error))?);
     }
     set_replicas(client, &args.name, &args.replicas)?;
     let log = match log {

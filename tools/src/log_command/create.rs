@@ -18,8 +18,12 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let (client, output) = (&connected.client, session.output);
     let options = options(session, args)?;
-    let created = match client.create_log_with(&args.name, options) {
-        Err(error) if is_unknown_to_server(&error) => {
+    let asked = match &args.encrypt {
+        Some(master) => client.create_encrypted_log(&args.name, options, master),
+        None => client.create_log_with(&args.name, options),
+    };
+    let created = match asked {
+        Err(error) if is_unknown_to_server(&error) && args.encrypt.is_none() => {
             client.create_log(&args.name, options.over(connected.settings.log_defaults))
         }
         outcome => outcome,
@@ -35,6 +39,13 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
         }
         Err(error) if exists(&error) && args.if_not_exists => {
             let log = client.describe_log(&args.name).map_err(|error| explain(&error))?;
+            let key = || client.wrapped_key(&log.name, log.id).map_err(|error| explain(&error));
+            if args.encrypt.is_some() && key()?.is_none() {
+                return Err(Failure::failed(format!(
+                    "{} exists already, and is not encrypted",
+                    log.name
+                )));
+            }
             if output.json() {
                 return output.document(&log_json(&log, None));
             }

@@ -32,7 +32,7 @@ use crate::record::Record;
 use crate::tree::{TreeNodes, TreeState};
 use crate::{
     Account, Acks, ChangeAccount, FetchedBatch, LatestRecord, ProducerStats, ReadLevel,
-    RecordMetadata, Rights, Security, ServerInfo, SessionToken, Stored, Verifier,
+    RecordMetadata, Rights, Security, ServerInfo, SessionToken, Stored, Verifier, WrappedKey,
 };
 
 /// The background thread.
@@ -171,6 +171,9 @@ waits! { Client(&self) {
     create_log(log: &str, config: LogConfig) -> LogDescription;
     create_or_open_log(log: &str, config: LogConfig) -> LogDescription;
     create_log_with(log: &str, options: LogOptions) -> LogDescription;
+    create_encrypted_log(log: &str, options: LogOptions, master: &str) -> LogDescription;
+    rewrap_key(log: &str, master: &str) -> LogDescription;
+    wrapped_key(log: &str, id: LogId) -> Option<WrappedKey>;
     describe_log(log: &str) -> LogDescription;
     list_logs(prefix: &str) -> Vec<LogDescription>;
     alter_log(log: &str, changes: LogChanges) -> LogDescription;
@@ -401,6 +404,11 @@ impl StoredReader {
     #[must_use]
     pub const fn log(&self) -> (ClusterId, LogId) {
         self.inner.log()
+    }
+
+    /// See [`crate::StoredReader::keep_encrypted`].
+    pub fn keep_encrypted(&mut self) {
+        self.inner.keep_encrypted();
     }
 
     /// See [`crate::StoredReader::seek`].

@@ -118,7 +118,7 @@ pub use pyralog_wire::message::{
     DamagedRange, EpochBegan, Gauge, LogDescription, LogReplicas, LogRoute, MemberChange,
     MemberHealth, MemberState, NodeHealth, NodeStats, OffsetFound, PartitionDescription,
     PartitionInfo, PartitionReplicas, PartitionUsage, Quota, ReplicaDescription, ReplicaStatus,
-    Scrubbed, ShardAddress, ShardStats, StoreInfo, TreeInfo,
+    Scrubbed, ShardAddress, ShardStats, StoreInfo, TreeInfo, WrappedKey,
 };
 pub use pyralog_wire::name::{AUDIT_LOG, VIEWS_LOG, is_internal};
 pub use pyralog_wire::rights::{Grant, Permission, Rights, Scope};

@@ -12,7 +12,7 @@ use pyralog_formats::batch::{BatchError, Buffer, Item, Items};
 use pyralog_formats::durability::Acks;
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::Retry;
-use pyralog_wire::message::{Append, Fetch, Fetched, ReadLevel, Reply, Response};
+use pyralog_wire::message::{Append, Fetch, FetchEncrypted, Fetched, Reply, Request, Response};
 
 use crate::ask::{RoutedLog, answer};
 use crate::client::Client;
@@ -67,6 +67,7 @@ pub struct StoredReader {
     rng: Rng,
     /// The last answer arrived damaged. Twice is a failure.
     corrupt: bool,
+    keeps_encrypted: bool,
 }
 
 impl Client {
@@ -91,6 +92,7 @@ impl Client {
             cursor: Cursor::new(at, Stop::Never, OnOutOfRange::Error, backoff),
             rng: self.rng(),
             corrupt: false,
+            keeps_encrypted: false,
         })
     }
 }
@@ -157,6 +159,11 @@ impl StoredReader {
         self.cursor.offset().unwrap_or_default()
     }
 
+    /// From now on the server does not decrypt the batches of an encrypted log.
+    pub fn keep_encrypted(&mut self) {
+        self.keeps_encrypted = true;
+    }
+
     /// Goes to another position.
     pub fn seek(&mut self, to: Offset) {
         self.corrupt = false;
@@ -172,22 +179,18 @@ impl StoredReader {
     pub async fn next(&mut self) -> Result<Stored, ClientError> {
         let by = self.client.deadline("Fetch", self.client.config().request_timeout);
         loop {
-            let request = Fetch {
-                log: self.log.route.id,
-                partition: self.partition,
-                from: self.cursor.from(),
-                bytes_min: 0,
-                bytes_max: STORED_BYTES,
-                wait_ms: 0,
-                level: ReadLevel::Committed,
-            };
+            let (log, partition, from) = (self.log.route.id, self.partition, self.position());
+            let fetch = FetchEncrypted { log, partition, from, bytes_max: STORED_BYTES };
+            let request: Request =
+                if self.keeps_encrypted { fetch.into() } else { Fetch::from(fetch).into() };
             let next = match self.client.ask_owner(&self.log, self.partition, request, by).await? {
-                Some(Answered { reply: Reply::Done(Response::Fetch(fetched)), payload }) => {
-                    match self.answered(&fetched, payload.unwrap_or_default())? {
-                        Some(stored) => return Ok(stored),
-                        None => self.cursor.failed(&mut self.rng),
-                    }
-                }
+                Some(Answered {
+                    reply: Reply::Done(Response::Fetch(fetched) | Response::FetchEncrypted(fetched)),
+                    payload,
+                }) => match self.answered(&fetched, payload.unwrap_or_default())? {
+                    Some(stored) => return Ok(stored),
+                    None => self.cursor.failed(&mut self.rng),
+                },
                 Some(Answered { reply: Reply::Refused(reply), .. }) => {
                     self.cursor.refused(reply, &mut self.rng)
                 }

@@ -7,10 +7,10 @@ use crate::config::ConfigError;
 use crate::error::{ErrorCode, ErrorReply};
 use crate::kind::Kind;
 use crate::limits::{
-    CLIENT_TEXT_BYTES_MAX, COUNTER_NAME_BYTES_MAX, IDS_PER_REQUEST_MAX, LIST_PAGE_COUNTERS_MAX,
-    LIST_PAGE_LOGS_MAX, LOGIN_BYTES_MAX, NAMES_PER_REQUEST_MAX, NODE_SHARDS_MAX,
-    NODE_TEXT_BYTES_MAX, NUMBERS_PER_REQUEST_MAX, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX,
-    REPLICAS_MAX,
+    CLIENT_TEXT_BYTES_MAX, COUNTER_NAME_BYTES_MAX, FETCH_BYTES_MAX, IDS_PER_REQUEST_MAX,
+    LIST_PAGE_COUNTERS_MAX, LIST_PAGE_LOGS_MAX, LOGIN_BYTES_MAX, NAMES_PER_REQUEST_MAX,
+    NODE_SHARDS_MAX, NODE_TEXT_BYTES_MAX, NUMBERS_PER_REQUEST_MAX, PARTITIONS_MAX,
+    PARTITIONS_PER_REQUEST_MAX, REPLICAS_MAX,
 };
 use crate::message::{
     ClusterNode, ConnectionLimits, CopyTree, EpochBegan, Fetch, FetchFrom, FollowLeader,
@@ -101,6 +101,18 @@ impl Request {
                 Ok(create.config.check()?)
             }
             Self::CreateLogWith(create) => Ok(name::check_new(&create.name)?),
+            Self::CreateEncryptedLog(create) => {
+                name::check_new(&create.name)?;
+                master_name(&create.master)
+            }
+            Self::RewrapKey(rewrap) => {
+                name::check_existing(&rewrap.name)?;
+                master_name(&rewrap.master)
+            }
+            Self::DescribeKey(describe) => Ok(name::check_existing(&describe.name)?),
+            Self::FetchEncrypted(fetch) => {
+                in_range("bytes_max", fetch.bytes_max.into(), 1, FETCH_BYTES_MAX.into())
+            }
             Self::MeasureLogs(measure) => names(&measure.names),
             Self::DescribeLog(describe) => Ok(name::check_existing(&describe.name)?),
             Self::ListLogs(list) => page(&list.prefix, &list.after, list.limit, LIST_PAGE_LOGS_MAX),
@@ -234,6 +246,11 @@ fn page(prefix: &str, after: &str, limit: u32, most: u32) -> Result<(), ErrorRep
 fn counter_name(name: &str) -> Result<(), ErrorReply> {
     name::check(name)?;
     in_range("bytes of name", name.len() as u64, 1, COUNTER_NAME_BYTES_MAX as u64)
+}
+
+/// The name of a master key becomes that of a file, or an argument of a program.
+fn master_name(master: &str) -> Result<(), ErrorReply> {
+    name::check_master(master).map_err(|text| ErrorReply::new(ErrorCode::InvalidName, text))
 }
 
 /// Partitions in a request of a node.

@@ -5,7 +5,9 @@
 //! nowhere to go off. Rejected: the LZ4 frame format, whose own lengths and checksums say the same
 //! things a second time.
 
-use super::{Batch, BatchError, Buffer, Codec, HEADER_BYTES, MutableBuffer, Rows};
+use super::{
+    Batch, BatchError, BodyKind, Buffer, Codec, HEADER_BYTES, MutableBuffer, Rows, SecretKey,
+};
 
 /// Level of Zstandard: its default, about 0.4 GB/s per core.
 #[cfg(feature = "zstd")]
@@ -59,6 +61,8 @@ impl Compressor {
 #[derive(Default)]
 pub struct Decoder {
     buffer: Vec<u8>,
+    /// For encrypted bodies: their key, and what opens them once they are decrypted.
+    keyed: Option<Box<(SecretKey, Self)>>,
     #[cfg(feature = "zstd")]
     zstd: Option<zstd::bulk::Decompressor<'static>>,
 }
@@ -74,6 +78,12 @@ impl Decoder {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// One whose [`Decoder::rows`] also opens bodies that this key has encrypted.
+    #[must_use]
+    pub fn with_key(key: Option<SecretKey>) -> Self {
+        Self { keyed: key.map(|key| Box::new((key, Self::new()))), ..Self::new() }
     }
 
     /// The uncompressed body of a batch: the stored bytes themselves without a codec, otherwise
@@ -98,8 +108,14 @@ impl Decoder {
     /// # Errors
     /// As [`Decoder::body`] and [`Rows::open`].
     pub fn rows<'s>(&'s mut self, batch: &Batch<'s>) -> Result<Rows<'s>, BatchError> {
+        if batch.header().body_kind == BodyKind::Encrypted {
+            let found = BodyKind::Encrypted.code();
+            let (key, inner) = self.keyed.as_deref_mut().ok_or(BatchError::BodyKind { found })?;
+            self.buffer = key.decrypt(batch)?;
+            return inner.rows(&Batch::parse(&self.buffer)?);
+        }
         #[cfg(feature = "kafka")]
-        if batch.header().body_kind == super::BodyKind::Kafka {
+        if batch.header().body_kind == BodyKind::Kafka {
             self.buffer = super::kafka::to_columns(batch, super::kafka::Packing::Plain)?;
             let columns = Batch::parse(&self.buffer)?;
             return Rows::open(columns.header(), columns.stored_body());

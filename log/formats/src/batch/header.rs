@@ -193,7 +193,7 @@ impl BatchHeader {
         }
         let room = RECORDS_PER_BATCH_MAX - self.record_count as usize;
         at_most("number of removed records", self.removed, room)?;
-        if self.removed > 0 && self.body_kind != BodyKind::Rows {
+        if self.removed > 0 && !matches!(self.body_kind, BodyKind::Rows | BodyKind::Encrypted) {
             return Err(BatchError::BodyKind { found: self.body_kind.code() });
         }
         let (base, gap) = (self.owner.base_offset.get(), self.gap_before);

@@ -62,6 +62,8 @@ pub enum BodyKind {
     Arrow = 1,
     /// A record batch of Kafka as its producer sent it. Readers of the native protocol get it as [`Self::Rows`].
     Kafka = 2,
+    /// One of the others, [encrypted](super::SecretKey) by the server. Only backups get it.
+    Encrypted = 3,
 }
 
 impl BodyKind {
@@ -78,6 +80,7 @@ impl BodyKind {
             0 => Some(Self::Rows),
             1 => Some(Self::Arrow),
             2 => Some(Self::Kafka),
+            3 => Some(Self::Encrypted),
             _ => None,
         }
     }

@@ -111,9 +111,8 @@ impl<'a> Iterator for Items<'a> {
 
 impl std::iter::FusedIterator for Items<'_> {}
 
-/// Whether a batch in a stream has a body of [`BodyKind::Kafka`].
+/// Whether a batch in a stream has a body of this kind.
 #[must_use]
-pub fn has_kafka_body(stream: &[u8]) -> bool {
-    let mut batches = Items::new(stream).batches().flatten();
-    batches.any(|batch| batch.header().body_kind == BodyKind::Kafka)
+pub fn has_body(stream: &[u8], kind: BodyKind) -> bool {
+    Items::new(stream).batches().flatten().any(|batch| batch.header().body_kind == kind)
 }

@@ -49,8 +49,8 @@ impl Thinner {
         out: &mut Vec<u8>,
     ) -> bool {
         let config = BuilderConfig {
-            // A body of Kafka may be compressed within.
-            codec: if header.body_kind == BodyKind::Kafka { Codec::Lz4 } else { header.codec },
+            // A body of Kafka or an encrypted one may be compressed within.
+            codec: if header.body_kind == BodyKind::Rows { header.codec } else { Codec::Lz4 },
             batch_bytes_max: BATCH_BYTES_MAX,
             records_max: RECORDS_PER_BATCH_MAX,
             schema_id: header.schema_id,

@@ -37,7 +37,9 @@ impl Entry {
                 let rows = decoder.rows(batch)?;
                 rows.iter().map(|row| record_hash(&row)).fold(0, u128::wrapping_add)
             }
-            BodyKind::Arrow | BodyKind::Kafka => short(blake3::hash(batch.stored_body())),
+            BodyKind::Arrow | BodyKind::Kafka | BodyKind::Encrypted => {
+                short(blake3::hash(batch.stored_body()))
+            }
         };
         Ok(Self { leaf: leaf(hash, records), digest: Some(digest) })
     }

@@ -223,7 +223,7 @@ impl Partition {
                 if let Visit::Key(key, offset) = visit
                     && offset < closed.end
                 {
-                    table.insert(pphm::hash(keys.seed, key), offset);
+                    table.insert(pphm::hash(keys.seed, &self.shell.indexed(key)), offset);
                 }
             };
             next = match self.walk(next, visit).await {

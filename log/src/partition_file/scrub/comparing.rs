@@ -81,7 +81,7 @@ impl Partition {
             if offsets.start < self.comparable_from() {
                 return Ok(found);
             }
-            let (mut decoder, mut bytes) = (Decoder::new(), 0);
+            let (mut decoder, mut bytes) = (self.shell.decoder(), 0);
             while found.next < offsets.end && bytes < COMPARED_BYTES {
                 pace.take(READ_BYTES_MAX as u64).await;
                 let read = self.read(found.next, READ_BYTES_MAX).await?;

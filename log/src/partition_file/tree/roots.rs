@@ -1,16 +1,18 @@
 //! The roots of closed segments, written beside them once a published tree has them; and which records are not those of the
 //! tree, where a root differs from what the disk gives.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::path::Path;
 
 use pyralog_runtime::buffer::Slice;
-use pyralog_runtime::{IoError, file};
+use pyralog_runtime::{IoError, file, yield_if_needed};
 
-use super::{Tree, hash_slowly, stored};
-use crate::batch::Batch;
+use super::Tree;
+use crate::batch::{Batch, HEADER_BYTES, SecretKey};
 use crate::ids::Offset;
-use crate::merkle::{Node, SEGMENT_ROOT_BYTES_MAX, SegmentRoot, leaf};
+use crate::limits::MERKLE_HASH_BYTES;
+use crate::merkle::{Hash, Node, SEGMENT_ROOT_BYTES_MAX, SegmentRoot, leaf};
 use crate::partition::{Closed, TreeError};
 use crate::partition_file::{Files, Partition};
 use crate::recovery::Damage;
@@ -29,12 +31,34 @@ pub(in crate::partition_file) async fn leaf_of(
     bytes: &Slice,
     need: Need,
     position: FilePosition,
+    key: Option<&SecretKey>,
 ) -> Option<(Node, Range<Offset>)> {
     let at = usize::try_from(position.since(need.position)).ok()?;
     let (batch, _) = Batch::split_first(bytes.get(at..)?).ok()?;
     let offsets = batch.header().owner.base_offset..batch.header().next_offset();
-    let hash = hash_slowly(stored(&batch)).await;
+    let hash = hash_slowly(&proven(&batch, key)).await;
     Some((leaf(hash, offsets.end.since(offsets.start)), offsets))
+}
+
+/// What of a batch is hashed: what readers get, without padding. One that cannot be decrypted is hashed as it is, and so is in no tree.
+pub(super) fn proven<'a>(batch: &Batch<'a>, key: Option<&SecretKey>) -> Cow<'a, [u8]> {
+    let end = |batch: &Batch<'_>| HEADER_BYTES + batch.header().body_len as usize;
+    let plain = key.and_then(|key| {
+        let mut plain = key.decrypt(batch).ok()?;
+        plain.truncate(end(&Batch::parse(&plain).ok()?));
+        Some(plain)
+    });
+    plain.map_or(batch.bytes()[..end(batch)].into(), Cow::Owned)
+}
+
+/// The hash of a batch, made in pieces between which others run.
+pub(super) async fn hash_slowly(proven: &[u8]) -> Hash {
+    let mut hasher = blake3::Hasher::new();
+    for piece in proven.chunks(MERKLE_HASH_BYTES) {
+        hasher.update(piece);
+        yield_if_needed().await;
+    }
+    Hash::new(*hasher.finalize().as_bytes())
 }
 
 /// The root beside a closed segment, if it is there and sound.

@@ -1,0 +1,236 @@
+//! Encrypted bodies: AES-256-GCM with a key of its own for each batch.
+//!
+//! ```text
+//! | the body as it was | codec u8 | kind u8 | uncompressed length u32 | tag: 16 bytes | salt: 16 bytes |
+//! |----------------------- encrypted ---------------------------------|
+//! ```
+//!
+//! The key of a batch is the keyed BLAKE3 of its random salt under the key of the log. So no nonce is counted, and none can come twice
+//! after a crash, a cut or a failover. The header stays readable: replication, recovery, retention and tiering need nothing else.
+//! Decrypting gives the very bytes that a log without encryption would have stored, so checksums and proofs are those of that batch.
+
+use core::fmt;
+
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+
+use super::header::{BODY_BYTES_MAX, line_of, sign};
+use super::{Batch, BatchError, BatchHeader, BodyKind, Codec, HEADER_BYTES, seal_behind_gap};
+
+/// Random bytes that are drawn for one encryption.
+pub type Salt = [u8; 16];
+
+const TAG_BYTES: usize = 16;
+/// What the header said of the body before.
+const TRAILER_BYTES: usize = 6;
+
+/// Bytes that encryption adds to a body.
+pub const ENCRYPTION_BYTES: usize = TRAILER_BYTES + TAG_BYTES + size_of::<Salt>();
+
+/// The secret of a log, or a master key that such secrets are wrapped with.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SecretKey([u8; 32]);
+
+impl SecretKey {
+    /// The key that these bytes stand for. They must be random: nothing is stretched.
+    #[must_use]
+    pub fn derive(random: &[u8]) -> Self {
+        Self(blake3::derive_key("pyralog 2026-12 encryption at rest", random))
+    }
+
+    /// Another key in a form that only this one opens.
+    #[must_use]
+    pub fn wrap(&self, key: &Self, salt: Salt) -> Vec<u8> {
+        let mut wrapped = key.0.to_vec();
+        self.seal(&mut wrapped, 0, b"key", salt);
+        wrapped
+    }
+
+    /// The key that [`SecretKey::wrap`] was given; `None` if another key has wrapped it.
+    #[must_use]
+    pub fn unwrap(&self, wrapped: &[u8]) -> Option<Self> {
+        let mut bytes = wrapped.to_vec();
+        Some(Self(self.open(&mut bytes, b"key")?.try_into().ok()?))
+    }
+
+    /// What stands for the key of a record in an index: without this key, no guess can be checked against it.
+    #[must_use]
+    pub fn blind(&self, record_key: &[u8]) -> [u8; 32] {
+        blake3::Hasher::new_keyed(&self.0).update(b"i").update(record_key).finalize().into()
+    }
+
+    /// Appends the batch with its body encrypted to `out`. It is sealed if it was. Does not verify.
+    ///
+    /// # Errors
+    /// If it is encrypted already, or would be too large; `out` is as before.
+    pub fn encrypt(
+        &self,
+        batch: &Batch<'_>,
+        salt: Salt,
+        out: &mut Vec<u8>,
+    ) -> Result<(), BatchError> {
+        let (plain, start) = (batch.header(), out.len());
+        let (found, max) = (plain.body_len as usize, BODY_BYTES_MAX - ENCRYPTION_BYTES);
+        if plain.body_kind == BodyKind::Encrypted {
+            return Err(BatchError::BodyKind { found: plain.body_kind.code() });
+        }
+        if found > max {
+            return Err(BatchError::TooLarge {
+                what: "body length in an encrypted log",
+                max,
+                found,
+            });
+        }
+        out.reserve(batch.bytes().len() + 2 * ENCRYPTION_BYTES);
+        out.extend_from_slice(&batch.bytes()[..HEADER_BYTES + found]);
+        out.extend([plain.codec.code(), plain.body_kind.code()]);
+        out.extend(plain.uncompressed_len.to_le_bytes());
+        self.seal(out, start + HEADER_BYTES, &bound_to(plain), salt);
+        let len = plain.body_len + u32::try_from(ENCRYPTION_BYTES).unwrap_or_default();
+        let (codec, body_kind) = (Codec::None, BodyKind::Encrypted);
+        let header =
+            BatchHeader { codec, body_kind, body_len: len, uncompressed_len: len, ..*plain };
+        complete(&header, out, start)
+    }
+
+    /// The batch as it was before it was encrypted. One that is not encrypted is copied.
+    ///
+    /// # Errors
+    /// [`BatchError::CodecFailed`] if another key has encrypted it, or it was changed.
+    pub fn decrypt(&self, batch: &Batch<'_>) -> Result<Vec<u8>, BatchError> {
+        let (stored, mut out) = (batch.header(), batch.bytes().to_vec());
+        if stored.body_kind != BodyKind::Encrypted {
+            return Ok(out);
+        }
+        let body = &mut out[HEADER_BYTES..][..stored.body_len as usize];
+        let header = self.open(body, &bound_to(stored)).and_then(|opened| {
+            let (body, [codec, kind, len @ ..]) = opened.split_last_chunk::<TRAILER_BYTES>()?;
+            Some(BatchHeader {
+                codec: Codec::from_code(*codec)?,
+                body_kind: BodyKind::from_code(*kind)?,
+                body_len: u32::try_from(body.len()).ok()?,
+                uncompressed_len: u32::from_le_bytes(*len),
+                ..*stored
+            })
+        });
+        let header = header.ok_or(BatchError::CodecFailed { codec: "AES-256-GCM" })?;
+        out.truncate(HEADER_BYTES + header.body_len as usize);
+        complete(&header, &mut out, 0).map(|()| out)
+    }
+
+    /// Encrypts `bytes[start..]`, and appends tag and salt.
+    fn seal(&self, bytes: &mut Vec<u8>, start: usize, bound: &[u8], salt: Salt) {
+        let (key, nonce) = self.for_salt(&salt);
+        let tag = key.seal_in_place_separate_tag(nonce, Aad::from(bound), &mut bytes[start..]);
+        bytes.extend_from_slice(tag.expect("far below the 64 GiB that GCM takes").as_ref());
+        bytes.extend(salt);
+    }
+
+    fn open<'b>(&self, bytes: &'b mut [u8], bound: &[u8]) -> Option<&'b [u8]> {
+        let (sealed, salt) = bytes.split_last_chunk_mut::<{ size_of::<Salt>() }>()?;
+        let (key, nonce) = self.for_salt(salt);
+        key.open_in_place(nonce, Aad::from(bound), sealed).ok().map(|opened| &*opened)
+    }
+
+    /// A key that encrypts once, so its nonce can be zero.
+    fn for_salt(&self, salt: &Salt) -> (LessSafeKey, Nonce) {
+        let key = blake3::Hasher::new_keyed(&self.0).update(b"s").update(salt).finalize();
+        let key = UnboundKey::new(&AES_256_GCM, key.as_bytes()).expect("32 bytes are its key");
+        (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
+    }
+}
+
+impl fmt::Debug for SecretKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretKey")
+    }
+}
+
+/// What of a header the tag covers: the fields that reading the body depends on, and that the log never changes.
+fn bound_to(header: &BatchHeader) -> [u8; 16] {
+    let counts = u64::from(header.record_count) << 32 | u64::from(header.removed);
+    (u128::from(counts) << 64 | u128::from(header.base_create_time.get().cast_unsigned()))
+        .to_le_bytes()
+}
+
+/// Gives the batch at `start`, whose body ends with `out`, this header, its checksums and its padding.
+fn complete(header: &BatchHeader, out: &mut Vec<u8>, start: usize) -> Result<(), BatchError> {
+    header.check_producer()?;
+    let batch = &mut out[start..];
+    header.write(line_of(batch));
+    sign(batch);
+    if header.is_sealed() {
+        seal_behind_gap(batch, header.owner, header.gap_before);
+    }
+    out.resize(start + header.total_len(), 0);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quickcheck::quickcheck;
+
+    use super::*;
+    use crate::batch::{BuilderConfig, Decoder, Owner, Record, RowsBuilder, seal};
+    use crate::ids::Offset;
+
+    fn batch(values: &[Vec<u8>], codec: Codec) -> Vec<u8> {
+        let mut builder = RowsBuilder::new(BuilderConfig { codec, ..BuilderConfig::default() });
+        let values = values.iter().map(Vec::as_slice).chain([&b"a secret, a secret, a secret"[..]]);
+        for value in values {
+            builder.push(&Record { value: Some(value), ..Record::default() }).unwrap();
+        }
+        builder.finish(None).unwrap()
+    }
+
+    fn encrypted(key: &SecretKey, plain: &[u8], salt: u8) -> Vec<u8> {
+        let mut out = Vec::new();
+        key.encrypt(&Batch::parse(plain).unwrap(), [salt; 16], &mut out).unwrap();
+        out
+    }
+
+    quickcheck! {
+        fn decrypting_gives_what_a_plain_log_would_have_stored(values: Vec<Vec<u8>>, packs: bool, base: u32) -> bool {
+            let key = SecretKey::derive(b"one");
+            let mut plain = batch(&values, if packs { Codec::Lz4 } else { Codec::None });
+            let mut stored = encrypted(&key, &plain, 1);
+            Batch::parse(&stored).unwrap().check_unsealed().unwrap();
+            let owner = Owner { base_offset: Offset::new(base.into()), ..Owner::default() };
+            seal(&mut plain, owner);
+            seal(&mut stored, owner);
+            let parsed = Batch::parse(&stored).unwrap().verify().unwrap();
+            let rows = Decoder::with_key(Some(key.clone())).rows(&parsed).unwrap().len();
+            !stored.windows(6).any(|text| text == b"secret")
+                && key.decrypt(&parsed).unwrap() == plain
+                && rows == values.len() + 1
+                && Decoder::new().rows(&parsed).is_err()
+        }
+    }
+
+    #[test]
+    fn another_key_and_any_changed_byte_of_the_body_are_refused() {
+        let (key, plain) = (SecretKey::derive(b"one"), batch(&[], Codec::None));
+        let stored = encrypted(&key, &plain, 1);
+        assert_ne!(stored[HEADER_BYTES..][..8], encrypted(&key, &plain, 2)[HEADER_BYTES..][..8]);
+        let parsed = Batch::parse(&stored).unwrap();
+        assert!(SecretKey::derive(b"two").decrypt(&parsed).is_err());
+        assert!(key.encrypt(&parsed, [1; 16], &mut Vec::new()).is_err(), "encrypted twice");
+        for at in HEADER_BYTES..HEADER_BYTES + parsed.header().body_len as usize {
+            let mut changed = stored.clone();
+            changed[at] ^= 1;
+            assert!(key.decrypt(&Batch::parse(&changed).unwrap()).is_err(), "byte {at}");
+        }
+        // What is on disks today stays readable.
+        assert_eq!(blake3::hash(&stored).to_hex()[..16], *"GOLDEN3");
+    }
+
+    #[test]
+    fn only_its_master_unwraps_a_key() {
+        let [master, other, key] = [b"a", b"b", b"c"].map(|bytes| SecretKey::derive(bytes));
+        let wrapped = master.wrap(&key, [7; 16]);
+        assert_eq!(master.unwrap(&wrapped), Some(key));
+        assert_eq!(
+            (other.unwrap(&wrapped), master.unwrap(&wrapped[1..]), master.unwrap(&[])),
+            (None, None, None)
+        );
+    }
+}

@@ -1,0 +1,225 @@
+//! Encryption at rest: where master keys come from, and the two places where records change their form.
+//!
+//! The core that owns a partition encrypts what it appends and decrypts what it answers. Everything behind it has only encrypted
+//! bodies: files, replicas, the object store, backups. An append costs one more copy and one more checksum beside the cipher, and so
+//! does a fetch. `docs/decisions/0022-encryption-at-rest.md` says why it is done here.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+
+use pyralog_log::batch::{BatchError, BodyKind, Items, SecretKey, has_body};
+use pyralog_log::ids::LogId;
+use pyralog_log::partition::ReadError;
+use pyralog_runtime::channel::Turns;
+use pyralog_runtime::file::blocking;
+use pyralog_runtime::time::{self, Monotonic};
+use pyralog_runtime::{rng, spawn_blocking, yield_if_needed};
+use pyralog_wire::message::WrappedKey;
+use pyralog_wire::{ErrorCode, ErrorReply, Response, name};
+
+use crate::config::ConfigError;
+use crate::limits::{
+    KEY_COMMAND_WAIT, MASTER_KEY_BYTES_MAX, MASTER_KEY_BYTES_MIN, MASTER_KEY_KEPT,
+};
+use crate::partitions::Owned;
+use crate::request::errors::read_error;
+use crate::service::{CoreReply, Outcome, Payload};
+use crate::shard::Shard;
+
+/// The settings `encryption.*`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EncryptionConfig {
+    /// A folder with a file for each master key.
+    pub keys: Option<PathBuf>,
+    /// A program that prints the master key which its argument names. It counts before the folder.
+    pub command: Option<PathBuf>,
+    /// The master key of new logs whose creator names none.
+    pub default: Option<String>,
+}
+
+/// Master keys that a core has just read, so that it does not ask once for each partition.
+#[derive(Debug, Default)]
+pub(crate) struct Masters {
+    known: RefCell<BTreeMap<String, (Monotonic, Result<SecretKey, String>)>>,
+    reading: Turns,
+}
+
+impl EncryptionConfig {
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+        let Some(name) = &self.default else { return Ok(()) };
+        let has_source = self.keys.is_some() || self.command.is_some();
+        let lacks = || "set encryption.keys or encryption.command too".to_owned();
+        let checked = name::check_master(name).and(has_source.then_some(()).ok_or_else(lacks));
+        checked.map_err(|problem| ConfigError {
+            key: "encryption.default",
+            value: name.clone(),
+            problem,
+        })
+    }
+
+    /// Reads a master key. Blocks.
+    fn master(&self, name: &str) -> Result<SecretKey, String> {
+        let (bytes, source) = match (&self.command, &self.keys) {
+            (Some(command), _) => (run(command, name), command.clone()),
+            (None, Some(folder)) => {
+                let path = folder.join(name);
+                let read = blocking::read_start(&path, MASTER_KEY_BYTES_MAX + 1);
+                (read.map_err(|error| error.to_string()), path)
+            }
+            (None, None) => {
+                return Err(format!(
+                    "the master key {name} is needed, and the server has none: set encryption.keys or encryption.command"
+                ));
+            }
+        };
+        let failed = |problem: &str| {
+            format!("cannot get the master key {name} from {}: {problem}", source.display())
+        };
+        let bytes = bytes.map_err(|problem| failed(&problem))?;
+        // An editor may add these, and the key must stay the same.
+        let key = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).trim_ascii();
+        if key.len() < MASTER_KEY_BYTES_MIN || bytes.len() > MASTER_KEY_BYTES_MAX {
+            let sizes = format!("{MASTER_KEY_BYTES_MIN} to {MASTER_KEY_BYTES_MAX}");
+            return Err(failed(&format!(
+                "expected {sizes} bytes, such as `openssl rand -hex 32` prints"
+            )));
+        }
+        Ok(SecretKey::derive(key))
+    }
+}
+
+/// What a program prints. What it says on its standard error goes to the server's.
+fn run(program: &Path, name: &str) -> Result<Vec<u8>, String> {
+    let started =
+        Command::new(program).arg(name).stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
+    let mut child = started.map_err(|error| error.to_string())?;
+    let (stdout, (sender, printed)) = (child.stdout.take(), mpsc::channel());
+    std::thread::spawn(move || {
+        let mut bytes = Vec::new();
+        let most = MASTER_KEY_BYTES_MAX as u64 + 1;
+        stdout.and_then(|stdout| stdout.take(most).read_to_end(&mut bytes).ok()); // Err: it is too short then
+        sender.send(bytes).ok(); // Err: it took too long
+    });
+    let printed = printed.recv_timeout(KEY_COMMAND_WAIT);
+    if printed.is_err() {
+        child.kill().ok(); // Err: it has just ended
+    }
+    match (printed, child.wait().map_err(|error| error.to_string())?) {
+        (Err(_), _) => Err(format!("it has not ended within {KEY_COMMAND_WAIT:?}")),
+        (Ok(bytes), status) if status.success() => Ok(bytes),
+        (Ok(_), status) => Err(format!("it has failed ({status})")),
+    }
+}
+
+impl Shard {
+    async fn read_master(&self, name: &str) -> Result<SecretKey, String> {
+        let (config, name) = (self.config.encryption.clone(), name.to_owned());
+        spawn_blocking(move || config.master(&name)).await.map_err(|error| error.to_string())?
+    }
+
+    /// The key of a log, if it has one.
+    ///
+    /// # Errors
+    /// If its master key is missing or is another one.
+    pub(crate) async fn key_of(&self, log: LogId) -> Result<Option<SecretKey>, String> {
+        let Some(wrapped) = self.catalog.borrow().key(log).cloned() else { return Ok(None) };
+        let _turn = self.masters.reading.take().await;
+        let known = &self.masters.known;
+        self.forget_masters();
+        let kept = known.borrow().get(&wrapped.master).map(|(_, master)| master.clone());
+        let master = if let Some(master) = kept {
+            master
+        } else {
+            let master = self.read_master(&wrapped.master).await;
+            known.borrow_mut().insert(wrapped.master.clone(), (time::now(), master.clone()));
+            master
+        };
+        let other = || {
+            format!(
+                "the master key {} is not the one that the log's key was wrapped with",
+                wrapped.master
+            )
+        };
+        master?.unwrap(&wrapped.bytes).map(Some).ok_or_else(other)
+    }
+
+    /// Forgets the master keys that were read a while ago.
+    pub(crate) fn forget_masters(&self) {
+        self.masters
+            .known
+            .borrow_mut()
+            .retain(|_, (read, _)| time::now().since(*read) < MASTER_KEY_KEPT);
+    }
+
+    /// The key of a log, or a new one, wrapped with a master key.
+    ///
+    /// # Errors
+    /// If a master key cannot be had, or the log has no key.
+    pub(crate) async fn wrap_key(
+        &self,
+        log: Option<LogId>,
+        master: &str,
+    ) -> Result<WrappedKey, ErrorReply> {
+        let refused = |text| ErrorReply::new(ErrorCode::InvalidConfig, text);
+        let plain = "the log is not encrypted, and that is fixed at creation: create another log";
+        let key = match log {
+            Some(log) => self
+                .key_of(log)
+                .await
+                .and_then(|key| key.ok_or(plain.to_owned()))
+                .map_err(refused)?,
+            None => SecretKey::derive(&[rng::entropy_bytes(), rng::entropy_bytes()].concat()),
+        };
+        let bytes =
+            self.read_master(master).await.map_err(refused)?.wrap(&key, rng::entropy_bytes());
+        self.masters.known.borrow_mut().remove(master);
+        Ok(WrappedKey { master: master.to_owned(), bytes })
+    }
+}
+
+/// What is appended in place of `payload`, if the log has a key. `is_sound`: its checksums are known to be right.
+pub(crate) fn for_log(
+    key: Option<&SecretKey>,
+    payload: &[u8],
+    is_sound: bool,
+) -> Result<Option<Vec<u8>>, BatchError> {
+    let Some(key) = key else {
+        // No reader could open them.
+        let refused = BatchError::BodyKind { found: BodyKind::Encrypted.code() };
+        return if has_body(payload, BodyKind::Encrypted) { Err(refused) } else { Ok(None) };
+    };
+    let mut encrypted = Vec::with_capacity(payload.len() + 256);
+    for batch in Items::new(payload).batches() {
+        let batch = match batch? {
+            batch if is_sound => batch,
+            batch if batch.header().is_sealed() => batch.verify()?,
+            batch => batch.verify_unsealed()?,
+        };
+        key.encrypt(&batch, rng::entropy_bytes(), &mut encrypted)?;
+    }
+    Ok(Some(encrypted))
+}
+
+/// The answer to a fetch with its records decrypted. It ends before a batch that cannot be; if that is the first, it is damage.
+pub(crate) async fn for_reader(owned: &Owned, mut reply: CoreReply) -> Outcome {
+    let partition = owned.partition()?;
+    let Some(key) = &partition.config().key else { return Ok(reply) };
+    let mut decrypted = Vec::new();
+    for batch in reply.payload.pieces().flat_map(|piece| Items::new(piece).batches().flatten()) {
+        let offsets = batch.header().covered_from()..batch.header().next_offset();
+        match (key.decrypt(&batch), &mut reply.response) {
+            (Ok(plain), _) => decrypted.push(plain.into()),
+            (Err(_), Response::Fetch(fetched)) if !decrypted.is_empty() => {
+                fetched.next_offset = offsets.start;
+                break;
+            }
+            (Err(_), _) => return Err(read_error(&ReadError::Damaged { offsets })),
+        }
+        yield_if_needed().await;
+    }
+    Ok(CoreReply { payload: Payload::Bytes(decrypted), ..reply })
+}
