@@ -42,7 +42,7 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: Port, refusing: &Rc<Cell<usize
         };
     if port == Port::Kafka {
         let open = shard.coordinator.connections.get();
-        if open < most {
+        if open < most && admits_kafka(shard) {
             spawn(kafka::serve(Rc::clone(shard), stream)).detach(); // counted until it ends
         } else {
             shard.metrics.add(Counter::ConnectionsRefused, 1);
@@ -70,6 +70,18 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: Port, refusing: &Rc<Cell<usize
         refusing.set(refusing.get() - 1);
     })
     .detach(); // ends after the time for a handshake and LINGER
+}
+
+/// Whether the port for Kafka may be used now. A server with that port on the network does not start without a certificate.
+fn admits_kafka(shard: &Shard) -> bool {
+    let needs_accounts = shard.config.kafka.as_ref().is_some_and(|it| it.needs_both(&shard.config));
+    let is_closed = needs_accounts && shard.catalog.borrow().accounts().are_open();
+    if is_closed && shard.coordinator.complaints.is_due("accounts", time::now()) {
+        tracing::warn!(
+            "refused a client of Kafka: its port is on the network, and stays closed until `pyralog user add`"
+        );
+    }
+    !is_closed
 }
 
 /// Sends an error and closes, late enough for the peer to read it.

@@ -80,7 +80,8 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
         cluster.run(begun);
     }
     deleted_logs::start(shard);
-    Ok((Started { addresses, recovery, key: public }, changes))
+    let has_accounts = !shard.catalog.borrow().accounts().are_open();
+    Ok((Started { addresses, recovery, key: public, has_accounts }, changes))
 }
 
 /// Where the logs of the node are written down.

@@ -45,7 +45,7 @@ pub struct ServerConfig {
     pub kafka: Option<KafkaConfig>,
     /// The files of the certificate for clients.
     pub tls: TlsConfig,
-    /// Whether other machines may read and write records over protocols that have no accounts yet; the native one is open.
+    /// Whether other machines are served without accounts and TLS over HTTP and Kafka's protocol, as they are over the native one.
     pub insecure: bool,
     /// How long an idle core looks for work before it parks; zero parks at once.
     pub spin: Duration,
@@ -347,6 +347,20 @@ impl ServerConfig {
     #[must_use]
     pub fn available_shards() -> usize {
         std::thread::available_parallelism().map_or(1, usize::from).min(limits::SHARDS_MAX)
+    }
+
+    /// The warning for a server whose native port or metrics other machines reach, if it lacks accounts or a certificate.
+    #[must_use]
+    pub fn exposure(&self, has_accounts: bool, has_certificate: bool) -> Option<String> {
+        let mut addresses = [self.listen].into_iter().chain(self.http);
+        let open = addresses.find(|address| !address.ip().is_loopback() && !self.insecure)?;
+        let (harm, cure) = match (has_accounts, has_certificate) {
+            (true, true) => return None,
+            (true, false) => ("nothing is encrypted", "`pyralog tls init`"),
+            (false, true) => ("need no account", "`pyralog user add NAME`"),
+            (false, false) => ("need no account", "`pyralog user add NAME` and `pyralog tls init`"),
+        };
+        Some(format!("other machines can reach {open}, and {harm}: run {cure}"))
     }
 
     /// Checks every rule, without touching the machine.

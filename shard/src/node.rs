@@ -42,6 +42,8 @@ pub struct Started {
     pub recovery: Vec<String>,
     /// Whose signatures its checkpoints have.
     pub key: PublicKey,
+    /// Whether it has users.
+    pub has_accounts: bool,
 }
 
 type Outcome = Result<Started, StartError>;

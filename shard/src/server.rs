@@ -141,6 +141,7 @@ pub struct Server {
     recovery: Vec<String>,
     service: Arc<ThreadService>,
     certificates: Certificates,
+    had_accounts: bool,
     /// Holds the lock for as long as a core may write.
     _data: Option<DataDir>,
 }
@@ -169,6 +170,15 @@ impl Server {
         }
         let (http, cluster, shards) = (config.http_config(), config.cluster.listen, config.shards);
         let certificates = Certificates::watch(&config.tls, config.data.path());
+        let has_certificate = certificates.as_ref().map_or(true, |it| it.current().is_some());
+        if let Some(kafka) =
+            config.kafka.as_ref().filter(|it| it.needs_both(&config) && !has_certificate)
+        {
+            let problem = "other machines could read and write everything: run `pyralog user add` and `pyralog tls init` first, \
+                           or allow it with --insecure";
+            let (value, problem) = (kafka.listen.to_string(), problem.to_owned());
+            return Err(StartError::Config(ConfigError { key: "kafka.listen", value, problem }));
+        }
         let mut node = Node::open(config)?;
         node.certificates = certificates.map_err(StartError::Tls)?;
         if node.is_member() {
@@ -194,10 +204,12 @@ impl Server {
             recovery: Vec::new(),
             service: node.service(),
             certificates: node.certificates.clone(),
+            had_accounts: false,
             _data: node.take_data(),
         };
         // Errors from here on drop the server, which stops and joins what runs.
-        let Started { addresses, recovery, key } = node.started()?;
+        let Started { addresses, recovery, key, has_accounts } = node.started()?;
+        server.had_accounts = has_accounts;
         (server.addresses, server.recovery) = (addresses, recovery);
         if let Some(http) = http {
             let http = HttpServer::start(
@@ -247,6 +259,12 @@ impl Server {
     #[must_use]
     pub fn service(&self) -> Arc<dyn Service> {
         Arc::<ThreadService>::clone(&self.service)
+    }
+
+    /// Whether it had users when it started.
+    #[must_use]
+    pub fn had_accounts(&self) -> bool {
+        self.had_accounts
     }
 
     /// The certificate that it shows to clients, if it has one now.

@@ -121,3 +121,9 @@ fn subject(path: &Path) -> Result<Subject, Failure> {
     Err(Failure::usage(format!("{} is neither a partition nor a data directory", path.display()))
         .hint("a data directory has a node.toml; a partition, <data>/logs/<log id>/<number>, has segments"))
 }
+
+/// Whether a data directory has users, as far as its files tell: those of a cluster are known only to a running server.
+pub(crate) fn has_accounts(data: &Path) -> bool {
+    let has_users = || data_dir::read_catalog(data).is_ok_and(|(it, ..)| !it.accounts().are_open());
+    data.join("cluster").exists() || has_users()
+}

@@ -1,5 +1,7 @@
 //! `pyralog serve`: starts the server, says where it listens, and stops it when asked.
 
+mod connecting;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -49,6 +51,10 @@ pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> 
     let signals = Signals::new([SIGINT, SIGTERM])
         .map_err(|error| Failure::failed(format!("cannot handle signals: {error}")))?;
     let server = Server::start(settings.server.clone()).map_err(|error| explain(&error))?;
+    let has_certificate = server.certificates().current().is_some();
+    if let Some(warning) = settings.server.exposure(server.had_accounts(), has_certificate) {
+        tracing::warn!("{warning}");
+    }
     let announced = announce(output, &settings.server, &server, args.ready_file.as_deref());
     if let Err(failure) = announced {
         // The stop is what matters now; the failure to announce is what is reported.
@@ -146,10 +152,14 @@ fn announce(
     }
     if let Some(http) = addresses.http {
         output.line(&format!("listening http http://{http}/metrics"))?;
-        output.line(&records_line(config, http))?;
+        output.line(&records_line(config, server, http))?;
     }
     if let Some(kafka) = addresses.kafka {
-        let open = if kafka.ip().is_loopback() { "" } else { ", open to everybody who reaches it" };
+        let open = match (kafka.ip().is_loopback() || server.had_accounts(), config.insecure) {
+            (true, _) => "",
+            (false, true) => ", open to everybody who reaches it",
+            (false, false) => ", closed until `pyralog user add`",
+        };
         output.line(&format!("listening kafka {kafka}{open}"))?;
         let told = config.kafka.as_ref().map(|kafka| kafka.told(config.shards)).unwrap_or_default();
         output.line(&format!("clients of Kafka are told to go on at {told}"))?;
@@ -157,24 +167,29 @@ fn announce(
         output
             .line("not listening kafka: its port is taken; --kafka 127.0.0.1:0 takes a free one")?;
     }
+    for line in connecting::lines(config, server) {
+        output.line(&line)?;
+    }
     output.line("ready")
 }
 
 /// Who can read and write records over HTTP.
-fn records_line(config: &ServerConfig, http: SocketAddr) -> String {
-    match (http.ip().is_loopback(), serves_records(config)) {
+fn records_line(config: &ServerConfig, server: &Server, http: SocketAddr) -> String {
+    let serves = serves_records(config, server);
+    match (http.ip().is_loopback() || (serves && server.had_accounts()), serves) {
         (true, _) => format!("listening records http://{http}/logs"),
         (false, true) => format!(
             "listening records http://{http}/logs, open to everybody who reaches it: there are no accounts"
         ),
         (false, false) => {
-            "records over HTTP are closed to other machines; --insecure opens them".to_owned()
+            "records over HTTP are closed to other machines; accounts with TLS open them, or --insecure".to_owned()
         }
     }
 }
 
-fn serves_records(config: &ServerConfig) -> bool {
-    config.http_config().is_some_and(|http| http.serves_records())
+fn serves_records(config: &ServerConfig, server: &Server) -> bool {
+    let is_guarded = server.had_accounts() && server.certificates().current().is_some();
+    config.http_config().is_some_and(|http| http.serves_records() || is_guarded)
 }
 
 /// What the node is for, in which cluster.
@@ -239,7 +254,7 @@ fn ready_json(config: &ServerConfig, server: &Server) -> Value {
         "nodes": addresses.nodes.map(|nodes| nodes.to_string()),
         "http": addresses.http.map(|http| http.to_string()),
         "kafka": addresses.kafka.map(|kafka| kafka.to_string()),
-        "http_records": serves_records(config),
+        "http_records": serves_records(config, server),
         "data_dir": data_dir,
         "recovery": server.recovery(),
     })

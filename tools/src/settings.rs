@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use pyralog_http::tls::TlsConfig;
 use pyralog_shard::{
-    ClusterConfig, DataConfig, HousekeepingConfig, IdsConfig, KafkaConfig, MemoryConfig,
-    ServerConfig, ServerLimits, TierConfig,
+    ClusterConfig, DataConfig, EncryptionConfig, HousekeepingConfig, IdsConfig, KafkaConfig,
+    MemoryConfig, ServerConfig, ServerLimits, TierConfig,
 };
 use pyralog_store::StoreConfig;
 use pyralog_wire::config::LogConfig;
@@ -138,6 +138,14 @@ fn file(layers: &Layers, key: &str) -> Option<PathBuf> {
     Some(layers.text(key)).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
+fn encryption(layers: &Layers) -> EncryptionConfig {
+    EncryptionConfig {
+        keys: file(layers, "encryption.keys"),
+        command: file(layers, "encryption.command"),
+        default: Some(layers.text("encryption.default").to_owned()).filter(|name| !name.is_empty()),
+    }
+}
+
 fn tls(layers: &Layers) -> TlsConfig {
     TlsConfig {
         certificate: file(layers, "tls.certificate"),
@@ -163,6 +171,7 @@ fn server(layers: &Layers) -> ServerConfig {
         http: layers.address("http.listen"),
         kafka: kafka(layers),
         tls: tls(layers),
+        encryption: encryption(layers),
         insecure: layers.flag("server.insecure"),
         spin: layers.duration("server.spin"),
         node_id: Some(node_id).filter(|id| *id != 0),

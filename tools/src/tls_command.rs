@@ -174,8 +174,10 @@ fn issue(output: Output, folder: &Path, args: &TlsIssueArgs) -> Result<(), Failu
         return output.document(&issued);
     }
     output.line(&format!("wrote {file} and {key_file}, valid until {}", date(expires)))?;
+    let ca = folder.join(pyralog_http::tls::AUTHORITY_FILE);
+    output.note(&format!("the server takes it if tls.client_ca is {}:", ca.display()));
     output.note(&format!(
-        "  pyralog status --ca ca.pem --set client.certificate={file} --set client.key={key_file}"
+        "  pyralog whoami --ca ca.pem --set client.certificate={file} --set client.key={key_file}"
     ));
     Ok(())
 }
@@ -204,7 +206,7 @@ fn show(output: Output, config: &TlsConfig, data: Option<&Path>) -> Result<(), F
         ("names", Some(certificate.names.join(" "))),
         ("expires", Some(date(certificate.expires))),
         ("authority", authority.map(shown)),
-        ("client ca", client_ca.filter(|_| client_ca != authority).map(shown)),
+        ("client ca", client_ca.map(shown)),
     ];
     let warnings = warnings.into_iter().map(|warning| ("warning", Some(warning)));
     for (name, value) in lines.into_iter().chain(warnings) {

@@ -44,15 +44,15 @@ impl KafkaConfig {
         }
     }
 
+    /// Whether other machines reach it, and are served only with accounts and TLS.
+    pub(crate) fn needs_both(&self, server: &ServerConfig) -> bool {
+        !self.listen.ip().is_loopback() && !server.insecure
+    }
+
     pub(super) fn validate(&self, server: &ServerConfig) -> Result<(), ConfigError> {
         let refuse = |key, value, problem: &str| {
             Err(ConfigError { key, value, problem: problem.to_owned() })
         };
-        if !self.listen.ip().is_loopback() && !server.insecure {
-            let problem = "other machines could read and write everything, because there are no accounts yet; \
-                           allow it with --insecure, or choose an address of this machine only";
-            return refuse("kafka.listen", self.listen.to_string(), problem);
-        }
         let highest = self.listen.port().max(self.advertised.as_ref().map_or(0, |(_, port)| *port));
         if self.has_core_ports && usize::from(highest) + server.shards > usize::from(u16::MAX) {
             let problem = format!(

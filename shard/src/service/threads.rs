@@ -154,7 +154,8 @@ pub(crate) fn take(shard: &Rc<Shard>, request: ThreadRequest) {
     let thread = Rc::new(Thread { sender, gave_up: Event::new(), visitor, _share: share });
     shard.threads.borrow_mut().insert(number, Rc::clone(&thread));
     let pending = PendingRequest::new(shard, thread, number, request.kind());
-    if shard.phase() >= Phase::Quiet {
+    // Metrics are served to the end, and they take a permission.
+    if shard.phase() >= Phase::Quiet && !matches!(request, Request::WhoAmI(_)) {
         return pending.refuse(ErrorCode::ShuttingDown);
     }
     let entering = async move {

@@ -1,6 +1,7 @@
 //! Three nodes: records survive the loss of one of them.
 #![expect(clippy::unwrap_used, reason = "a test binary")]
 
+mod accounts;
 mod comparing;
 mod counters;
 mod forwarding;

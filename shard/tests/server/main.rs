@@ -1,6 +1,7 @@
 //! A whole server over real sockets: what clients, good and bad, get from it.
 #![expect(clippy::unwrap_used, reason = "helpers of a test binary")]
 
+mod accounts;
 mod admin;
 mod ahead;
 mod bad_input;
@@ -9,6 +10,7 @@ mod durable;
 mod files;
 mod kafka;
 mod node;
+mod permissions;
 mod pressure;
 mod proofs;
 mod retention;

@@ -31,7 +31,7 @@ pub(crate) struct ServeArgs {
     /// Address for clients of Kafka, or `off` [setting kafka.listen]
     #[arg(long, value_name = "IP:PORT|off")]
     pub(crate) kafka: Option<String>,
-    /// Let other machines read and write records over HTTP and as clients of Kafka, without accounts [setting server.insecure]
+    /// Serve other machines over HTTP and as clients of Kafka without accounts and TLS [setting server.insecure]
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Executors, 0 for one per processor [setting server.shards]

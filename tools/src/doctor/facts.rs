@@ -10,6 +10,7 @@ use pyralog_runtime::{memory, probe};
 use pyralog_shard::{DataConfig, KafkaConfig};
 
 use super::probe::{WriteProbe, write_probe};
+use crate::inspect;
 use crate::marks::{self, Mark};
 use crate::settings::Settings;
 
@@ -34,6 +35,8 @@ pub(super) struct Facts {
     pub(super) kafka: Option<KafkaConfig>,
     /// `None` if the server has no certificate.
     pub(super) certificate: Option<Result<Certificate, TlsError>>,
+    /// The warning for a server that is open to the network.
+    pub(super) exposure: Option<String>,
     /// `None` for a memory-only server.
     pub(super) storage: Option<Storage>,
 }
@@ -64,7 +67,12 @@ pub(super) struct Storage {
 
 /// Looks at the machine. Writes a probe file, which it removes, unless `read_only`.
 pub(super) fn collect(settings: &Settings, read_only: bool) -> Facts {
+    let (server, data) = (&settings.server, settings.server.data.path());
+    let certificate = Certificate::load(&server.tls, data).transpose();
+    // The catalog is read only if it matters.
+    let has_accounts = server.exposure(false, false).and(data).is_some_and(inspect::has_accounts);
     Facts {
+        exposure: server.exposure(has_accounts, certificate.is_some()),
         kernel: probe::kernel(),
         uring: probe::io_uring_features().map_err(|error| probe::explain_no_ring(&error)),
         memlock: probe::memlock_limit(),
@@ -81,8 +89,7 @@ pub(super) fn collect(settings: &Settings, read_only: bool) -> Facts {
         clock: clock(),
         segment_bytes: settings.log_defaults.segment_bytes,
         kafka: settings.server.kafka.clone(),
-        certificate: Certificate::load(&settings.server.tls, settings.server.data.path())
-            .transpose(),
+        certificate,
         storage: match &settings.server.data {
             DataConfig::Dir(path) => Some(storage(path, read_only)),
             DataConfig::MemoryOnly { .. } => None,

@@ -87,6 +87,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Verdict> {
         clock(&facts.clock),
     ];
     verdicts.extend(facts.kafka.as_ref().map(|config| kafka(config, facts.shards)));
+    verdicts.extend(facts.exposure.as_ref().map(|it| Verdict::new("network", Level::Warn, it)));
     let now = facts.clock.unix_seconds;
     verdicts.extend(facts.certificate.as_ref().map(|found| certificate(found, now)));
     match &facts.storage {

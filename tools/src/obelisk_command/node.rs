@@ -8,10 +8,14 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::args::CounterStatArgs;
+use crate::connect::servers;
+use crate::credentials::Credentials;
 use crate::exit::{Failure, Status};
 use crate::id_command::unix_ms;
 use crate::limits::STATUS_BYTES_MAX;
@@ -68,7 +72,8 @@ pub(super) fn run(session: &Session, args: &CounterStatArgs) -> Result<(), Failu
             .map_err(|error| Failure::usage(format!("--timeout {text}: {error}")))?,
         None => settings.timeout,
     };
-    let body = get(&address, timeout).map_err(|problem| {
+    let credentials = Credentials::find(&servers(&settings, &args.client)?)?;
+    let body = get(&address, timeout, credentials).map_err(|problem| {
         Failure::new(Status::Unavailable, format!("no status from http://{address}/: {problem}"))
             .hint(
                 "--http HOST:PORT names the HTTP address of the server; --data-dir DIR reads the \
@@ -82,13 +87,25 @@ pub(super) fn run(session: &Session, args: &CounterStatArgs) -> Result<(), Failu
 }
 
 /// The body of `GET /status`. One request and the end of the connection: no more of HTTP is needed here.
-fn get(address: &str, timeout: Duration) -> Result<String, String> {
+fn get(
+    address: &str,
+    timeout: Duration,
+    credentials: Option<Credentials>,
+) -> Result<String, String> {
     let text = |error: std::io::Error| error.to_string();
     let found = address.to_socket_addrs().map_err(text)?.next().ok_or("no such host")?;
     let mut stream = TcpStream::connect_timeout(&found, timeout).map_err(text)?;
     stream.set_read_timeout(Some(timeout)).map_err(text)?;
     stream.set_write_timeout(Some(timeout)).map_err(text)?;
-    write!(stream, "GET /status HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n")
+    // This is plain text, so the password stays on this machine.
+    let login = credentials.filter(|_| found.ip().is_loopback()).map(|it| {
+        format!(
+            "Authorization: Basic {}\r\n",
+            STANDARD.encode(format!("{}:{}", it.user, it.password))
+        )
+    });
+    let login = login.unwrap_or_default();
+    write!(stream, "GET /status HTTP/1.0\r\nHost: {address}\r\n{login}Connection: close\r\n\r\n")
         .map_err(text)?;
     let mut answer = String::new();
     stream.take(STATUS_BYTES_MAX).read_to_string(&mut answer).map_err(text)?;

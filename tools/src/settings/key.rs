@@ -32,7 +32,7 @@ impl Key {
 }
 
 /// What each section is about, in the order in which they are printed.
-pub(crate) const SECTIONS: [(&str, &str); 17] = [
+pub(crate) const SECTIONS: [(&str, &str); 18] = [
     (
         "server",
         "The node: who it is, where its data lives, where it listens, how many cores it uses.",
@@ -42,6 +42,7 @@ pub(crate) const SECTIONS: [(&str, &str); 17] = [
     ("http", "Metrics, health, and records over HTTP, see docs/HTTP.md."),
     ("kafka", "The protocol of Kafka, see docs/KAFKA.md."),
     ("tls", "The certificate of the server, for all its ports for clients, see docs/TLS.md."),
+    ("encryption", "The master keys of logs that are encrypted at rest, see docs/ENCRYPTION.md."),
     ("memory", "Memory budgets, of each shard unless said otherwise."),
     ("limits", "Limits of connections."),
     ("cluster", "How a node speaks with the others of its cluster, if it belongs to one."),
@@ -143,8 +144,7 @@ pub(crate) const KEYS: &[Key] = &[
         kind: Kind::Flag,
         default: "false",
         doc: &[
-            "Let other machines read and write records over HTTP too. There are no accounts yet: anybody",
-            "who reaches the address of http.listen can.",
+            "Serve other machines without accounts and TLS, also over HTTP and Kafka's protocol.",
         ],
     },
     Key {
@@ -220,7 +220,7 @@ pub(crate) const KEYS: &[Key] = &[
         default: "127.0.0.1:9092",
         doc: &[
             "Where Kafka's clients connect, or \"off\". If something else listens at the default address,",
-            "the server starts without. Other machines need server.insecure: there are no accounts yet.",
+            "the server starts without. Other machines need accounts and TLS, or server.insecure.",
         ],
     },
     Key {
@@ -274,8 +274,26 @@ pub(crate) const KEYS: &[Key] = &[
         default: "",
         doc: &[
             "PEM file with the authorities of client certificates, whose common name is an account.",
-            "Empty = the authority of `pyralog tls init`, or none if tls.certificate is set.",
+            "Empty = clients show none. For `pyralog tls issue`, name tls/ca.pem of the data directory.",
         ],
+    },
+    Key {
+        name: "encryption.keys",
+        kind: Kind::File,
+        default: "",
+        doc: &["Folder with a file for each master key. Keep it apart from data and backups."],
+    },
+    Key {
+        name: "encryption.command",
+        kind: Kind::File,
+        default: "",
+        doc: &["In its place: a program that prints the master key which its argument names."],
+    },
+    Key {
+        name: "encryption.default",
+        kind: Kind::File,
+        default: "",
+        doc: &["Name of the master key of all new logs. Empty = only those made with --encrypt."],
     },
     Key {
         name: "memory.io_bytes",

@@ -2,11 +2,13 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod accounts;
 mod backup;
 mod bench;
 mod cluster;
 mod compacted_backup;
 mod day;
+mod encryption;
 mod first_hour;
 mod groups;
 mod hostile_receipts;

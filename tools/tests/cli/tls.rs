@@ -223,7 +223,8 @@ fn a_client_is_told_what_is_wrong_with_a_certificate() {
     let misnamed = Served::start(other.path(), &["--listen", "127.0.0.2:0"]);
     let refusal = misnamed.run(&["status", "--ca", &other.file("ca.pem")]).failed(3);
     assert!(refusal.contains("tls init --host 127.0.0.2"), "{refusal}");
-    let served = Served::start(data.path(), &[]);
+    let authority = format!("tls.client_ca={}", data.file("ca.pem"));
+    let served = Served::start(data.path(), &["--set", &authority]);
     let refusal = served.run(&["status", "--ca", &other.file("ca.pem")]).failed(3);
     assert!(refusal.contains("unknown authority"), "{refusal}");
     assert!(served.run(&["status", "--ca", "absent.pem"]).failed(2).contains("absent.pem"));

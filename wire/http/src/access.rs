@@ -1,4 +1,4 @@
-//! Who may read and write records over HTTP, until there are accounts.
+//! Keeping web pages of other sites away from records. Accounts are the business of `guard`.
 //!
 //! A browser sends requests for every page that it shows, also to the machine that it runs on. Three checks keep pages of others
 //! out, and programs such as `curl` pass them without any effort:
@@ -30,41 +30,25 @@ pub struct HttpConfig {
 }
 
 impl HttpConfig {
-    /// Whether records are served: to this machine always, to others only if that is wanted.
+    /// Whether records are served without accounts and TLS: to this machine always, to others only if that is wanted.
     #[must_use]
     pub fn serves_records(&self) -> bool {
         self.insecure || self.address.ip().is_loopback()
     }
 
-    /// Refuses what comes from a web page of another site, or from another machine without permission.
+    /// Refuses what comes from a web page of another site.
     ///
     /// # Errors
     /// The refusal says what to do.
     pub fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        if !self.serves_records() {
-            let text = "records and schemas over HTTP are closed, because this address can be reached from other machines and there are no \
-                        accounts yet: start the server with --insecure (server.insecure), or let HTTP listen on 127.0.0.1";
-            return Err(Refusal::new(StatusCode::FORBIDDEN, "NeedsInsecure", text));
-        }
-        let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
-        let host = text(header::HOST.as_str()).unwrap_or_default();
+        let host = text(headers, header::HOST.as_str()).unwrap_or_default();
         if !self.goes_by(host) {
             let text = format!(
                 "this server does not go by the name {host:?}: use its address, or set server.advertised to that name"
             );
             return Err(Refusal::new(StatusCode::FORBIDDEN, "UnknownHost", text));
         }
-        let origin = text(header::ORIGIN.as_str());
-        let is_ours = origin.is_none_or(|origin| {
-            let site = origin.strip_prefix("http://").or(origin.strip_prefix("https://"));
-            site.is_some_and(|site| site.eq_ignore_ascii_case(host))
-        });
-        let site = text("sec-fetch-site");
-        if !is_ours || !matches!(site, None | Some("same-origin" | "none")) {
-            let text = "a web page of another site asked for this: records are for programs and for pages of this server";
-            return Err(Refusal::new(StatusCode::FORBIDDEN, "ForeignPage", text));
-        }
-        Ok(())
+        check_origin(headers)
     }
 
     /// Whether the value of a `Host` header is an address or one of our names.
@@ -77,6 +61,24 @@ impl HttpConfig {
         let mut names = self.names.iter().map(String::as_str).chain(["localhost"]);
         name.parse::<IpAddr>().is_ok() || names.any(|ours| ours.eq_ignore_ascii_case(name))
     }
+}
+
+/// Refuses what a web page of another site has asked for: a browser would add the password that it has kept.
+pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), Refusal> {
+    let host = text(headers, header::HOST.as_str()).unwrap_or_default();
+    let is_ours = text(headers, header::ORIGIN.as_str()).is_none_or(|origin| {
+        let site = origin.strip_prefix("http://").or(origin.strip_prefix("https://"));
+        site.is_some_and(|site| site.eq_ignore_ascii_case(host))
+    });
+    if !is_ours || !matches!(text(headers, "sec-fetch-site"), None | Some("same-origin" | "none")) {
+        let text = "a web page of another site asked for this: records are for programs and for pages of this server";
+        return Err(Refusal::new(StatusCode::FORBIDDEN, "ForeignPage", text));
+    }
+    Ok(())
+}
+
+fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
 /// Whether a body may hold records: newline-delimited JSON, under the names that are in use for it.
@@ -104,18 +106,14 @@ pub(crate) fn check_content(headers: &HeaderMap) -> Result<(), Refusal> {
 mod tests {
     use super::*;
 
-    fn checked(address: &str, insecure: bool, headers: &[(&'static str, &str)]) -> Option<String> {
-        let names = vec!["logs.example".to_owned()];
-        let config = HttpConfig { address: address.parse().unwrap(), names, insecure };
+    fn local(headers: &[(&'static str, &str)]) -> Option<String> {
+        let (address, names) = ("127.0.0.1:7480".parse().unwrap(), vec!["logs.example".to_owned()]);
+        let config = HttpConfig { address, names, insecure: false };
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.insert(*name, value.parse().unwrap());
         }
         config.check(&map).err().map(|refusal| refusal.code().to_owned())
-    }
-
-    fn local(headers: &[(&'static str, &str)]) -> Option<String> {
-        checked("127.0.0.1:7480", false, headers)
     }
 
     #[test]
@@ -163,16 +161,6 @@ mod tests {
                 "an image or a script of a page, {site}"
             );
         }
-    }
-
-    #[test]
-    fn other_machines_need_permission() {
-        let host = [("host", "10.0.0.7:7480")];
-        for address in ["0.0.0.0:7480", "10.0.0.7:7480", "[::]:7480"] {
-            assert_eq!(checked(address, false, &host).as_deref(), Some("NeedsInsecure"));
-            assert_eq!(checked(address, true, &host), None);
-        }
-        assert_eq!(checked("[::1]:7480", false, &host), None);
     }
 
     #[test]

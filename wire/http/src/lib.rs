@@ -21,6 +21,7 @@
 mod access;
 mod admission;
 mod exposition;
+mod guard;
 pub mod json_line;
 pub mod json_record;
 pub mod limits;
@@ -35,6 +36,7 @@ pub mod start;
 pub mod tls;
 
 pub use access::HttpConfig;
+pub use guard::credentials;
 pub use refusal::{Refusal, answer, json_line};
 pub use routes::{
     AdminSource, METRICS_CONTENT_TYPE, METRICS_TEXT_CONTENT_TYPE, Readiness, Unavailable,

@@ -15,18 +15,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
 use axum::Router;
-use axum::extract::{Request, State};
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::extract::{Extension, Request};
+use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::{get, post};
 use pyralog_formats::ids::Timestamp;
 use pyralog_wire::message::{ListLogs, LogRoute, Metadata, Ping};
+use pyralog_wire::rights::Rights;
 use pyralog_wire::{ErrorCode, ErrorReply, Service};
 use serde_json::json;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use crate::access::HttpConfig;
 use crate::limits::RECORD_CALLS_MAX;
 use crate::refusal::{Refusal, answer, json_line};
 use crate::registry;
@@ -48,13 +48,13 @@ macro_rules! ask {
 }
 pub(crate) use ask;
 
-/// What the requests share.
+/// What a request works with: the server's own, or that of a guest, which handlers get as an extension.
 pub(crate) struct Records {
     pub(crate) service: Arc<dyn Service>,
-    config: HttpConfig,
-    calls: Semaphore,
+    pub(crate) rights: Rights,
+    calls: Arc<Semaphore>,
     /// Counts the appends, whose records without a key take turns with the partitions.
-    turn: AtomicU32,
+    turn: Arc<AtomicU32>,
 }
 
 /// The clock of the node, asked once for a request.
@@ -77,9 +77,17 @@ impl Clock {
 }
 
 impl Records {
+    pub(crate) fn new(service: Arc<dyn Service>) -> Self {
+        let (calls, turn) = (Arc::new(Semaphore::new(RECORD_CALLS_MAX)), Arc::default());
+        Self { service, rights: Rights::of_everybody(), calls, turn }
+    }
+
+    pub(crate) fn for_guest(&self, service: Arc<dyn Service>, rights: Rights) -> Self {
+        Self { service, rights, calls: Arc::clone(&self.calls), turn: Arc::clone(&self.turn) }
+    }
+
     /// Lets a request in, for as long as the permit lives.
-    pub(crate) fn admit(&self, headers: &HeaderMap) -> Result<SemaphorePermit<'_>, Refusal> {
-        self.config.check(headers)?;
+    pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, Refusal> {
         self.calls.try_acquire().map_err(|_| {
             Refusal::busy("as many requests about records are under way as there may be: try again")
         })
@@ -95,19 +103,20 @@ impl Records {
     }
 }
 
-pub(crate) fn router(service: Arc<dyn Service>, config: HttpConfig) -> Router {
-    let (calls, turn) = (Semaphore::new(RECORD_CALLS_MAX), AtomicU32::new(0));
-    let records = Arc::new(Records { service, config, calls, turn });
+/// The paths. `own` acts for the server.
+pub(crate) fn router(own: Arc<Records>) -> Router {
     Router::new()
         .route("/logs", get(list))
         .route("/logs/{log}/records", get(read::read).post(append::append))
         .route("/logs/{log}/groups/{group}", post(read::group::read).delete(read::group::read))
-        .with_state(Arc::clone(&records))
-        .merge(registry::router(records))
+        .merge(registry::router(own))
 }
 
-async fn list(State(records): State<Arc<Records>>, request: Request) -> Result<Response, Refusal> {
-    let _permit = records.admit(request.headers())?;
+async fn list(
+    Extension(records): Extension<Arc<Records>>,
+    request: Request,
+) -> Result<Response, Refusal> {
+    let _permit = records.admit()?;
     let mut after = String::new();
     for (name, value) in parameters(request.uri()) {
         match &*name {

@@ -85,6 +85,10 @@ impl IntoResponse for Refusal {
         let error = json!({ "code": self.code, "message": self.message });
         self.more.insert("error".to_owned(), error);
         let mut response = answer(self.status, "application/json", json_line(&self.more.into()));
+        if self.status == StatusCode::UNAUTHORIZED {
+            let how = HeaderValue::from_static("Basic realm=\"Pyralog\", charset=\"UTF-8\"");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, how);
+        }
         if let Some(wait) = self.retry_after {
             let seconds = wait.as_millis().div_ceil(1000).max(1);
             let seconds = HeaderValue::from_str(&seconds.to_string()).expect("digits");
@@ -119,6 +123,9 @@ fn status(code: ErrorCode) -> StatusCode {
         | ErrorCode::UnknownPartition
         | ErrorCode::UnknownCounter
         | ErrorCode::NotInTree => StatusCode::NOT_FOUND,
+        ErrorCode::LoginRequired | ErrorCode::LoginFailed => StatusCode::UNAUTHORIZED,
+        ErrorCode::Denied => StatusCode::FORBIDDEN,
+        ErrorCode::OverQuota => StatusCode::TOO_MANY_REQUESTS,
         ErrorCode::OffsetOutOfRange => StatusCode::RANGE_NOT_SATISFIABLE,
         ErrorCode::BatchTooLarge | ErrorCode::FrameTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         ErrorCode::NotOwner | ErrorCode::WrongRole => StatusCode::MISDIRECTED_REQUEST,

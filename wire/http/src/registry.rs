@@ -17,12 +17,13 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::to_bytes;
-use axum::extract::{Request, State as Extracted};
+use axum::extract::{Extension, Request, State as Extracted};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use percent_encoding::percent_decode_str;
 use pyralog_wire::ErrorReply;
+use pyralog_wire::rights::{Permission, Scope};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -91,10 +92,14 @@ pub(crate) fn router(records: Arc<Records>) -> Router {
 
 async fn handle(
     Extracted(store): Extracted<Arc<Store>>,
+    Extension(guest): Extension<Arc<Records>>,
     request: Request,
 ) -> Result<Response, Failure> {
-    let _permit = store.records.admit(request.headers())?;
-    let document = carry_out(&store, &Asked::read(request).await?).await?;
+    let _permit = guest.admit()?;
+    let asked = Asked::read(request).await?;
+    let (permission, subject) = asked.needs();
+    guest.rights.require(permission, Scope::Schema, subject)?;
+    let document = carry_out(&store, &asked).await?;
     Ok(match document {
         // The text of a schema, as it is.
         Value::String(text) => answer(StatusCode::OK, "application/json", text),
@@ -173,6 +178,21 @@ impl Asked {
         asked.body = serde_json::from_slice(&body)
             .map_err(|error| Refusal::invalid(format!("the body is no JSON: {error}")))?;
         Ok(asked)
+    }
+
+    /// The permission that it takes, and on which subject: on all of them if it names none.
+    fn needs(&self) -> (Permission, &str) {
+        let path: Vec<&str> = self.path.iter().map(String::as_str).collect();
+        let permission = match (self.method.as_str(), &*path) {
+            ("GET", _) | ("POST", ["subjects", _] | ["compatibility", ..]) => Permission::Read,
+            ("POST", ["subjects", _, "versions"]) => Permission::Write,
+            _ => Permission::Manage,
+        };
+        match *path {
+            ["subjects" | "config" | "mode", subject, ..]
+            | ["compatibility", "subjects", subject, ..] => (permission, subject),
+            _ => (permission, "*"),
+        }
     }
 
     /// Whether an option is set.

@@ -14,8 +14,9 @@ use tokio::sync::oneshot;
 
 use crate::access::HttpConfig;
 use crate::admission::Admission;
+use crate::guard::guard;
 use crate::limits::STOP_GRACE;
-use crate::records;
+use crate::records::{self, Records};
 use crate::routes::{AdminSource, router};
 use crate::tls::{self, Certificates, Peer};
 
@@ -83,7 +84,9 @@ impl HttpServer {
             .map_err(HttpError::Start)?;
         let (stop, stopped) = oneshot::channel();
         let required = if config.insecure { Certificates::default() } else { certificates.clone() };
-        let routes = router(Arc::new(source)).merge(records::router(service, config));
+        let own = Arc::new(Records::new(service));
+        let routes = router(Arc::new(source)).merge(records::router(Arc::clone(&own)));
+        let routes = routes.layer(from_fn_with_state((own, Arc::new(config)), guard));
         let routes = routes.layer(from_fn_with_state(required, tls::refuse_plain));
         let thread = std::thread::Builder::new()
             .name("pyralog-http".into())

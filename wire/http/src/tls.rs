@@ -47,7 +47,8 @@ pub struct TlsConfig {
     pub certificate: Option<PathBuf>,
     /// Its private key.
     pub key: Option<PathBuf>,
-    /// The authorities of client certificates. With the files in [`FOLDER`], the default is their authority.
+    /// The authorities of client certificates. There is no default: the authority in [`FOLDER`] lies beside its key, and a copy of
+    /// the data directory must not let anybody in.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -260,11 +261,10 @@ impl Files {
                 (file(CERTIFICATE_FILE), file(KEY_FILE), Some(file(AUTHORITY_FILE)))
             }
         };
-        let client_ca = config.client_ca.clone().or_else(|| authority.clone());
         Ok(Some(Self {
             certificate: File::read(certificate)?,
             key: File::read(key)?,
-            client_ca: client_ca.map(File::read).transpose()?,
+            client_ca: config.client_ca.clone().map(File::read).transpose()?,
             authority,
         }))
     }

@@ -10,7 +10,8 @@ use pyralog_http::{
     AdminSource, HttpConfig, HttpError, HttpServer, METRICS_CONTENT_TYPE,
     METRICS_TEXT_CONTENT_TYPE, Readiness, Unavailable,
 };
-use pyralog_wire::service::PendingReply;
+use pyralog_wire::rights::Rights;
+use pyralog_wire::service::{Guest, PendingReply, ServiceReply};
 use pyralog_wire::{ErrorCode, Request, Service};
 
 struct Fixed {
@@ -36,12 +37,19 @@ fn healthy() -> Fixed {
     Fixed { metrics: Ok("# EOF\n".into()), readiness: Readiness::Ready }
 }
 
-/// A node that is stopping.
+/// A node without accounts that is stopping.
 struct Closed;
 
 impl Service for Closed {
-    fn call(&self, _: Request, _: Vec<u8>) -> PendingReply {
-        Box::pin(async { Err(ErrorCode::ShuttingDown.into()) })
+    fn call(&self, request: Request, _: Vec<u8>) -> PendingReply {
+        let response = pyralog_wire::Response::WhoAmI(Rights::of_everybody());
+        let reply = matches!(request, Request::WhoAmI(_))
+            .then_some(ServiceReply { response, payload: Vec::new() });
+        Box::pin(async { reply.ok_or(ErrorCode::ShuttingDown.into()) })
+    }
+
+    fn for_guest(&self, _: Guest) -> Arc<dyn Service> {
+        Arc::new(Self)
     }
 }
 

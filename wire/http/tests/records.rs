@@ -14,7 +14,8 @@ use pyralog_http::limits::{APPEND_LINES_MAX, RECORD_CALLS_MAX};
 use pyralog_http::tls::Certificates;
 use pyralog_http::{AdminSource, HttpConfig, HttpServer, Readiness, Unavailable};
 use pyralog_wire::message::{Append, Appended, LogRoute, Pong, Routes};
-use pyralog_wire::service::{PendingReply, ServiceReply};
+use pyralog_wire::rights::Rights;
+use pyralog_wire::service::{Guest, PendingReply, ServiceReply};
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response, Service};
 use serde_json::{Value, json};
 
@@ -41,7 +42,7 @@ impl Node {
     }
 }
 
-impl Service for Node {
+impl Answers for Node {
     fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply {
         let response = match request {
             Request::Ping(_) => {
@@ -62,6 +63,25 @@ impl Service for Node {
     }
 }
 
+trait Answers: Send + Sync + 'static {
+    fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply;
+}
+
+/// A node without accounts.
+struct Open(Arc<dyn Answers>);
+
+impl Service for Open {
+    fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply {
+        let Request::WhoAmI(_) = request else { return self.0.call(request, payload) };
+        let response = Response::WhoAmI(Rights::of_everybody());
+        Box::pin(async { Ok(ServiceReply { response, payload: Vec::new() }) })
+    }
+
+    fn for_guest(&self, _: Guest) -> Arc<dyn Service> {
+        Arc::new(Self(Arc::clone(&self.0)))
+    }
+}
+
 struct NoAdmin;
 
 impl AdminSource for NoAdmin {
@@ -76,10 +96,11 @@ impl AdminSource for NoAdmin {
     }
 }
 
-fn start(service: impl Service) -> HttpServer {
+fn start(service: impl Answers) -> HttpServer {
     let address = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = HttpConfig { address, names: Vec::new(), insecure: false };
-    HttpServer::start(config, NoAdmin, Arc::new(service), Certificates::default()).unwrap()
+    HttpServer::start(config, NoAdmin, Arc::new(Open(Arc::new(service))), Certificates::default())
+        .unwrap()
 }
 
 fn send(server: &HttpServer, path: &str, body: &str) -> TcpStream {
@@ -149,7 +170,7 @@ fn a_bad_line_takes_only_those_with_it_that_were_gathered_with_it() {
 /// Answers nothing, and tells when it was asked.
 struct Silent(Sender<()>);
 
-impl Service for Silent {
+impl Answers for Silent {
     fn call(&self, _: Request, _: Vec<u8>) -> PendingReply {
         self.0.send(()).unwrap();
         Box::pin(pending())

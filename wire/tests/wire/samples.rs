@@ -8,6 +8,7 @@ use pyralog_wire::server::ServerConfig;
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request, Response};
 use quickcheck::{Arbitrary, Gen};
 
+mod accounts;
 mod cluster;
 
 /// 2025-01-01T00:00:00Z.
@@ -128,6 +129,7 @@ pub(crate) fn requests() -> Vec<(&'static str, Request, u32)> {
     .into_iter()
     .chain(of_version_2())
     .chain(cluster::requests())
+    .chain(accounts::requests())
     .collect()
 }
 
@@ -233,6 +235,7 @@ pub(crate) fn responses() -> Vec<(&'static str, Response, u32)> {
     ]
     .into_iter()
     .chain(cluster::responses())
+    .chain(accounts::responses())
     .collect()
 }
 

@@ -44,6 +44,7 @@ fn good() -> Facts {
         segment_bytes: 1 << 30,
         kafka: Some(kafka_at("127.0.0.1:9092", "localhost")),
         certificate: None,
+        exposure: None,
         storage: Some(Storage {
             directory: "/data".into(),
             file_system: Ok("ext4".to_owned()),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use axum::body::BodyDataStream;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Extension, Path, Request};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -34,7 +34,7 @@ use crate::refusal::{Refusal, answer, json_line};
 
 /// The answer to a request: what was appended, or why not all of it.
 pub(super) async fn append(
-    State(records): State<Arc<Records>>,
+    Extension(records): Extension<Arc<Records>>,
     Path(log): Path<String>,
     request: Request,
 ) -> Response {
@@ -111,7 +111,7 @@ impl<'r> Upload<'r> {
         name: &str,
         request: &Parts,
     ) -> Result<(Self, SemaphorePermit<'r>), Refusal> {
-        let permit = records.admit(&request.headers)?;
+        let permit = records.admit()?;
         check_content(&request.headers)?;
         let (mut key_field, mut partition) = (None, None);
         for (name, value) in parameters(&request.uri) {

@@ -17,7 +17,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use axum::extract::{Path, Request, State};
+use axum::extract::{Extension, Path, Request};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::future::select_all;
@@ -40,11 +40,11 @@ use group::Member;
 const NEXT: HeaderName = HeaderName::from_static("pyralog-next");
 
 pub(super) async fn read(
-    State(records): State<Arc<Records>>,
+    Extension(records): Extension<Arc<Records>>,
     Path(log): Path<String>,
     request: Request,
 ) -> Result<Response, Refusal> {
-    let _permit = records.admit(request.headers())?;
+    let _permit = records.admit()?;
     let question = Question::of(&request)?;
     let log = records.log(&log).await?;
     let reader = Reader::start(&*records.service, log, &question).await?;

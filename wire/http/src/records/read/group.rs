@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Path, Request, State};
+use axum::extract::{Extension, Path, Request};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use pyralog_formats::batch::Decoder;
@@ -53,11 +53,11 @@ impl Member {
 }
 
 pub(in crate::records) async fn read(
-    State(records): State<Arc<Records>>,
+    Extension(records): Extension<Arc<Records>>,
     Path((log, group)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, Refusal> {
-    let _permit = records.admit(request.headers())?;
+    let _permit = records.admit()?;
     let question = Question::of(&request)?;
     let leaves = request.method() == Method::DELETE;
     let log = records.log(&log).await?;

@@ -1,0 +1,45 @@
+//! The lines with which clients connect to a server that has accounts and a certificate.
+
+use std::net::IpAddr;
+
+use pyralog_shard::{Server, ServerConfig};
+
+/// A command for each program that can reach the server; none for a server that lacks accounts or a certificate.
+pub(super) fn lines(config: &ServerConfig, server: &Server) -> Vec<String> {
+    let certificate = server.certificates().current().filter(|_| server.had_accounts());
+    let Some(certificate) = certificate else { return Vec::new() };
+    let addresses = server.addresses();
+    let host = |address: IpAddr| {
+        let is_shared = |name: &&String| *name != "localhost" && !name.contains('*');
+        let named = config.advertised.as_ref().or(certificate.names.iter().find(is_shared));
+        let host = named.filter(|_| !address.is_loopback()).cloned().unwrap_or(address.to_string());
+        if host.contains(':') { format!("[{host}]") } else { host }
+    };
+    let at = |address: std::net::SocketAddr| format!("{}:{}", host(address.ip()), address.port());
+    // Without an authority of its own, the clients' systems trust the certificate.
+    let ca =
+        certificate.authority.as_deref().map(|file| super::absolute(file).display().to_string());
+    let with = |flag: &str| ca.as_ref().map(|file| format!(" {flag}'{file}'")).unwrap_or_default();
+    let tls = if ca.is_some() { with("--ca ") } else { " --set client.tls=true".to_owned() };
+    let copy = if ca.is_some() { "; other machines need a copy of ca.pem" } else { "" };
+    let mut lines = vec![
+        format!("connect with PYRALOG_USER and PYRALOG_PASSWORD set{copy}:"),
+        format!("  pyralog whoami --server {}{tls}", at(addresses.listen)),
+    ];
+    lines.extend(addresses.kafka.map(|kafka| {
+        format!(
+            "  kcat -L -b {} -X security.protocol=sasl_ssl{} -X sasl.mechanism=SCRAM-SHA-256 \
+             -X sasl.username=\"$PYRALOG_USER\" -X sasl.password=\"$PYRALOG_PASSWORD\"",
+            at(kafka),
+            with("-X ssl.ca.location="),
+        )
+    }));
+    lines.extend(addresses.http.map(|http| {
+        format!(
+            "  curl{} -u \"$PYRALOG_USER:$PYRALOG_PASSWORD\" https://{}/logs",
+            with("--cacert "),
+            at(http)
+        )
+    }));
+    lines
+}

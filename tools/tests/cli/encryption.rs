@@ -1,0 +1,185 @@
+//! Logs that are encrypted at rest: no file has their records, and everything else works as before.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use crate::process::{Served, run};
+
+const MARKER: &str = "a-marker-in-every-record";
+
+/// A folder with the master keys `old` and `new`, a data directory and an object store.
+struct Place(TempDir);
+
+impl Place {
+    fn new() -> Self {
+        let place = Self(tempfile::tempdir().unwrap());
+        for folder in ["keys", "store"] {
+            fs::create_dir(place.at(folder)).unwrap();
+        }
+        for name in ["old", "new"] {
+            fs::write(place.at("keys").join(name), name.repeat(20)).unwrap();
+        }
+        place
+    }
+
+    fn at(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn text(&self, name: &str) -> String {
+        self.at(name).display().to_string()
+    }
+
+    fn serve(&self, data: &str, more: &[&str]) -> Served {
+        let keys = format!("encryption.keys={}", self.text("keys"));
+        let flags = [
+            "--set",
+            &keys,
+            "--set",
+            "housekeeping.interval=10ms",
+            "--set",
+            "integrity.checkpoint_interval=10ms",
+        ];
+        Served::start(&self.at(data), &[&flags, more].concat())
+    }
+}
+
+/// Lines of a kibibyte, with so many different keys.
+fn lines(count: usize, keys: usize) -> String {
+    let line = |number| format!("{MARKER}-{}:{MARKER} {number:01000}\n", number % keys);
+    (0..count).map(line).collect()
+}
+
+fn fill(served: &Served, log: &str, flags: &[&str], text: &str) {
+    served
+        .run(&[&["log", "create", log, "-p", "1", "--segment-size", "1MiB"], flags].concat())
+        .text();
+    served.run_with(&["produce", log, "--key-separator", ":"], text.as_bytes()).text();
+}
+
+fn read(served: &Served, log: &str, flags: &[&str]) -> String {
+    served.run(&[&["consume", log, "--from", "earliest"], flags].concat()).text()
+}
+
+/// The files below a folder that have the marker.
+fn with_marker(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(path) else {
+        let has = String::from_utf8_lossy(&fs::read(path).unwrap()).contains(MARKER);
+        return has.then(|| path.to_owned()).into_iter().collect();
+    };
+    entries.flat_map(|entry| with_marker(&entry.unwrap().path())).collect()
+}
+
+fn until(mut is_so: impl FnMut() -> bool) {
+    while !is_so() {
+        std::thread::yield_now();
+    }
+}
+
+#[test]
+fn no_file_has_a_record_and_proofs_keys_compaction_tiering_and_backups_work() {
+    let place = Place::new();
+    let store = format!("tier.url=file://{}", place.text("store"));
+    let served = place.serve("data", &["--set", &store, "--set", "encryption.default=old"]);
+    fill(
+        &served,
+        "proven",
+        &["--integrity", "signed", "--tiered", "on", "--local-retention-size", "1MiB"],
+        &lines(3500, 1),
+    );
+    fill(
+        &served,
+        "keyed",
+        &["--key-index", "--compact", "on"],
+        &(lines(2500, 900) + &lines(2500, 7)),
+    );
+    let described = || served.run(&["log", "describe", "proven", "--json"]).json();
+    assert_eq!(described()["master_key"], "old");
+    until(|| {
+        served.status()["partitions"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|it| it["store_only_segments"].as_u64() > Some(0))
+    });
+    until(|| read(&served, "keyed", &[]).lines().count() < 5000);
+
+    let key = run(&["key", "--data-dir", &place.text("data")]).text();
+    let proven =
+        read(&served, "proven", &["--verify", "all", "--key", key.lines().next().unwrap()]);
+    assert_eq!(proven.lines().count(), 3500);
+    let newest =
+        |served: &Served| served.run(&["log", "get", "keyed", &format!("{MARKER}-899")]).text();
+    assert_eq!(newest(&served), format!("{MARKER} {:01000}\n", 1799));
+    for log in ["proven", "keyed"] {
+        served.run(&["log", "scrub", log]).text();
+    }
+    served.run(&["backup", &place.text("backup")]).text();
+    served.stop();
+    run(&["inspect", &place.text("data"), "--verify"]).text();
+    assert_eq!(with_marker(place.0.path()), Vec::<PathBuf>::new());
+
+    run(&["restore", &place.text("backup"), "--data-dir", &place.text("again")]).text();
+    let restored = place.serve("again", &["--set", &store.replace("store", "store/again")]);
+    assert_eq!(read(&restored, "proven", &[]), proven);
+    assert_eq!(newest(&restored), format!("{MARKER} {:01000}\n", 1799));
+    fill(&restored, "plain", &[], &lines(1, 1));
+    restored.stop();
+    assert_eq!(with_marker(place.0.path()).len(), 1, "the search finds what is not encrypted");
+}
+
+#[test]
+fn a_log_moves_to_another_master_key_and_is_lost_with_it() {
+    let place = Place::new();
+    let served = place.serve("data", &[]);
+    for log in ["moved", "shredded"] {
+        fill(&served, log, &["--encrypt", "old"], "k:v\n");
+    }
+    served.run(&["log", "alter", "moved", "--encrypt", "new"]).text();
+    served.kill();
+    fs::remove_file(place.at("keys/old")).unwrap();
+    // As an editor on Windows leaves it.
+    fs::write(place.at("keys/new"), format!("\u{feff}{}\r\n", "new".repeat(20))).unwrap();
+
+    let served = place.serve("data", &[]);
+    assert_eq!(read(&served, "moved", &[]), "v\n");
+    let said = served.ready["recovery"].to_string();
+    assert!(
+        said.contains(
+            "log shredded partition 0 could not be opened: cannot get the master key old"
+        ),
+        "{said}"
+    );
+    served.stop();
+    fs::write(place.at("keys/old"), "another".repeat(9)).unwrap();
+    let served = place.serve("data", &[]);
+    assert!(served.ready["recovery"].to_string().contains("is not the one"));
+    served.run(&["log", "delete", "shredded", "--yes"]).text();
+}
+
+#[test]
+fn a_program_may_print_the_master_keys_and_what_is_wrong_is_said() {
+    let place = Place::new();
+    let script = format!("#!/bin/sh\nexec /bin/cat {}/\"$1\"\n", place.text("keys"));
+    fs::write(place.at("fetch"), script).unwrap();
+    fs::set_permissions(place.at("fetch"), fs::Permissions::from_mode(0o700)).unwrap();
+    fs::write(place.at("keys/short"), "abc").unwrap();
+    let served =
+        place.serve("data", &["--set", &format!("encryption.command={}", place.text("fetch"))]);
+    fill(&served, "a", &["--encrypt", "old"], "k:v\n");
+    assert_eq!(read(&served, "a", &[]), "v\n");
+    served.run(&["log", "create", "plain"]).text();
+    for (command, words) in [
+        (&["log", "create", "b", "--encrypt", "absent"][..], "it has failed"),
+        (&["log", "create", "b", "--encrypt", "short"], "openssl rand"),
+        (&["log", "create", "b", "--encrypt", "../data/node"], "begins with a letter"),
+        (&["log", "create", "plain", "--encrypt", "old", "--if-not-exists"], "is not encrypted"),
+        (&["log", "alter", "plain", "--encrypt", "old"], "fixed at creation"),
+    ] {
+        let done = served.run(command);
+        assert!(done.code != 0 && done.stderr.contains(words), "{command:?}: {}", done.stderr);
+    }
+}

@@ -1,0 +1,90 @@
+//! What every request passes first: who asks, and whether this listener answers them at all.
+//!
+//! A handler gets a [`Service`] that acts for the guest, so the server judges each call by the guest's account. A path that is not named
+//! here as open takes a login once there are accounts.
+
+use std::sync::Arc;
+
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use pyralog_wire::message::{Login, WhoAmI};
+use pyralog_wire::rights::{Permission, Rights, Scope};
+use pyralog_wire::service::Guest;
+use pyralog_wire::{ErrorCode, ErrorReply, Service, name};
+
+use crate::access::{HttpConfig, check_origin};
+use crate::limits::ANSWER_MAX;
+use crate::records::{Records, ask};
+use crate::refusal::Refusal;
+use crate::tls::Peer;
+
+/// The middleware. `records` acts for the server.
+pub(crate) async fn guard(
+    State((records, config)): State<(Arc<Records>, Arc<HttpConfig>)>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    let login = credentials(request.headers()).map(|(name, secret)| Login::plain(&name, &secret));
+    let (certified, address) = (peer.name.clone(), Some(peer.address));
+    let guest = Guest { protocol: "http", peer: address, certified, login };
+    let service = records.service.for_guest(guest);
+    let may_watch = async || rights(&*service).await?.require(Permission::Read, Scope::Server, "");
+    match request.uri().path() {
+        "/" | "/healthz" => {}
+        "/readyz" => {
+            let answer = next.run(request).await;
+            // The reasons name logs.
+            let is_told = answer.status().is_success() || may_watch().await.is_ok();
+            return Ok(if is_told {
+                answer
+            } else {
+                (answer.status(), "not ready\n").into_response()
+            });
+        }
+        "/metrics" | "/status" => may_watch().await?,
+        _ => {
+            check_origin(request.headers())?;
+            let rights = rights(&*service).await?;
+            let has_accounts = !rights.account.is_empty();
+            let is_private = peer.is_encrypted || peer.address.ip().to_canonical().is_loopback();
+            if !(config.serves_records() || has_accounts && is_private) {
+                let text = "other machines can reach this address, so records and schemas need accounts and TLS: run `pyralog user \
+                            add` and `pyralog tls init`, or start the server with --insecure";
+                return Err(Refusal::new(StatusCode::FORBIDDEN, "NeedsInsecure", text));
+            }
+            if !has_accounts {
+                config.check(request.headers())?; // Another name of this address has no password to show.
+            }
+            request.extensions_mut().insert(Arc::new(records.for_guest(service, rights)));
+        }
+    }
+    Ok(next.run(request).await)
+}
+
+/// The name and the password in a header `Authorization`: `Basic`, or `Bearer` with a token. Anything else fits no account.
+#[must_use]
+pub fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
+    let value = headers.get(header::AUTHORIZATION)?.to_str().unwrap_or_default();
+    let read = || {
+        let (scheme, text) = value.split_once(' ')?;
+        let owned = |(name, password): (&str, &str)| (name.to_owned(), password.to_owned());
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return name::split_token(text).map(owned);
+        }
+        let text =
+            STANDARD.decode(text.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        str::from_utf8(&text).ok()?.split_once(':').map(owned)
+    };
+    Some(read().unwrap_or_default())
+}
+
+async fn rights(service: &dyn Service) -> Result<Rights, ErrorReply> {
+    let asked = tokio::time::timeout(ANSWER_MAX, async { ask!(service, WhoAmI, WhoAmI {}) }).await;
+    let late = |_elapsed| ErrorReply::new(ErrorCode::Busy, "the cores do not answer");
+    Ok(asked.map_err(late)??.0)
+}

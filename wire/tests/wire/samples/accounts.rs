@@ -1,0 +1,66 @@
+//! Samples of the messages about accounts and encrypted logs.
+
+use pyralog_formats::ids::Offset;
+use pyralog_wire::message::*;
+use pyralog_wire::rights::Rights;
+use pyralog_wire::scram::Verifier;
+use pyralog_wire::{LogOptions, Request, Response};
+
+use super::{LOG, PARTITION, TIME, description, orders};
+
+fn bob() -> Account {
+    Account {
+        grants: vec!["write:log:orders*".parse().unwrap(), "read:server".parse().unwrap()],
+        roles: vec!["staff".to_owned()],
+        quota: Quota {
+            bytes_per_second: 1,
+            requests_per_second: 2,
+            connections: 3,
+            stored_bytes: 4,
+        },
+        expires: Some(TIME),
+        ..Account::new("bob", AccountKind::User)
+    }
+}
+
+pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
+    let verifier =
+        Verifier { salt: [1; 16], iterations: 4096, sha256: [[2; 32]; 2], sha512: [[3; 64]; 2] };
+    let (name, master) = (orders, || "main".to_owned());
+    let Account { grants, roles, .. } = bob();
+    let fetch =
+        FetchEncrypted { log: LOG, partition: PARTITION, from: Offset::new(9), bytes_max: 1 << 20 };
+    let create =
+        CreateEncryptedLog { name: name(), options: LogOptions::default(), master: master() };
+    vec![
+        ("login", Login::plain("bob", "pencil").into(), 0),
+        ("who-am-i", WhoAmI {}.into(), 0),
+        ("list-accounts", ListAccounts { after: "ann".to_owned() }.into(), 0),
+        ("add-account", ChangeAccount::Add(bob(), Some(Box::new(verifier))).into(), 0),
+        ("grant", ChangeAccount::Grant("bob".to_owned(), grants, roles).into(), 0),
+        ("fetch-encrypted", fetch.into(), 0),
+        ("create-encrypted-log", create.into(), 0),
+        ("rewrap-key", RewrapKey { name: name(), master: master() }.into(), 0),
+        ("describe-key", DescribeKey { name: name() }.into(), 0),
+    ]
+}
+
+pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
+    let Account { name: account, grants, roles, .. } = bob();
+    let [first_offset, next_offset, low, high] = [9, 10, 0, 11].map(Offset::new);
+    let key = Some(WrappedKey { master: "main".to_owned(), bytes: vec![5; 64] });
+    vec![
+        ("login-step", Response::Login(LoginStep { message: b"v=".to_vec(), is_done: true }), 0),
+        ("rights", Response::WhoAmI(Rights { account, roles, grants }), 0),
+        ("accounts", Response::ListAccounts(AccountPage { accounts: vec![bob()], more: false }), 0),
+        ("account-changed", Response::ChangeAccount(AccountChanged {}), 0),
+        (
+            "fetched-encrypted",
+            Response::FetchEncrypted(Fetched { first_offset, next_offset, low, high }),
+            192,
+        ),
+        ("encrypted-log-created", Response::CreateEncryptedLog(description(Vec::new())), 0),
+        ("key-rewrapped", Response::RewrapKey(description(Vec::new())), 0),
+        ("key-description", Response::DescribeKey(KeyDescription { log: LOG, key }), 0),
+    ]
+}
