@@ -115,7 +115,7 @@ async fn judge(
     if let Some(standing) = &standing {
         needs::check(shard, visitor, &standing.rights, request, payload)?;
         if let Some(meter) = &standing.meter {
-            Box::pin(meter.admit(shard, request, payload.len())).await?;
+            Box::pin(meter.admit(shard, visitor, request, payload.len())).await?;
         }
     }
     let limited = standing.as_ref().map(|it| &it.rights).filter(|it| !it.are_unlimited());

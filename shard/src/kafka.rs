@@ -17,22 +17,28 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use futures_util::FutureExt;
 use futures_util::future::{Either, LocalBoxFuture, select};
-use pyralog_kafka::limits::{IDLE_MAX, REQUEST_BYTES_MAX, REQUESTS_AT_ONCE_MAX};
+use pyralog_kafka::limits::{
+    IDLE_MAX, REQUEST_BYTES_MAX, REQUESTS_AT_ONCE_MAX, STRANGER_REQUEST_BYTES_MAX, THROTTLE_MAX,
+};
 use pyralog_kafka::{Answer, Broker, Core, Pending, Pieces, Reply, Settings};
 use pyralog_log::ids::{LogId, PartitionId, Timestamp};
 use pyralog_runtime::channel::{Receiver, Sender, bounded};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
 use pyralog_runtime::{IoError, IoErrorKind, rng, time};
-use pyralog_wire::{LogOptions, LogStorage, Request};
+use pyralog_wire::rights::{Permission, Rights, Scope};
+use pyralog_wire::{ErrorReply, LogOptions, LogStorage, Request};
 
+use crate::access::quota::{self, Cost};
+use crate::access::{self, Visitor};
 use crate::config::DataConfig;
 use crate::connection::{Port, unless};
 use crate::limits::APPEND_WAIT;
 use crate::metrics::Counter;
 use crate::outbox::SEND_PIECES;
 use crate::ownership;
-use crate::service::asking::ask;
+use crate::service::asking::ask_for;
 use crate::shard::{Phase, Shard};
 
 /// What is received at once of small requests.
@@ -49,21 +55,37 @@ const PRODUCE: [u8; 2] = [0, 0];
 /// The length in front of each request.
 const LENGTH_BYTES: usize = 4;
 
-/// This core, for a connection.
-struct Here(Rc<Shard>);
+/// This core, for the client of a connection or for the server itself.
+struct Here(Rc<Shard>, Option<Rc<Visitor>>);
 
 impl Core for Here {
     #[expect(clippy::async_yields_async, reason = "the answer comes after the request was taken")]
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
-        let shard = Rc::clone(&self.0);
+        let (shard, visitor) = (Rc::clone(&self.0), self.1.clone());
         Box::pin(async move {
-            let asked = ask(&shard, request, payload).await;
+            let asked = ask_for(&shard, visitor, request, payload).await;
             let answer: Answer = Box::pin(async move {
                 let (response, records) = asked.await?.leave(&shard);
                 Ok((response, Pieces(records)))
             });
             answer
         })
+    }
+
+    fn as_server(&self) -> Option<Rc<dyn Core>> {
+        Some(Rc::new(Self(Rc::clone(&self.0), None)))
+    }
+
+    fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
+        self.1.as_ref().map_or_else(|| Ok(Rights::of_everybody().into()), |it| it.rights(&self.0))
+    }
+
+    fn require(&self, permission: Permission, scope: Scope, name: &str) -> Result<(), ErrorReply> {
+        self.1.as_ref().map_or(Ok(()), |it| access::require(&self.0, it, (permission, scope, name)))
+    }
+
+    fn name_of(&self, log: LogId) -> Option<String> {
+        self.0.catalog.borrow().get(log).map(|entry| entry.name.clone())
     }
 
     fn random(&self) -> u64 {
@@ -115,10 +137,14 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let Some(stream) = crate::tls::accept(&shard, stream, Port::Kafka).await else { return };
     let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |peer| peer.to_string());
     let Ok(reached) = stream.local_addr() else { return }; // it has gone
-    let broker = Broker::new(Rc::new(Here(Rc::clone(&shard))), settings(&shard, reached, &peer));
+    let visitor = Visitor::new("kafka", stream.peer_addr().ok());
+    let here = Here(Rc::clone(&shard), Some(Rc::clone(&visitor)));
+    let broker = Broker::new(Rc::new(here), settings(&shard, reached, &peer));
     let (read, write) = stream.split();
     let (sender, receiver) = bounded(REQUESTS_AT_ONCE_MAX);
-    let reading = Box::pin(receive(&shard, &broker, Requests::new(read), sender));
+    let reading = Box::pin(receive(&shard, &visitor, &broker, Requests::new(read), sender));
+    let late = Box::pin(until_late_for_login(&shard, &visitor));
+    let reading = select(reading, late).map(|first| first.factor_first().0);
     let sending = Box::pin(send(write, receiver));
     match select(reading, sending).await {
         Either::Left((Ok(End::Quiet), sending)) => sending.await,
@@ -166,9 +192,38 @@ enum End {
     Left,
 }
 
+/// Ends a connection that has not logged in in time, or whose login has ended, also if it sends or reads nothing.
+async fn until_late_for_login(shard: &Shard, visitor: &Visitor) -> Result<End, String> {
+    loop {
+        time::sleep(shard.config.limits.handshake_timeout).await;
+        visitor.rights(shard).map_err(|refused| refused.message)?;
+    }
+}
+
+/// Holds a request back while its user is over a rate of the quota. Kafka's clients expect to be slowed down, and take most error codes
+/// for failures. Heartbeats do not wait for bytes, so a member keeps its partitions.
+async fn throttle(shard: &Shard, visitor: &Visitor, request: &[u8]) -> Result<(), String> {
+    // Produce, Fetch, ShareFetch
+    let cost = if matches!(request, [0, 0 | 1 | 78, ..]) { Cost::Records } else { Cost::Request };
+    let mut left = THROTTLE_MAX;
+    while let Some(debt) =
+        quota::pace(shard, visitor, cost).filter(|_| shard.phase() < Phase::Quiet)
+    {
+        if left.is_zero() {
+            return Err(format!(
+                "its user has been over the rate of its quota for {THROTTLE_MAX:?}"
+            ));
+        }
+        unless(shard.phase_changed(), time::sleep(debt.min(left))).await;
+        left = left.saturating_sub(debt);
+    }
+    Ok(())
+}
+
 /// Receives requests until the core is quiet. An error ends the connection at once.
 async fn receive(
     shard: &Rc<Shard>,
+    visitor: &Visitor,
     broker: &Broker,
     mut requests: Requests,
     answers: Sender<Pending>,
@@ -180,8 +235,10 @@ async fn receive(
         if shard.phase() >= Phase::Quiet {
             return Ok(End::Quiet);
         }
-        let Some(next) = unless(changed, requests.next()).await else { continue };
+        let is_stranger = || visitor.rights(shard).is_err();
+        let Some(next) = unless(changed, requests.next(is_stranger)).await else { continue };
         let Some(request) = next? else { return Ok(End::Left) };
+        throttle(shard, visitor, &request).await?;
         // So that requests under way have room.
         let held = loop {
             let take = || shard.in_flight.try_take(request.len() as u64);
@@ -258,7 +315,7 @@ impl Requests {
     }
 
     /// The next request, without its length; `None` if the client has gone. Dropping it midway loses nothing.
-    async fn next(&mut self) -> Result<Option<Bytes>, String> {
+    async fn next(&mut self, is_stranger: impl Fn() -> bool) -> Result<Option<Bytes>, String> {
         loop {
             let mut needed = LENGTH_BYTES;
             if let Some(len) = self.buffer[..self.filled].first_chunk() {
@@ -266,6 +323,11 @@ impl Requests {
                 if len > REQUEST_BYTES_MAX {
                     return Err(format!(
                         "it sends no request of Kafka's protocol, or one of more than {REQUEST_BYTES_MAX} bytes"
+                    ));
+                }
+                if len > STRANGER_REQUEST_BYTES_MAX && is_stranger() {
+                    return Err(format!(
+                        "it sends a request of {len} bytes, and has not logged in"
                     ));
                 }
                 needed += len;

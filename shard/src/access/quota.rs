@@ -17,6 +17,7 @@ use pyralog_wire::name::{is_internal, user_of};
 use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Request};
 
+use super::Visitor;
 use crate::catalog::Accounts;
 use crate::limits::{QUOTA_BURST, QUOTA_WAIT};
 use crate::message::Message;
@@ -46,6 +47,15 @@ pub(crate) struct Usage {
     requests: u64,
     connections: u64,
     stored_bytes: u64,
+}
+
+/// Which rates hold a request back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cost {
+    /// That of requests.
+    Request,
+    /// That of bytes too.
+    Records,
 }
 
 /// Counts a connection for as long as it lives.
@@ -79,6 +89,7 @@ impl Meter {
     pub(super) async fn admit(
         &self,
         shard: &Shard,
+        visitor: &Visitor,
         request: &Request,
         bytes: usize,
     ) -> Result<(), ErrorReply> {
@@ -94,8 +105,12 @@ impl Meter {
                 return Err(ErrorReply::new(ErrorCode::OverQuota, text));
             }
         }
+        if visitor.is_paced.get() {
+            self.charge(bytes as u64, 0);
+            return Ok(());
+        }
         let deadline = time::now() + QUOTA_WAIT;
-        while let Some(debt) = self.debt() {
+        while let Some(debt) = self.debt(Cost::Records) {
             shard.metrics.add(Counter::QuotaWaits, 1);
             if time::now() >= deadline {
                 let ms = u64::try_from(debt.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -146,9 +161,10 @@ impl Meter {
     }
 
     /// How long the user has to wait.
-    fn debt(&self) -> Option<Duration> {
+    fn debt(&self, cost: Cost) -> Option<Duration> {
         let [for_bytes, for_requests] = self.paid_until.get();
-        let debt = for_bytes.max(for_requests).since(time::now()).checked_sub(QUOTA_BURST);
+        let until = if cost == Cost::Records { for_bytes.max(for_requests) } else { for_requests };
+        let debt = until.since(time::now()).checked_sub(QUOTA_BURST);
         debt.filter(|debt| !debt.is_zero())
     }
 
@@ -167,6 +183,20 @@ impl Drop for Seat {
     fn drop(&mut self) {
         self.0.here.update(|it| Usage { connections: it.connections - 1, ..it });
     }
+}
+
+/// For protocols whose requests become several at the door: counts one, or tells how long it has to wait first. From then on the door
+/// holds nothing of this visitor back.
+pub(crate) fn pace(shard: &Shard, visitor: &Visitor, cost: Cost) -> Option<Duration> {
+    visitor.is_paced.set(true);
+    let standing = visitor.standing(shard).ok()?;
+    let meter = standing.meter.as_ref()?;
+    let debt = meter.debt(cost);
+    match debt {
+        Some(_) => shard.metrics.add(Counter::QuotaWaits, 1),
+        None => meter.charge(0, 1),
+    }
+    debt
 }
 
 /// Measures what users store here, and tells the other cores what they have used.

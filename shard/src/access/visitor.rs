@@ -3,7 +3,7 @@
 //! A visitor keeps the name that it has proven, and looks the rights up again whenever the catalog has changed. So a grant, a
 //! revocation, a new password and an expiry hold from the next request on, also for connections that are open.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
@@ -22,6 +22,8 @@ pub(crate) struct Visitor {
     pub(super) peer: Option<SocketAddr>,
     /// A login between its two steps, and what it is checked against.
     pub(super) exchange: RefCell<Option<Box<(ServerExchange, Verifier)>>>,
+    /// Whether its connection [waits for the quota](super::quota::pace), so that the door only counts bytes.
+    pub(super) is_paced: Cell<bool>,
     proof: RefCell<Option<Proof>>,
     /// As of this version of the catalog.
     standing: RefCell<Option<(u64, Rc<Standing>)>>,
@@ -50,8 +52,8 @@ pub(super) struct Standing {
 impl Visitor {
     /// One that has proven nothing. `protocol` is for the audit log.
     pub(crate) fn new(protocol: &'static str, peer: Option<SocketAddr>) -> Rc<Self> {
-        let (exchange, proof, standing, seat) = Default::default();
-        Rc::new(Self { protocol, peer, exchange, proof, standing, seat })
+        let (exchange, is_paced, proof, standing, seat) = Default::default();
+        Rc::new(Self { protocol, peer, exchange, is_paced, proof, standing, seat })
     }
 
     /// It has shown a certificate for this name, signed by an authority that the server trusts.

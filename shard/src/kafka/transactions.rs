@@ -31,7 +31,7 @@ const LEVEL_OF_TRANSACTIONS: u32 = 2;
 /// This core as a client of its own.
 pub(crate) fn broker(shard: &Rc<Shard>) -> Broker {
     let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    Broker::new(Rc::new(Here(Rc::clone(shard))), settings(shard, nowhere, "the server"))
+    Broker::new(Rc::new(Here(Rc::clone(shard), None)), settings(shard, nowhere, "the server"))
 }
 
 /// Those that this core coordinates.

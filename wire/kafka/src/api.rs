@@ -42,6 +42,7 @@ apis! {
     SYNC_GROUP = 14, 0..=5, 4;
     DESCRIBE_GROUPS = 15, 0..=5, 5;
     LIST_GROUPS = 16, 0..=5, 3;
+    SASL_HANDSHAKE = 17, 0..=1, 2;
     API_VERSIONS = 18, 0..=4, 3;
     CREATE_TOPICS = 19, 2..=7, 5;
     DELETE_TOPICS = 20, 1..=6, 4;
@@ -52,9 +53,13 @@ apis! {
     END_TXN = 26, 0..=4, 3;
     WRITE_TXN_MARKERS = 27, 1..=1, 1;
     TXN_OFFSET_COMMIT = 28, 0..=4, 3;
+    DESCRIBE_ACLS = 29, 1..=3, 2;
+    CREATE_ACLS = 30, 1..=3, 2;
+    DELETE_ACLS = 31, 1..=3, 2;
     DESCRIBE_CONFIGS = 32, 1..=4, 4;
     ALTER_CONFIGS = 33, 0..=2, 2;
     DESCRIBE_LOG_DIRS = 35, 1..=4, 2;
+    SASL_AUTHENTICATE = 36, 0..=2, 2;
     CREATE_PARTITIONS = 37, 0..=3, 2;
     DELETE_GROUPS = 42, 0..=2, 2;
     INCREMENTAL_ALTER_CONFIGS = 44, 0..=1, 1;

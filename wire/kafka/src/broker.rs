@@ -4,7 +4,7 @@
 //! client has reached it, or like one with a broker for each core. Every broker answers for all: the
 //! [`Service`](pyralog_wire::service) finds the core or node that has a partition.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,22 +12,53 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use pyralog_formats::ids::{LogId, PartitionId, Timestamp};
 use pyralog_wire::message::{LogRoute, Metadata};
+use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::{ErrorReply, LogConfig, Request, Response};
 
 use crate::api::{self, Head};
 use crate::codec::{Field, Malformed, Pieces, Reader};
+use crate::guard::{self, Verdict};
 use crate::messages::groups::ListGroupsResponse;
 use crate::messages::transactions::ListTransactionsResponse;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, InitProducerIdRequest};
-use crate::{brokers, configs, error, fetch, groups, offsets, produce, shares, topics};
+use crate::{
+    acls, brokers, configs, error, fetch, groups, login, offsets, produce, shares, topics,
+};
 
 /// The answer to a [`Request`], and the records that belong to it.
 pub type Answer = LocalBoxFuture<'static, Result<(Response, Pieces), ErrorReply>>;
 
-/// The core of a connection, which carries out requests.
+/// The core of a connection, which carries out requests in the name of its client. The provided methods are those of a core without
+/// accounts.
 pub trait Core {
     /// Hands a request over, behind those of before. Resolves when the core has taken it, to its answer.
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer>;
+
+    /// The same core, asked in the name of the server.
+    fn as_server(&self) -> Option<Rc<dyn Core>> {
+        None
+    }
+
+    /// What the client may do now.
+    ///
+    /// # Errors
+    /// If it has to log in first.
+    fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
+        Ok(Rc::new(Rights::of_everybody()))
+    }
+
+    /// Whether the client has a permission.
+    ///
+    /// # Errors
+    /// What it lacks. The audit log hears of that.
+    fn require(&self, permission: Permission, scope: Scope, name: &str) -> Result<(), ErrorReply> {
+        self.rights()?.require(permission, scope, name)
+    }
+
+    /// The name of a log, whether or not the client may see it.
+    fn name_of(&self, _log: LogId) -> Option<String> {
+        None
+    }
 
     /// A random number that clients cannot guess.
     fn random(&self) -> u64;
@@ -84,7 +115,10 @@ pub type Pending = LocalBoxFuture<'static, Reply>;
 #[derive(Clone)]
 pub struct Broker {
     pub(crate) core: Rc<dyn Core>,
+    /// For the coordinator and the log of positions: the same as `core`, unless the [`guard`] has allowed the request.
+    pub(crate) keeper: Rc<dyn Core>,
     pub(crate) settings: Rc<Settings>,
+    pub(crate) login: Rc<Cell<login::Stage>>,
     pub(crate) sequences: Rc<produce::Sequences>,
     pub(crate) share_session: Rc<RefCell<shares::session::Session>>,
 }
@@ -109,7 +143,9 @@ impl Broker {
     #[must_use]
     pub fn new(core: Rc<dyn Core>, settings: Settings) -> Self {
         Self {
+            keeper: Rc::clone(&core),
             core,
+            login: Rc::default(),
             settings: Rc::new(settings),
             sequences: Rc::default(),
             share_session: Rc::default(),
@@ -117,12 +153,15 @@ impl Broker {
     }
 
     /// Begins what a request asks for; `frame` is without its length. Records that are to be appended are taken when this resolves,
-    /// so those of the next request follow them.
+    /// so those of the next request follow them. A step of a login is done by then.
     ///
     /// # Errors
     /// If the bytes are no request that can be answered: the connection is to be closed.
     pub async fn begin(&self, frame: Bytes) -> Result<Pending, Malformed> {
-        let (head, reader) = Head::read(frame.clone())?;
+        let (head, mut reader) = Head::read(frame.clone())?;
+        if self.login.get() == login::Stage::Failed {
+            return Ok(close());
+        }
         if !head.is_understood() {
             if *head.api != api::API_VERSIONS {
                 return Err(Malformed("a version that was not offered"));
@@ -130,6 +169,49 @@ impl Broker {
             let answer = versions(error::UNSUPPORTED_VERSION);
             return Ok(ready(head.in_version(0).answer(&answer)));
         }
+        let answer = match *head.api {
+            api::API_VERSIONS => {
+                ApiVersionsRequest::read(&mut reader)?;
+                head.answer(&versions(error::NONE))
+            }
+            api::SASL_HANDSHAKE => {
+                head.answer(&login::handshake(self, &Field::read(&mut reader)?, head.version))
+            }
+            api::SASL_AUTHENTICATE => {
+                head.answer(&login::authenticate(self, Field::read(&mut reader)?).await)
+            }
+            _ => return self.admit(head, reader, frame).await,
+        };
+        Ok(ready(answer))
+    }
+
+    /// Begins as much of a request as the account of the client may ask for.
+    async fn admit(&self, head: Head, reader: Reader, frame: Bytes) -> Result<Pending, Malformed> {
+        let verdict = match self.core.rights() {
+            Ok(rights) if rights.are_unlimited() => Verdict::ForCore,
+            Ok(rights) => guard::judge(self, rights, head.api, frame.clone())?,
+            Err(refused) => {
+                self.complain(&format!("a request without a login by SASL ({})", refused.message));
+                return Ok(close());
+            }
+        };
+        match verdict {
+            Verdict::ForCore => self.carry_out(head, reader, frame).await,
+            Verdict::Refused(answer) => Ok(ready(answer)),
+            Verdict::Allowed(frame, amend) => {
+                let keeper = self.core.as_server().unwrap_or_else(|| Rc::clone(&self.core));
+                let (head, reader) = Head::read(frame.clone())?;
+                Self { keeper, ..self.clone() }.carry_out(head, reader, frame).await.map(amend)
+            }
+        }
+    }
+
+    async fn carry_out(
+        &self,
+        head: Head,
+        reader: Reader,
+        frame: Bytes,
+    ) -> Result<Pending, Malformed> {
         match head.api.key {
             0 => produce::produce(self, head, reader).await,
             1 => self.answer(head, reader, fetch::fetch),
@@ -144,10 +226,6 @@ impl Broker {
                 let list = self.answer(head, reader, groups::list)?;
                 Ok(self.if_coordinator(list, head.answer(&ListGroupsResponse::default())))
             }
-            18 => {
-                ApiVersionsRequest::read(&mut { reader })?;
-                Ok(ready(head.answer(&versions(error::NONE))))
-            }
             19 => self.answer(head, reader, topics::create),
             20 => self.answer(head, reader, topics::delete),
             21 => self.answer(head, reader, topics::truncate),
@@ -158,6 +236,9 @@ impl Broker {
                 }
                 Ok(ready(head.answer(&produce::init_producer(self, &request))))
             }
+            29 => self.answer(head, reader, acls::describe),
+            30 => self.answer(head, reader, acls::create),
+            31 => self.answer(head, reader, acls::delete),
             32 => self.answer(head, reader, configs::describe),
             33 => self.answer(head, reader, configs::replace),
             35 => self.answer(head, reader, brokers::log_dirs),
@@ -273,6 +354,10 @@ pub(crate) fn partition(index: i32) -> Result<PartitionId, i16> {
 
 pub(crate) fn ready(frame: Vec<u8>) -> Pending {
     Box::pin(std::future::ready(Reply::Frame(vec![frame.into()])))
+}
+
+fn close() -> Pending {
+    Box::pin(std::future::ready(Reply::Close))
 }
 
 fn versions(error_code: i16) -> ApiVersionsResponse {

@@ -22,9 +22,9 @@ use crate::shares::settings::DEFAULTS;
 use crate::{error, source};
 
 // What has settings.
-const TOPIC: i8 = 2;
+pub(crate) const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
-const GROUP: i8 = 32;
+pub(crate) const GROUP: i8 = 32;
 
 // Where a setting comes from.
 const OF_TOPIC: i8 = 1;

@@ -23,6 +23,11 @@ pub(crate) const INVALID_GROUP_ID: i16 = 24;
 pub(crate) const UNKNOWN_MEMBER_ID: i16 = 25;
 pub(crate) const INVALID_SESSION_TIMEOUT: i16 = 26;
 pub(crate) const REBALANCE_IN_PROGRESS: i16 = 27;
+pub(crate) const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
+pub(crate) const GROUP_AUTHORIZATION_FAILED: i16 = 30;
+pub(crate) const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
+pub(crate) const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
+pub(crate) const ILLEGAL_SASL_STATE: i16 = 34;
 pub(crate) const UNSUPPORTED_VERSION: i16 = 35;
 pub(crate) const TOPIC_ALREADY_EXISTS: i16 = 36;
 pub(crate) const INVALID_PARTITIONS: i16 = 37;
@@ -31,6 +36,7 @@ pub(crate) const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
 pub(crate) const INVALID_CONFIG: i16 = 40;
 pub(crate) const INVALID_REQUEST: i16 = 42;
 pub(crate) const UNSUPPORTED_FORMAT: i16 = 43;
+pub(crate) const POLICY_VIOLATION: i16 = 44;
 pub(crate) const OUT_OF_ORDER_SEQUENCE: i16 = 45;
 pub(crate) const DUPLICATE_SEQUENCE: i16 = 46;
 pub(crate) const INVALID_PRODUCER_EPOCH: i16 = 47;
@@ -38,8 +44,10 @@ pub(crate) const INVALID_TXN_STATE: i16 = 48;
 pub(crate) const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
 pub(crate) const INVALID_TRANSACTION_TIMEOUT: i16 = 50;
 pub(crate) const CONCURRENT_TRANSACTIONS: i16 = 51;
+pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 pub(crate) const OPERATION_NOT_ATTEMPTED: i16 = 55;
 pub(crate) const STORAGE_ERROR: i16 = 56;
+pub(crate) const SASL_AUTHENTICATION_FAILED: i16 = 58;
 pub(crate) const UNKNOWN_PRODUCER: i16 = 59;
 pub(crate) const NON_EMPTY_GROUP: i16 = 68;
 pub(crate) const GROUP_ID_NOT_FOUND: i16 = 69;
@@ -65,6 +73,14 @@ pub(crate) const INVALID_SHARE_SESSION_EPOCH: i16 = 123;
 pub(crate) const INVALID_REGULAR_EXPRESSION: i16 = 128;
 pub(crate) const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 
+/// Why a request is refused: Kafka's code, and the reason for people.
+pub(crate) type Refusal = (i16, String);
+
+/// The error code and the message of an answer.
+pub(crate) fn told(outcome: Result<(), Refusal>) -> (i16, Option<String>) {
+    outcome.err().map(|(code, text)| (code, Some(text))).unwrap_or_default()
+}
+
 /// The code that has clients do what the error calls for.
 pub(crate) fn of(error: &ErrorReply) -> i16 {
     match error.code() {
@@ -83,6 +99,10 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
         Some(ErrorCode::SessionFenced) => INVALID_PRODUCER_EPOCH,
         Some(ErrorCode::UnknownSession) => UNKNOWN_PRODUCER,
         Some(ErrorCode::NoSpace | ErrorCode::StorageFailed) => STORAGE_ERROR,
+        Some(ErrorCode::Denied) => TOPIC_AUTHORIZATION_FAILED,
+        // The client tries again, loses its connection, and hears what is wrong when it logs in.
+        Some(ErrorCode::LoginRequired) => NOT_LEADER,
+        Some(ErrorCode::OverQuota) => POLICY_VIOLATION,
         _ => UNKNOWN,
     }
 }

@@ -93,7 +93,7 @@ impl Broker {
 
     pub(crate) async fn ask_coordinator(&self, frame: Vec<u8>) -> Result<Bytes, ErrorReply> {
         let (log, partition) = (self.positions().await?, PartitionId::ZERO);
-        Ok(ask!(self, AskCoordinator, AskCoordinator { log, partition }, frame)?.1)
+        Ok(ask!(self.keeper, AskCoordinator, AskCoordinator { log, partition }, frame)?.1)
     }
 
     /// What a group has committed for some partitions, or for all if none are named.
@@ -111,10 +111,9 @@ impl Broker {
                 let none =
                     OffsetFetchResponsePartition { partition_index: index, ..Default::default() };
                 let (Ok(log), Ok(number)) = (log, u32::try_from(index)) else {
-                    return OffsetFetchResponsePartition {
-                        error_code: error::UNKNOWN_TOPIC_OR_PARTITION,
-                        ..none
-                    };
+                    let denied = log.err().filter(|it| *it == error::TOPIC_AUTHORIZATION_FAILED);
+                    let error_code = denied.unwrap_or(error::UNKNOWN_TOPIC_OR_PARTITION);
+                    return OffsetFetchResponsePartition { error_code, ..none };
                 };
                 match self.position(positions, group, (log, PartitionId::new(number))).await {
                     Ok(Some(committed)) => committed.told(index),
@@ -154,7 +153,7 @@ impl Broker {
             key,
             level: ReadLevel::default(),
         };
-        let (fetched, records) = ask!(self, FetchKey, fetch)?;
+        let (fetched, records) = ask!(self.keeper, FetchKey, fetch)?;
         let mut decoder = Decoder::new();
         let batch = Items::new(&records).batches().flatten().next();
         let rows = batch.as_ref().and_then(|batch| decoder.rows(batch).ok());
@@ -196,7 +195,7 @@ impl Broker {
             let bytes_max = u32::try_from(ANSWER_BYTES_MAX).unwrap_or(u32::MAX);
             let (bytes_min, wait_ms, level) = (0, 0, ReadLevel::default());
             let fetch = Fetch { log, partition, from, bytes_min, bytes_max, wait_ms, level };
-            let (fetched, records) = ask!(self, Fetch, fetch)?;
+            let (fetched, records) = ask!(self.keeper, Fetch, fetch)?;
             let mut decoder = Decoder::new();
             for batch in Items::new(&records).batches().flatten() {
                 if let Ok(rows) = decoder.rows(&batch) {

@@ -9,15 +9,17 @@ use futures_util::future::{LocalBoxFuture, ready};
 use pyralog_formats::batch::{BuilderConfig, Items, Owner, Record, RowsBuilder, seal};
 use pyralog_formats::ids::{LogId, Offset, Timestamp};
 use pyralog_wire::message::{
-    Appended, CoordinatorAnswered, Deleted, Fetched, LogDescription, LogPage, LogRoute,
-    OffsetFound, Routes, Truncated,
+    Account, AccountChanged, AccountKind, AccountPage, Appended, CoordinatorAnswered, Deleted,
+    Fetched, LogDescription, LogPage, LogRoute, OffsetFound, Routes, Truncated,
 };
+use pyralog_wire::rights::Rights;
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use crate::api::{self, Api};
 use crate::codec::{Field, Nullable, Pieces, Writer};
 use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE};
+use crate::messages::access::*;
 use crate::messages::admin::*;
 use crate::messages::groups::*;
 use crate::messages::modern::*;
@@ -65,6 +67,7 @@ impl Thrown for String {
     fn thrown(dice: &mut Gen) -> Self {
         let any = Self::arbitrary(dice);
         let names = ["a", "b", "", "group", "consumer", "range", "cleanup.policy", "compact", "-1"];
+        let names = [&names[..], &["*", "User:a", "PLAIN"]].concat();
         (*dice.choose(&names).unwrap()).to_owned() + if any.len() > 60 { &any } else { "" }
     }
 }
@@ -139,6 +142,11 @@ requests! {
     SYNC_GROUP SyncGroupRequest;
     DESCRIBE_GROUPS DescribeGroupsRequest;
     LIST_GROUPS ListGroupsRequest;
+    SASL_HANDSHAKE SaslHandshakeRequest;
+    SASL_AUTHENTICATE SaslAuthenticateRequest;
+    DESCRIBE_ACLS AclFilter;
+    CREATE_ACLS CreateAclsRequest;
+    DELETE_ACLS DeleteAclsRequest;
     API_VERSIONS ApiVersionsRequest;
     CREATE_TOPICS CreateTopicsRequest;
     DELETE_TOPICS DeleteTopicsRequest;
@@ -200,6 +208,8 @@ impl Arbitrary for Session {
 struct Server {
     groups: RefCell<Groups>,
     asked: Cell<u64>,
+    /// Those of the client, if the server has accounts.
+    rights: Option<Rc<Rights>>,
 }
 
 const LOG: LogId = LogId::new(2);
@@ -255,8 +265,20 @@ fn carry_out(request: Request, payload: &[u8]) -> Result<Response, ErrorReply> {
             let logs = ["a", "b"].map(|name| description(name.to_owned()));
             Response::ListLogs(LogPage { logs: logs.into(), more: false })
         }
+        Request::ListAccounts(_) => {
+            let account =
+                Account { grants: limited().grants, ..Account::new("a", AccountKind::User) };
+            Response::ListAccounts(AccountPage { accounts: vec![account], more: false })
+        }
+        Request::ChangeAccount(_) => Response::ChangeAccount(AccountChanged {}),
         _ => return Err(ErrorCode::Busy.into()),
     })
+}
+
+/// Rights that allow some of the names that dice make.
+fn limited() -> Rights {
+    let grants = ["manage:log:a", "manage:group:g*", "read:group:a", "write:transaction:a"];
+    Rights { grants: grants.map(|it| it.parse().unwrap()).into(), ..Rights::default() }
 }
 
 impl Topics for Server {
@@ -325,6 +347,10 @@ impl Core for Server {
         Box::pin(ready(answer))
     }
 
+    fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
+        Ok(self.rights.clone().unwrap_or_else(|| Rights::of_everybody().into()))
+    }
+
     fn random(&self) -> u64 {
         self.asked.get()
     }
@@ -351,9 +377,11 @@ fn broker() -> Broker {
 
 #[test]
 fn no_request_makes_it_panic_or_answer_without_end() {
-    fn property(Session(requests): Session) -> bool {
-        let broker = broker();
+    fn property(Session(requests): Session, is_limited: bool) -> bool {
+        let server = Server { rights: is_limited.then(|| limited().into()), ..Server::default() };
+        let broker = Broker::new(Rc::new(server), settings());
         requests.into_iter().all(|request| {
+            broker.login.take(); // after a failed login nothing else would be tried
             let begun = broker.begin(request.into()).now_or_never().expect("the server is quick");
             match begun.map(FutureExt::now_or_never) {
                 Ok(Some(Reply::Frame(frame))) => frame.concat().len() < 1 << 20,
@@ -361,7 +389,22 @@ fn no_request_makes_it_panic_or_answer_without_end() {
             }
         })
     }
-    QuickCheck::new().tests(3000).quickcheck(property as fn(Session) -> bool);
+    QuickCheck::new().tests(5000).quickcheck(property as fn(Session, bool) -> bool);
+}
+
+#[test]
+fn a_refusal_of_the_longest_name_fits_its_answer() {
+    let server = Server { rights: Some(limited().into()), ..Server::default() };
+    let broker = Broker::new(Rc::new(server), settings());
+    let resource_name = "x".repeat(i16::MAX as usize);
+    let resources =
+        vec![AlterConfigsResource { resource_type: 32, resource_name, configs: vec![] }];
+    let head = api::Head::of(&api::ALTER_CONFIGS).in_version(0);
+    let frame = head.request(&AlterConfigsRequest { resources, validate_only: false });
+    let answer = broker.begin(frame.into()).now_or_never().unwrap().unwrap().now_or_never();
+    let Some(Reply::Frame(frame)) = answer else { panic!("{answer:?}") };
+    let answer: AlterConfigsResponse = head.read_answer(frame.concat()).unwrap();
+    assert_eq!(answer.responses[0].error_code, crate::error::GROUP_AUTHORIZATION_FAILED);
 }
 
 /// These requests get as far as a queue with locked records, which those above seldom do.

@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+mod acls;
 mod api;
 mod broker;
 mod brokers;
@@ -16,10 +17,12 @@ mod coordinator;
 mod error;
 mod fetch;
 mod groups;
+mod guard;
 #[cfg(test)]
 mod hostile;
 mod journal;
 pub mod limits;
+mod login;
 pub mod members;
 mod messages;
 mod offsets;

@@ -11,6 +11,9 @@ declare_limits! {
     /// Longest request: some batches of the largest size, for partitions that are written together.
     pub const REQUEST_BYTES_MAX: usize = 32 << 20, "bytes";
 
+    /// Longest request of a client that has yet to log in: a step of a login, and as much for the name of the client.
+    pub const STRANGER_REQUEST_BYTES_MAX: usize = 2 * pyralog_wire::limits::LOGIN_BYTES_MAX, "bytes";
+
     /// Elements of all lists of a request: those of 10,000 partitions, each with some fields. They take 20 MB.
     pub const ELEMENTS_MAX: usize = 100_000, "elements";
 
@@ -25,6 +28,9 @@ declare_limits! {
 
     /// Longest wait for new records.
     pub const WAIT_MAX: Duration = Duration::from_secs(30), "ms";
+
+    /// Longest wait of a request for the quota of its user: after so long clients have given it up.
+    pub const THROTTLE_MAX: Duration = Duration::from_secs(30), "ms";
 
     /// Partitions that one request asks at the same time.
     pub const PARTITIONS_AT_ONCE: usize = 64, "partitions";

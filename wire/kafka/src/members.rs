@@ -6,6 +6,8 @@ mod heartbeat;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use crate::api::{self, Head};
 use crate::codec::{Field, Malformed, Reader, messages};
 use crate::messages::groups::{
@@ -13,6 +15,9 @@ use crate::messages::groups::{
     ListGroupsResponse,
 };
 pub use heartbeat::heartbeat;
+
+/// The protocol type of groups that read topics.
+pub(crate) const CONSUMER: &str = "consumer";
 
 /// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,9 +85,7 @@ pub fn read_members(answer: Vec<u8>) -> Result<Vec<Member>, Malformed> {
 
 impl Member {
     fn of(group: String, member: DescribedGroupMember) -> Self {
-        let mut reader = Reader::new(member.member_assignment, 0, false);
-        // Err: it has no partitions yet, or is no reader of topics.
-        let Assignment { topics, .. } = Assignment::read(&mut reader).unwrap_or_default();
+        let topics = assignment(&member.member_assignment);
         Self {
             group,
             id: member.member_id,
@@ -91,4 +94,17 @@ impl Member {
             reads: topics.into_iter().map(|it| (it.topic, it.partitions)).collect(),
         }
     }
+}
+
+/// The topics that a member has subscribed to: what consumers say about themselves begins with a version and these.
+pub(crate) fn subscription(metadata: &Bytes) -> Result<Vec<String>, Malformed> {
+    let mut reader = Reader::new(metadata.clone(), 0, false);
+    i16::read(&mut reader)?;
+    Vec::read(&mut reader)
+}
+
+/// The partitions that the leader has given a member.
+pub(crate) fn assignment(bytes: &Bytes) -> Vec<AssignedTopic> {
+    // Err: it has no partitions yet, or is no reader of topics.
+    Assignment::read(&mut Reader::new(bytes.clone(), 0, false)).unwrap_or_default().topics
 }

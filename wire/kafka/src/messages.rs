@@ -2,6 +2,7 @@
 //!
 //! Fields that begin with `_` are read and not used. The lists of Kafka's protocol guide have the same names.
 
+pub(crate) mod access;
 pub(crate) mod admin;
 pub(crate) mod groups;
 pub(crate) mod modern;
@@ -39,7 +40,7 @@ messages! {
         topics: Option<Vec<MetadataRequestTopic>> [0..],
         allow_auto_topic_creation: bool [4..] = true,
         _include_cluster_authorized_operations: bool [8..=10],
-        _include_topic_authorized_operations: bool [8..],
+        include_topic_authorized_operations: bool [8..],
     }
 
     /// One of them.

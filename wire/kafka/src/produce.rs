@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use pyralog_formats::batch::kafka::{BadRecords, KafkaBatch, Producer};
 use pyralog_formats::ids::{LogId, PartitionId};
 use pyralog_wire::message::{Acks, Append, Appended, FetchFrom, FindOffset, ReadLevel};
+use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorDetail, Response};
 
 use crate::api::Head;
@@ -48,6 +49,7 @@ pub(crate) async fn produce(
             Err((error::INVALID_REQUIRED_ACKS, text))
         }
     };
+    let transaction = request.transactional_id.unwrap_or_default();
     let mut topics = Vec::new();
     for topic in request.topic_data {
         let log = broker.log(&topic.name, topic.topic_id).await;
@@ -58,7 +60,7 @@ pub(crate) async fn produce(
                 (_, Err(code), _) | (_, _, Err(code)) => Err((code, String::new())),
                 (Ok(acks), Ok(log), Ok(partition)) => {
                     let append = Append { log, partition, durability: None, acks: *acks };
-                    Begun::new(broker, append, &records.unwrap_or_default()).await
+                    Begun::new(broker, append, &transaction, &records.unwrap_or_default()).await
                 }
             };
             let broker = broker.clone();
@@ -128,7 +130,13 @@ fn key(producer: Producer, append: &Append) -> (i64, LogId, PartitionId) {
 }
 
 impl Begun {
-    async fn new(broker: &Broker, append: Append, records: &[u8]) -> Result<Self, Refused> {
+    /// `transaction` is the transactional id of the request.
+    async fn new(
+        broker: &Broker,
+        append: Append,
+        transaction: &str,
+        records: &[u8],
+    ) -> Result<Self, Refused> {
         let bad = |bad: BadRecords| {
             let text = bad.to_string();
             broker.complain(&text);
@@ -136,6 +144,9 @@ impl Begun {
         };
         // All clients send one batch to a partition at a time.
         let batch = KafkaBatch::parse(records).map_err(bad)?;
+        if batch.is_transactional() {
+            broker.require(Permission::Write, Scope::Transaction, transaction)?;
+        }
         let (sequences, producer) = (Rc::clone(&broker.sequences), batch.producer());
         let first_sequence = producer.map_or(0, |producer| {
             let ahead = sequences.borrow().get(&key(producer, &append)).copied().unwrap_or(0);

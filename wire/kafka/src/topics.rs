@@ -9,6 +9,7 @@ use pyralog_wire::message::{
     AddPartitions, CreateLogWith, DeleteLog, FetchFrom, FindOffset, ListLogs, ReadLevel,
     SetReplicas, TruncateLog,
 };
+use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorReply, LogConfig, LogOptions, name};
 
 use crate::broker::{Broker, ask, partition};
@@ -23,7 +24,7 @@ use crate::messages::{
     DeleteTopicsRequest, DeleteTopicsResponse, MetadataRequest, MetadataResponse,
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use crate::{brokers, configs, error};
+use crate::{acls, brokers, configs, error};
 
 /// Where a partition ends, in a [`DeleteRecordsRequest`].
 const END: i64 = -1;
@@ -109,8 +110,19 @@ impl Broker {
     }
 }
 
-/// Tells where the brokers are, and the partitions of topics.
+/// Tells where the brokers are, the partitions of topics, and what the client may do with them.
 pub(crate) async fn metadata(broker: Broker, request: MetadataRequest) -> MetadataResponse {
+    let rights = broker.core.rights().ok().filter(|_| request.include_topic_authorized_operations);
+    let mut answer = find(broker, request).await;
+    for topic in answer.topics.iter_mut().filter(|topic| topic.error_code == error::NONE) {
+        if let (Some(rights), Some(name)) = (&rights, &topic.name) {
+            topic.topic_authorized_operations = acls::operations_on(rights, name);
+        }
+    }
+    answer
+}
+
+async fn find(broker: Broker, request: MetadataRequest) -> MetadataResponse {
     let told = |(node_id, host, port)| MetadataResponseBroker { node_id, host, port, rack: None };
     let mut answer = MetadataResponse {
         brokers: broker.brokers().map(told).collect(),
@@ -192,6 +204,7 @@ impl Broker {
         let (name, defaults) = (topic.name.clone(), &self.settings.log_defaults);
         let options = options(topic, defaults)?;
         let (config, topic_id) = if validate_only {
+            self.require(Permission::Manage, Scope::Log, &name)?;
             (options.over(*defaults), 0)
         } else {
             let create = CreateLogWith { name: name.clone(), options };
@@ -255,13 +268,13 @@ pub(crate) async fn extend(
         let name = topic.name;
         let partitions = u32::try_from(topic.count).unwrap_or(0);
         let extended = if request.validate_only {
-            Ok(())
+            broker.require(Permission::Manage, Scope::Log, &name)
         } else {
-            let add = AddPartitions { name: name.clone(), partitions };
-            ask!(broker, AddPartitions, add).map(drop)
+            let added =
+                ask!(broker, AddPartitions, AddPartitions { name: name.clone(), partitions });
+            added.map(drop).map_err(|refused| (error::of(&refused), refused.message))
         };
-        let error = extended.err().map(|reply| (error::of(&reply), Some(reply.message)));
-        let (error_code, error_message) = error.unwrap_or_default();
+        let (error_code, error_message) = error::told(extended);
         answer.results.push(CreatePartitionsTopicResult { name, error_code, error_message });
     }
     answer

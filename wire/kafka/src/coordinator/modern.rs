@@ -19,12 +19,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pyralog_formats::ids::LogId;
+use pyralog_wire::rights::{Permission, Rights, Scope};
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::{Context, Groups, Topics};
 use crate::broker::{log_of_id, topic_id};
 use crate::codec::Nullable;
-use crate::error;
+use crate::error::{self, Refusal};
+use crate::guard;
 use crate::limits::{GROUPS_MAX, MEMBERS_MAX, PATTERN_BYTES_MAX, PATTERN_MEMORY_MAX, SESSION_MAX};
 use crate::messages::groups::OffsetCommitRequest;
 use crate::messages::modern::{
@@ -42,9 +44,6 @@ const PAUSES: i32 = -2;
 
 /// A session has so many heartbeats.
 const HEARTBEATS: u32 = 9;
-
-/// Why a request is refused: Kafka's code, and the reason for people.
-type Refusal = (i16, String);
 
 /// A regular expression for names of topics; without a text it is none.
 #[derive(Clone, Debug, Default)]
@@ -66,7 +65,9 @@ struct Member {
     topics: Vec<String>,
     pattern: Pattern,
     assignor: Option<Assignor>,
-    /// The topics that it has subscribed to, and that exist.
+    /// What its account may do with logs, unless that is everything.
+    rights: Option<Rights>,
+    /// The topics that it has subscribed to, that exist, and that it may read.
     reads: BTreeSet<LogId>,
     target: BTreeSet<Place>,
     /// What it may read, each with its epoch when it got that.
@@ -95,12 +96,12 @@ pub(crate) struct ModernGroup {
 }
 
 impl Groups {
-    /// Takes a sign of life. `client` and `host` are for people.
+    /// Takes a sign of life. `client` is the name of the program, and what [follows](guard::readable) the request.
     pub(super) fn heartbeat(
         &mut self,
         kind: Kind,
         mut request: ConsumerGroupHeartbeatRequest,
-        (client, host): (String, String),
+        client: (String, String),
         context: Context<'_>,
     ) -> GroupHeartbeatResponse {
         if request.member_id.is_empty() && request.member_epoch == JOINS {
@@ -108,7 +109,7 @@ impl Groups {
         }
         let member_id = request.member_id.clone();
         let group = self.modern_group(kind, &request, context.random);
-        let answer = group.and_then(|group| group.heartbeat(request, (client, host), context));
+        let answer = group.and_then(|group| group.heartbeat(request, client, context));
         answer.unwrap_or_else(|(error_code, text)| GroupHeartbeatResponse {
             error_code,
             error_message: Some(text),
@@ -166,7 +167,7 @@ impl ModernGroup {
     fn heartbeat(
         &mut self,
         request: ConsumerGroupHeartbeatRequest,
-        (client, host): (String, String),
+        (client, rest): (String, String),
         context: Context<'_>,
     ) -> Result<GroupHeartbeatResponse, Refusal> {
         let (id, epoch) = (request.member_id.clone(), request.member_epoch);
@@ -192,7 +193,11 @@ impl ModernGroup {
             return Ok(answer);
         }
         let member = self.members.get_mut(&id).expect("it was seen above");
-        (member.client, member.host) = (client, host);
+        let (rights, host) = guard::readable(&rest);
+        (member.client, member.host) = (client, host.to_owned());
+        if member.rights != rights {
+            (member.rights, self.seen) = (rights, None);
+        }
         member.lives_until = context.now + context.session;
         if epoch == PAUSES {
             member.epoch = PAUSES;
@@ -458,7 +463,10 @@ impl Member {
     ) -> BTreeSet<LogId> {
         let mut reads = BTreeSet::new();
         let mut read = |name: &str| {
-            if let Some((log, partitions)) = topics.find(name) {
+            let may_read = |rights: &Rights| rights.allow(Permission::Read, Scope::Log, name);
+            if let Some((log, partitions)) = topics.find(name)
+                && self.rights.as_ref().is_none_or(may_read)
+            {
                 found.entry(log).or_insert_with(|| (name.to_owned(), partitions));
                 reads.insert(log);
             }

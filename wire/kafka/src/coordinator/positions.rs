@@ -6,17 +6,15 @@ use pyralog_wire::positions::{METADATA, PositionKey, Subject, encode_position};
 
 use super::{Command, Context, Group, Groups, Member};
 use crate::api::Head;
-use crate::codec::{Field, Malformed, Reader};
+use crate::codec::Field;
 use crate::error;
 use crate::limits::METADATA_BYTES_MAX;
+use crate::members::{CONSUMER, subscription};
 use crate::messages::groups::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
     OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetDeleteRequest,
     OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
-
-/// What the metadata of groups that read topics is called.
-const CONSUMER: &str = "consumer";
 
 /// Records for the log of positions.
 struct Records<'a> {
@@ -143,18 +141,9 @@ impl Groups {
 impl Group {
     /// Whether a member has subscribed to a topic.
     fn reads(&self, topic: &str) -> bool {
-        let topics = |member: &Member| member.topics(&self.protocol);
+        let topics = |member: &Member| subscription(&member.metadata(&self.protocol));
         // What cannot be read may name any topic.
         let has = |topics: Vec<String>| topics.iter().any(|name| name == topic);
         self.members.values().any(|member| topics(member).map_or(true, has))
-    }
-}
-
-impl Member {
-    /// The topics that it has subscribed to: what consumers say about themselves begins with a version and these.
-    fn topics(&self, protocol: &str) -> Result<Vec<String>, Malformed> {
-        let mut reader = Reader::new(self.metadata(protocol), 0, false);
-        i16::read(&mut reader)?;
-        Vec::read(&mut reader)
     }
 }

@@ -275,6 +275,45 @@ fn every_version_for_administrators_is_understood() {
     });
 }
 
+#[test]
+fn every_version_about_logins_and_acls_is_understood() {
+    use super::access::*;
+    exchange::<
+        SaslHandshakeRequest,
+        SaslHandshakeResponse,
+        theirs::SaslHandshakeRequest,
+        theirs::SaslHandshakeResponse,
+    >(&api::SASL_HANDSHAKE, |_, _| {});
+    exchange::<
+        SaslAuthenticateRequest,
+        SaslAuthenticateResponse,
+        theirs::SaslAuthenticateRequest,
+        theirs::SaslAuthenticateResponse,
+    >(&api::SASL_AUTHENTICATE, |_, _| {});
+    exchange::<
+        AclFilter,
+        DescribeAclsResponse,
+        theirs::DescribeAclsRequest,
+        theirs::DescribeAclsResponse,
+    >(&api::DESCRIBE_ACLS, |_, _| {});
+    exchange::<
+        CreateAclsRequest,
+        CreateAclsResponse,
+        theirs::CreateAclsRequest,
+        theirs::CreateAclsResponse,
+    >(&api::CREATE_ACLS, |request, _| {
+        request.creations = vec![theirs::create_acls_request::AclCreation::default()];
+    });
+    exchange::<
+        DeleteAclsRequest,
+        DeleteAclsResponse,
+        theirs::DeleteAclsRequest,
+        theirs::DeleteAclsResponse,
+    >(&api::DELETE_ACLS, |request, _| {
+        request.filters = vec![theirs::delete_acls_request::DeleteAclsFilter::default()];
+    });
+}
+
 /// Some bytes of a stranger, as a request of each kind.
 #[derive(Clone, Debug)]
 struct Hostile(Vec<u8>);

@@ -41,7 +41,7 @@ messages! {
         transactional_id: String [0..],
         producer_id: i64 [0..],
         producer_epoch: i16 [0..],
-        _group_id: String [0..],
+        group_id: String [0..],
     }
 
     /// Answers an [`AddOffsetsToTxnRequest`] or an [`EndTxnRequest`].

@@ -11,8 +11,10 @@ use super::exchange::ChangeSettings;
 use super::queue::Queue;
 use super::settings::{self, DEFAULTS, Settings};
 use super::{Shares, Turn, position};
+use crate::api;
 use crate::broker::Broker;
 use crate::coordinator::{Groups, Place};
+use crate::error::{self, Refusal, told};
 use crate::limits::SHARE_NAME_BYTES_MAX;
 use crate::messages::admin::{AlterConfigsResourceResponse, AlterableConfig};
 use crate::messages::modern::GroupDescribeRequest;
@@ -23,10 +25,6 @@ use crate::messages::shares::{
     DescribeShareGroupOffsetsResponse, DescribedShareGroup, ShareGroupDescribeResponse,
     ShareGroupOffsets, SharePartitionOffset, ShareTopicOffsets,
 };
-use crate::{api, error};
-
-/// Why a request is refused: Kafka's code, and the reason for people.
-type Refusal = (i16, String);
 
 /// Whether a share group or a member may be called so.
 pub(crate) fn is_name(name: &str) -> bool {
@@ -318,9 +316,4 @@ pub(crate) async fn offsets(
 
 fn unavailable(code: i16) -> Refusal {
     (code, "the log of positions cannot be written now: try again".to_owned())
-}
-
-/// The error code and the message of an answer.
-fn told(outcome: Result<(), Refusal>) -> (i16, Option<String>) {
-    outcome.err().map(|(code, text)| (code, Some(text))).unwrap_or_default()
 }

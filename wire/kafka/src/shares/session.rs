@@ -86,9 +86,9 @@ pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFe
     let wait_max_ms = i64::try_from(WAIT_MAX.as_millis()).unwrap_or(i64::MAX);
     let wait_ms = i64::from(request.max_wait_ms).clamp(0, wait_max_ms);
     let deadline_ms = broker.now_ms() + wait_ms;
+    let acknowledged = broker.readable(request.topics, &mut delivery);
     // A new session knows nothing of what the one before had.
-    let mut exchange =
-        Exchange { acknowledged: request.topics, ends_session: epoch <= OPENS, ..member.clone() };
+    let mut exchange = Exchange { acknowledged, ends_session: epoch <= OPENS, ..member.clone() };
     for _ in 0..ROUNDS {
         exchange.wanted = broker.extents(&wanted, &mut delivery).await;
         exchange.records_max = request.max_records;
@@ -136,8 +136,8 @@ pub(crate) async fn acknowledge(
         }
     };
     let mut delivery = Delivery::new(&request.topics, 0);
-    let exchange =
-        Exchange { acknowledged: request.topics, ends_session: epoch == CLOSES, ..member };
+    let acknowledged = broker.readable(request.topics, &mut delivery);
+    let exchange = Exchange { acknowledged, ends_session: epoch == CLOSES, ..member };
     broker.exchange(&exchange, &mut delivery).await;
     let told = |partition: ShareFetchPartition| ShareAcknowledgePartition {
         partition_index: partition.partition_index,
@@ -166,6 +166,23 @@ impl Broker {
         };
         let broker = self.settings.reached.and_then(|it| it.try_into().ok()).unwrap_or(-1);
         Ok(Exchange { group: name(group)?, member: name(member)?, broker, ..Default::default() })
+    }
+
+    /// The acknowledgements for topics that the client may read. The others get an error.
+    fn readable(
+        &self,
+        mut topics: Vec<AcknowledgedTopic>,
+        delivery: &mut Delivery,
+    ) -> Vec<AcknowledgedTopic> {
+        topics.retain(|topic| {
+            let Err(code) = self.may_read(topic.topic_id) else { return true };
+            for it in topic.partitions.iter().filter(|it| !it.batches.is_empty()) {
+                delivery.partition((topic.topic_id, it.partition_index)).acknowledge_error_code =
+                    code;
+            }
+            false
+        });
+        topics
     }
 
     /// Opens, changes or closes the session. Returns its partitions, in the order in which they are to be served.
@@ -208,7 +225,7 @@ impl Broker {
     /// The offsets that these partitions have. Those that cannot tell get an error.
     async fn extents(&self, wanted: &[Named], delivery: &mut Delivery) -> Vec<Extent> {
         let extent = async |(topic_id, partition): Named| {
-            let log = self.log_of_id(topic_id).ok_or(error::UNKNOWN_TOPIC_ID)?;
+            let log = self.may_read(topic_id)?;
             let number = crate::broker::partition(partition)?.get();
             let found = self.find_offset((log, number), FetchFrom::Latest).await;
             let OffsetFound { low, high, .. } = found.map_err(|refused| error::of(&refused))?;
@@ -342,6 +359,7 @@ impl Delivery {
         self.partition(named).error_code = match code {
             error::UNKNOWN_TOPIC_ID
             | error::UNKNOWN_TOPIC_OR_PARTITION
+            | error::TOPIC_AUTHORIZATION_FAILED
             | error::CORRUPT_MESSAGE => code,
             // Java's client takes most other codes for a bug.
             _ => error::STORAGE_ERROR,

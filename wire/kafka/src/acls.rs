@@ -1,0 +1,293 @@
+//! Kafka's access control lists (ACLs), as another way to write grants.
+//!
+//! An ACL never becomes a grant that allows more than the ACL says. Those without such a grant are refused, except the ones that
+//! `kafka-acls --producer` and `--consumer` send along: these are accepted beside a grant on the same resource, and change nothing.
+
+use std::collections::BTreeMap;
+
+use pyralog_wire::message::{ChangeAccount, ListAccounts};
+use pyralog_wire::rights::Permission::{self, Admin, Manage, Read, Write};
+use pyralog_wire::rights::{Grant, Rights, Scope};
+use pyralog_wire::{ErrorCode, ErrorReply};
+
+use crate::broker::{Broker, ask};
+use crate::error::{self, Refusal, told};
+use crate::messages::access::{
+    Acl, AclCreationResult, AclDescription, AclFilter, CreateAclsRequest, CreateAclsResponse,
+    DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
+    DescribeAclsResource, DescribeAclsResponse,
+};
+
+/// In a filter: every resource type, pattern type, operation or permission type.
+const ANY: i8 = 1;
+
+/// Kafka's resource types.
+const SCOPES: [(i8, Scope); 4] =
+    [(2, Scope::Log), (3, Scope::Group), (4, Scope::Server), (5, Scope::Transaction)];
+/// The name of the only resource of its type.
+const CLUSTER: &str = "kafka-cluster";
+
+// Pattern types. `MATCH` in a filter selects the ACLs that apply to a name.
+const MATCH: i8 = 2;
+const LITERAL: i8 = 3;
+const PREFIXED: i8 = 4;
+
+/// The permission type beside `DENY`.
+const ALLOW: i8 = 3;
+
+// Operations.
+const ALL: i8 = 2;
+const READ: i8 = 3;
+const WRITE: i8 = 4;
+const CREATE: i8 = 5;
+const DELETE: i8 = 6;
+const ALTER: i8 = 7;
+const DESCRIBE: i8 = 8;
+const DESCRIBE_CONFIGS: i8 = 10;
+const ALTER_CONFIGS: i8 = 11;
+const IDEMPOTENT_WRITE: i8 = 12;
+
+/// The names of operations, from [`ALL`] on.
+const OPERATIONS: &str = "All Read Write Create Delete Alter Describe ClusterAction DescribeConfigs AlterConfigs IdempotentWrite";
+
+/// The operation that stands for a permission, if one does.
+fn operation(permission: Permission, scope: Scope) -> Option<i8> {
+    match (permission, scope) {
+        (Manage | Admin, _) => Some(ALL),
+        (Read, Scope::Log | Scope::Group) => Some(READ),
+        (Read, Scope::Server) => Some(DESCRIBE),
+        (Write, Scope::Log | Scope::Transaction) => Some(WRITE),
+        _ => None,
+    }
+}
+
+/// What an account may do with a topic, as a bit for each operation.
+pub(crate) fn operations_on(rights: &Rights, topic: &str) -> i32 {
+    let may = |permission| rights.allow(permission, Scope::Log, topic);
+    let allowed: [(bool, &[i8]); 4] = [
+        (true, &[DESCRIBE, DESCRIBE_CONFIGS]),
+        (may(Read), &[READ]),
+        (may(Write), &[WRITE]),
+        (may(Manage), &[CREATE, DELETE, ALTER, ALTER_CONFIGS]),
+    ];
+    allowed.into_iter().filter(|it| it.0).flat_map(|it| it.1).map(|operation| 1 << operation).sum()
+}
+
+/// A grant of an account.
+struct Held {
+    account: String,
+    grant: Grant,
+}
+
+impl Held {
+    /// As an ACL, if there is one for it.
+    fn acl(&self) -> Option<Acl> {
+        let Grant { permission, scope, pattern } = &self.grant;
+        let (name, pattern_type) = match pattern.strip_suffix('*') {
+            _ if *scope == Scope::Server => (CLUSTER, LITERAL),
+            Some(prefix) if !prefix.is_empty() => (prefix, PREFIXED),
+            _ => (&**pattern, LITERAL),
+        };
+        Some(Acl {
+            resource_type: SCOPES.iter().find(|it| it.1 == *scope)?.0,
+            resource_name: name.to_owned(),
+            pattern_type,
+            principal: format!("User:{}", self.account),
+            host: "*".to_owned(),
+            operation: operation(*permission, *scope)?,
+            permission_type: ALLOW,
+        })
+    }
+}
+
+impl Acl {
+    /// The account, and the scope and pattern of a grant on the resource.
+    fn subject(&self) -> Result<(&str, Scope, String), Refusal> {
+        let refuse = |text: &str| Err((error::INVALID_REQUEST, text.to_owned()));
+        let Some(account) = self.principal.strip_prefix("User:") else {
+            return refuse("a principal is User:NAME, with the name of a user or a role");
+        };
+        let Some(&(_, scope)) = SCOPES.iter().find(|it| it.0 == self.resource_type) else {
+            return refuse("only topics, groups, transactional ids and the cluster have ACLs");
+        };
+        let pattern = match (self.pattern_type, &*self.resource_name) {
+            _ if self.permission_type != ALLOW => {
+                return refuse("DENY is not supported: what no ACL allows is refused");
+            }
+            _ if self.host != "*" => return refuse("hosts other than * are not supported"),
+            (LITERAL, CLUSTER) if scope == Scope::Server => String::new(),
+            (LITERAL, name) if name == "*" || !name.contains('*') => name.to_owned(),
+            (PREFIXED, name) if !name.is_empty() => format!("{name}*"),
+            _ => return refuse("a resource is a name without *, a prefix, or * for all"),
+        };
+        Ok((account, scope, pattern))
+    }
+
+    /// Whether a tool sends this along with `main`.
+    fn accompanies(&self, main: &Self) -> bool {
+        let is_companion = match self.operation {
+            DESCRIBE | DESCRIBE_CONFIGS => true,
+            CREATE => matches!(main.operation, WRITE | ALL),
+            _ => false,
+        };
+        is_companion && *self == Self { operation: self.operation, ..main.clone() }
+    }
+
+    fn unsupported(&self) -> Refusal {
+        let name = usize::try_from(self.operation.saturating_sub(ALL)).ok();
+        let name = name.and_then(|at| OPERATIONS.split(' ').nth(at)).unwrap_or("that was given");
+        let text = format!(
+            "no grant allows just the operation {name} on this resource: use Read, Write or All, which include Describe"
+        );
+        (error::INVALID_REQUEST, text)
+    }
+}
+
+impl AclFilter {
+    fn selects(&self, acl: &Acl) -> bool {
+        let is = |wanted: i8, found: i8| wanted == ANY || wanted == found;
+        let is_text = |wanted: &Option<String>, found| wanted.as_ref().is_none_or(|it| it == found);
+        let name = &acl.resource_name;
+        let has_name = match &self.resource_name {
+            Some(wanted) if self.pattern_type == MATCH && acl.pattern_type == PREFIXED => {
+                wanted.starts_with(name)
+            }
+            wanted if self.pattern_type == MATCH => name == "*" || is_text(wanted, name),
+            wanted => is(self.pattern_type, acl.pattern_type) && is_text(wanted, name),
+        };
+        has_name
+            && is(self.resource_type, acl.resource_type)
+            && is_text(&self.principal, &acl.principal)
+            && is_text(&self.host, &acl.host)
+            && is(self.operation, acl.operation)
+            && is(self.permission_type, acl.permission_type)
+    }
+}
+
+impl Broker {
+    /// The grants that the client may see and that have an ACL.
+    async fn acls(&self) -> Result<Vec<(Acl, Held)>, Refusal> {
+        let (mut acls, mut after) = (Vec::new(), String::new());
+        loop {
+            let list = ListAccounts { after: after.clone() };
+            let (page, _) = ask!(self, ListAccounts, list).map_err(refusal)?;
+            for account in page.accounts {
+                after = account.name;
+                let held =
+                    account.grants.into_iter().map(|grant| Held { account: after.clone(), grant });
+                acls.extend(held.filter_map(|held| Some((held.acl()?, held))));
+            }
+            if !page.more {
+                return Ok(acls);
+            }
+        }
+    }
+
+    /// Gives the grant for an ACL. `None` if it has no such grant.
+    async fn grant(&self, acl: &Acl) -> Option<Result<(), Refusal>> {
+        let (account, scope, pattern) = match acl.subject() {
+            // Every account may.
+            Ok((_, Scope::Server, _)) if acl.operation == IDEMPOTENT_WRITE => return Some(Ok(())),
+            Ok(subject) => subject,
+            Err(refusal) => return Some(Err(refusal)),
+        };
+        let mut permissions = [Read, Write, Manage].into_iter();
+        let permission = permissions.find(|it| operation(*it, scope) == Some(acl.operation))?;
+        let grants = vec![Grant { permission, scope, pattern }];
+        let change = ChangeAccount::Grant(account.to_owned(), grants, Vec::new());
+        Some(ask!(self, ChangeAccount, change).map(drop).map_err(refusal))
+    }
+
+    /// Revokes the grants that a filter selects.
+    async fn revoke(&self, filter: &AclFilter) -> Result<Vec<DeleteAclsMatchingAcl>, Refusal> {
+        // Others see only their own grants, and would be told that there is nothing to revoke.
+        self.require(Admin, Scope::Server, "")?;
+        let mut revoked = Vec::new();
+        for (acl, held) in self.acls().await?.into_iter().filter(|it| filter.selects(&it.0)) {
+            let change = ChangeAccount::Revoke(held.account, vec![held.grant], Vec::new());
+            let outcome = ask!(self, ChangeAccount, change).map(drop).map_err(refusal);
+            let (error_code, error_message) = told(outcome);
+            revoked.push(DeleteAclsMatchingAcl {
+                error_code,
+                error_message,
+                resource_type: acl.resource_type,
+                resource_name: acl.resource_name,
+                pattern_type: acl.pattern_type,
+                principal: acl.principal,
+                host: acl.host,
+                operation: acl.operation,
+                permission_type: acl.permission_type,
+            });
+        }
+        Ok(revoked)
+    }
+}
+
+/// Lists the grants that a filter selects.
+pub(crate) async fn describe(broker: Broker, filter: AclFilter) -> DescribeAclsResponse {
+    let mut resources: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let listed = broker.acls().await.map(|acls| {
+        for (acl, _) in acls.into_iter().filter(|it| filter.selects(&it.0)) {
+            let Acl { principal, host, operation, permission_type, .. } = acl;
+            let resource = (acl.resource_type, acl.resource_name, acl.pattern_type);
+            let description = AclDescription { principal, host, operation, permission_type };
+            resources.entry(resource).or_default().push(description);
+        }
+    });
+    let resources =
+        resources.into_iter().map(|((resource_type, resource_name, pattern_type), acls)| {
+            DescribeAclsResource { resource_type, resource_name, pattern_type, acls }
+        });
+    let ((error_code, error_message), resources) = (told(listed), resources.collect());
+    DescribeAclsResponse { throttle_time_ms: 0, error_code, error_message, resources }
+}
+
+/// Gives grants.
+pub(crate) async fn create(broker: Broker, request: CreateAclsRequest) -> CreateAclsResponse {
+    // What became of the ACLs of each principal and resource. Those that it has count too, because tools leave them out.
+    let key = |acl: &Acl| (acl.principal.clone(), acl.resource_name.clone());
+    let mut mains: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (acl, _) in broker.acls().await.unwrap_or_default() {
+        mains.entry(key(&acl)).or_default().push((acl, Ok(())));
+    }
+    let mut outcomes = Vec::new();
+    for acl in &request.creations {
+        let outcome = broker.grant(acl).await;
+        if let Some(outcome) = outcome.clone().filter(|_| acl.subject().is_ok()) {
+            let known = mains.entry(key(acl)).or_default();
+            if !known.iter().any(|(main, _)| main == acl) {
+                known.push((acl.clone(), outcome));
+            }
+        }
+        outcomes.push(outcome);
+    }
+    let results = request.creations.iter().zip(outcomes).map(|(acl, outcome)| {
+        let main = || mains.get(&key(acl))?.iter().find(|(main, _)| acl.accompanies(main));
+        let outcome = outcome.or_else(|| Some(main()?.1.clone()));
+        let (error_code, error_message) = told(outcome.unwrap_or_else(|| Err(acl.unsupported())));
+        AclCreationResult { error_code, error_message }
+    });
+    CreateAclsResponse { throttle_time_ms: 0, results: results.collect() }
+}
+
+/// Revokes grants.
+pub(crate) async fn delete(broker: Broker, request: DeleteAclsRequest) -> DeleteAclsResponse {
+    let mut answer = DeleteAclsResponse::default();
+    for filter in &request.filters {
+        let mut matching_acls = Vec::new();
+        let revoked = broker.revoke(filter).await.map(|acls| matching_acls = acls);
+        let (error_code, error_message) = told(revoked);
+        let result = DeleteAclsFilterResult { error_code, error_message, matching_acls };
+        answer.filter_results.push(result);
+    }
+    answer
+}
+
+fn refusal(refused: ErrorReply) -> Refusal {
+    let code = match error::of(&refused) {
+        _ if refused.is(ErrorCode::Denied) => error::CLUSTER_AUTHORIZATION_FAILED,
+        error::UNKNOWN => error::INVALID_REQUEST,
+        code => code,
+    };
+    (code, refused.message)
+}

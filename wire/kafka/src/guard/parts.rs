@@ -1,0 +1,430 @@
+//! Requests that name several things, each of which is allowed or refused, and answers that may name what the account must not see.
+
+use bytes::Bytes;
+use pyralog_wire::rights::Permission::{self, Manage, Read, Write};
+use pyralog_wire::rights::{Rights, Scope};
+
+use super::{Allowed, Judge};
+use crate::configs::{GROUP, TOPIC};
+use crate::coordinator::Kind;
+use crate::error;
+use crate::members::{CONSUMER, assignment, subscription};
+use crate::messages::admin::{
+    AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
+    DescribeConfigsRequest, DescribeConfigsResponse, DescribeConfigsResult,
+    IncrementalAlterConfigsRequest,
+};
+use crate::messages::groups::{
+    DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
+    DescribeGroupsResponse, DescribedGroup, ListGroupsRequest, ListGroupsResponse,
+    OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition,
+    OffsetCommitResponseTopic, OffsetDeleteRequest, OffsetDeleteResponse,
+    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic, OffsetFetchRequest,
+    OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
+    OffsetFetchResponseTopic,
+};
+use crate::messages::modern::{
+    ConsumerGroupDescribeResponse, DescribedAssignment, GroupDescribeRequest, ModernDescribedGroup,
+};
+use crate::messages::shares::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlteredSharePartition,
+    AlteredShareTopic, DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse,
+    DeletedShareTopic, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
+    DescribedShareGroup, ShareGroupDescribeResponse, ShareGroupOffsets,
+};
+use crate::messages::transactions::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
+    AddPartitionsToTxnTopicResult, DescribeTransactionsRequest, DescribeTransactionsResponse,
+    DescribedTransaction, ListTransactionsRequest, ListTransactionsResponse,
+    TxnOffsetCommitRequest, TxnOffsetCommitResponse, WritableTxnMarkerPartitionResult,
+    WritableTxnMarkerResult, WritableTxnMarkerTopicResult, WriteTxnMarkersRequest,
+    WriteTxnMarkersResponse,
+};
+
+type Amend<A> = Box<dyn FnOnce(&mut A, &Rights)>;
+
+/// A request after the refused parts were taken out.
+pub(super) struct Sifted<A> {
+    /// Whether anything is left to carry out.
+    pub(super) has_rest: bool,
+    /// Adds the refusals to the answer for the rest, and removes what the account must not see.
+    pub(super) amend: Amend<A>,
+}
+
+impl<A: 'static> Sifted<A> {
+    fn all() -> Self {
+        Self { has_rest: true, amend: Box::new(|_, _| {}) }
+    }
+
+    fn nothing(refusal: A) -> Self {
+        Self { has_rest: false, amend: Box::new(|answer, _| *answer = refusal) }
+    }
+
+    /// Takes out the parts for which `refuse` has an answer. These go into the list that `answers` finds.
+    fn of<P, R: 'static>(
+        parts: &mut Vec<P>,
+        answers: fn(&mut A) -> &mut Vec<R>,
+        refuse: impl Fn(&P) -> Option<R>,
+    ) -> Self {
+        let mut refused = Vec::new();
+        parts.retain(|part| refuse(part).map(|answer| refused.push(answer)).is_none());
+        let amend: Amend<A> = Box::new(move |answer, _| answers(answer).extend(refused));
+        Self { has_rest: !parts.is_empty(), amend }
+    }
+
+    fn hiding(self, hide: fn(&mut A, &Rights)) -> Self {
+        let Self { has_rest, amend } = self;
+        let amend: Amend<A> = Box::new(move |answer, rights| {
+            hide(answer, rights);
+            amend(answer, rights);
+        });
+        Self { has_rest, amend }
+    }
+}
+
+/// Finds a list in an answer of this type.
+macro_rules! list {
+    ($answer:ident.$list:ident) => {
+        |answer: &mut $answer| &mut answer.$list
+    };
+}
+
+/// The answers of this type for partitions that are all refused with one code.
+macro_rules! partitions {
+    ($answer:ident, $indexes:expr, $code:expr) => {{
+        let refused = |partition_index| {
+            let mut answer = $answer::default();
+            (answer.partition_index, answer.error_code) = (partition_index, $code);
+            answer
+        };
+        $indexes.map(refused).collect()
+    }};
+}
+
+/// The answer for positions in a topic, unless the account may commit them. `allowed` is the verdict on the rest of the request.
+fn refuse_commit(
+    judge: &Judge<'_>,
+    allowed: &Allowed,
+    topic: &str,
+    indexes: impl Iterator<Item = i32>,
+) -> Option<OffsetCommitResponseTopic> {
+    let (code, _) = allowed.clone().and_then(|()| judge.require(Read, Scope::Log, topic)).err()?;
+    let partitions = partitions!(OffsetCommitResponsePartition, indexes, code);
+    Some(OffsetCommitResponseTopic { name: topic.to_owned(), partitions })
+}
+
+pub(super) fn commit(
+    judge: &Judge<'_>,
+    request: &mut OffsetCommitRequest,
+) -> Sifted<OffsetCommitResponse> {
+    let allowed = judge.require(Read, Scope::Group, &request.group_id);
+    Sifted::of(&mut request.topics, list!(OffsetCommitResponse.topics), |topic| {
+        let indexes = topic.partitions.iter().map(|it| it.partition_index);
+        refuse_commit(judge, &allowed, &topic.name, indexes)
+    })
+}
+
+pub(super) fn commit_in_transaction(
+    judge: &Judge<'_>,
+    request: &mut TxnOffsetCommitRequest,
+) -> Sifted<TxnOffsetCommitResponse> {
+    let allowed = judge.require(Write, Scope::Transaction, &request.transactional_id);
+    let allowed = allowed.and_then(|()| judge.require(Read, Scope::Group, &request.group_id));
+    Sifted::of(&mut request.topics, list!(TxnOffsetCommitResponse.topics), |topic| {
+        let indexes = topic.partitions.iter().map(|it| it.partition_index);
+        refuse_commit(judge, &allowed, &topic.name, indexes)
+    })
+}
+
+/// Topics are looked up in the name of the client, so the core judges them.
+pub(super) fn positions(
+    judge: &Judge<'_>,
+    request: &mut OffsetFetchRequest,
+) -> Sifted<OffsetFetchResponse> {
+    if !request.groups.is_empty() {
+        return Sifted::of(&mut request.groups, list!(OffsetFetchResponse.groups), |it| {
+            let (error_code, _) = judge.require(Read, Scope::Group, &it.group_id).err()?;
+            let group_id = it.group_id.clone();
+            Some(OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code })
+        });
+    }
+    let Err((error_code, _)) = judge.require(Read, Scope::Group, &request.group_id) else {
+        return Sifted::all();
+    };
+    // Version 1 has a code for each partition only.
+    let topics = request.topics.take().into_iter().flatten().map(|topic| {
+        let indexes = topic.partition_indexes.into_iter();
+        let partitions = partitions!(OffsetFetchResponsePartition, indexes, error_code);
+        OffsetFetchResponseTopic { name: topic.name, partitions }
+    });
+    let topics = topics.collect();
+    Sifted::nothing(OffsetFetchResponse { error_code, topics, ..Default::default() })
+}
+
+pub(super) fn delete_positions(
+    judge: &Judge<'_>,
+    request: &mut OffsetDeleteRequest,
+) -> Sifted<OffsetDeleteResponse> {
+    if let Err((error_code, _)) = judge.require(Manage, Scope::Group, &request.group_id) {
+        return Sifted::nothing(OffsetDeleteResponse { error_code, ..Default::default() });
+    }
+    Sifted::of(&mut request.topics, list!(OffsetDeleteResponse.topics), |topic| {
+        let (code, _) = judge.require(Read, Scope::Log, &topic.name).err()?;
+        let indexes = topic.partitions.iter().map(|it| it.partition_index);
+        let partitions = partitions!(OffsetDeleteResponsePartition, indexes, code);
+        Some(OffsetDeleteResponseTopic { name: topic.name.clone(), partitions })
+    })
+}
+
+pub(super) fn list_groups(_: &Judge<'_>, _: &mut ListGroupsRequest) -> Sifted<ListGroupsResponse> {
+    Sifted::all().hiding(|answer: &mut ListGroupsResponse, rights| {
+        answer.groups.retain(|it| rights.show(Scope::Group, &it.group_id));
+    })
+}
+
+/// A member that reads a topic which the account must not see is shown without its topics.
+pub(super) fn describe_groups(
+    judge: &Judge<'_>,
+    request: &mut DescribeGroupsRequest,
+) -> Sifted<DescribeGroupsResponse> {
+    Sifted::of(&mut request.groups, list!(DescribeGroupsResponse.groups), |group| {
+        let (error_code, _) = judge.require(Read, Scope::Group, group).err()?;
+        Some(DescribedGroup { error_code, group_id: group.clone(), ..Default::default() })
+    })
+    .hiding(|answer, rights| {
+        let groups = answer.groups.iter_mut();
+        let readers =
+            groups.filter(|it| [CONSUMER, Kind::Share.name()].contains(&&*it.protocol_type));
+        for member in readers.flat_map(|group| &mut group.members) {
+            let subscribed = subscription(&member.member_metadata).unwrap_or_default();
+            let assigned = assignment(&member.member_assignment).into_iter().map(|it| it.topic);
+            if !assigned.chain(subscribed).all(|topic| rights.show(Scope::Log, &topic)) {
+                (member.member_metadata, member.member_assignment) = (Bytes::new(), Bytes::new());
+            }
+        }
+    })
+}
+
+fn hide_topics(assignment: &mut DescribedAssignment, rights: &Rights) {
+    assignment.topic_partitions.retain(|it| rights.show(Scope::Log, &it.topic_name));
+}
+
+pub(super) fn describe_modern_groups(
+    judge: &Judge<'_>,
+    request: &mut GroupDescribeRequest,
+) -> Sifted<ConsumerGroupDescribeResponse> {
+    Sifted::of(&mut request.group_ids, list!(ConsumerGroupDescribeResponse.groups), |group| {
+        let (error_code, text) = judge.require(Read, Scope::Group, group).err()?;
+        let (group_id, error_message) = (group.clone(), Some(text));
+        Some(ModernDescribedGroup { error_code, error_message, group_id, ..Default::default() })
+    })
+    .hiding(|answer, rights| {
+        for member in answer.groups.iter_mut().flat_map(|group| &mut group.members) {
+            member.subscribed_topic_names.retain(|topic| rights.show(Scope::Log, topic));
+            hide_topics(&mut member.assignment, rights);
+            hide_topics(&mut member.target_assignment, rights);
+        }
+    })
+}
+
+pub(super) fn describe_share_groups(
+    judge: &Judge<'_>,
+    request: &mut GroupDescribeRequest,
+) -> Sifted<ShareGroupDescribeResponse> {
+    Sifted::of(&mut request.group_ids, list!(ShareGroupDescribeResponse.groups), |group| {
+        let (error_code, text) = judge.require(Read, Scope::Group, group).err()?;
+        let (group_id, error_message) = (group.clone(), Some(text));
+        Some(DescribedShareGroup { error_code, error_message, group_id, ..Default::default() })
+    })
+    .hiding(|answer, rights| {
+        for member in answer.groups.iter_mut().flat_map(|group| &mut group.members) {
+            member.subscribed_topic_names.retain(|topic| rights.show(Scope::Log, topic));
+            hide_topics(&mut member.assignment, rights);
+        }
+    })
+}
+
+pub(super) fn delete_groups(
+    judge: &Judge<'_>,
+    request: &mut DeleteGroupsRequest,
+) -> Sifted<DeleteGroupsResponse> {
+    Sifted::of(&mut request.groups_names, list!(DeleteGroupsResponse.results), |group| {
+        let (error_code, _) = judge.require(Manage, Scope::Group, group).err()?;
+        Some(DeletableGroupResult { group_id: group.clone(), error_code })
+    })
+}
+
+/// Topics are listed in the name of the client, so it finds offsets only in those that it may see.
+pub(super) fn share_offsets(
+    judge: &Judge<'_>,
+    request: &mut DescribeShareGroupOffsetsRequest,
+) -> Sifted<DescribeShareGroupOffsetsResponse> {
+    Sifted::of(&mut request.groups, list!(DescribeShareGroupOffsetsResponse.groups), |it| {
+        let (error_code, text) = judge.require(Read, Scope::Group, &it.group_id).err()?;
+        let (group_id, error_message) = (it.group_id.clone(), Some(text));
+        Some(ShareGroupOffsets { group_id, topics: Vec::new(), error_code, error_message })
+    })
+}
+
+pub(super) fn alter_share_offsets(
+    judge: &Judge<'_>,
+    request: &mut AlterShareGroupOffsetsRequest,
+) -> Sifted<AlterShareGroupOffsetsResponse> {
+    type Answer = AlterShareGroupOffsetsResponse;
+    if let Err((error_code, text)) = judge.require(Manage, Scope::Group, &request.group_id) {
+        return Sifted::nothing(Answer {
+            error_code,
+            error_message: Some(text),
+            ..Default::default()
+        });
+    }
+    Sifted::of(&mut request.topics, list!(AlterShareGroupOffsetsResponse.responses), |topic| {
+        let (code, _) = judge.require(Read, Scope::Log, &topic.topic_name).err()?;
+        let indexes = topic.partitions.iter().map(|it| it.partition_index);
+        let partitions = partitions!(AlteredSharePartition, indexes, code);
+        Some(AlteredShareTopic { topic_name: topic.topic_name.clone(), topic_id: 0, partitions })
+    })
+}
+
+pub(super) fn delete_share_offsets(
+    judge: &Judge<'_>,
+    request: &mut DeleteShareGroupOffsetsRequest,
+) -> Sifted<DeleteShareGroupOffsetsResponse> {
+    type Answer = DeleteShareGroupOffsetsResponse;
+    if let Err((error_code, text)) = judge.require(Manage, Scope::Group, &request.group_id) {
+        return Sifted::nothing(Answer {
+            error_code,
+            error_message: Some(text),
+            ..Default::default()
+        });
+    }
+    Sifted::of(&mut request.topics, list!(DeleteShareGroupOffsetsResponse.responses), |topic| {
+        let (error_code, text) = judge.require(Read, Scope::Log, &topic.topic_name).err()?;
+        let (topic_name, error_message) = (topic.topic_name.clone(), Some(text));
+        Some(DeletedShareTopic { topic_name, topic_id: 0, error_code, error_message })
+    })
+}
+
+/// As in Kafka, either all partitions are added or none.
+pub(super) fn add_partitions(
+    judge: &Judge<'_>,
+    request: &mut AddPartitionsToTxnRequest,
+) -> Sifted<AddPartitionsToTxnResponse> {
+    let allowed = judge.require(Write, Scope::Transaction, &request.transactional_id);
+    let writes =
+        |topic: &str| allowed.clone().and_then(|()| judge.require(Write, Scope::Log, topic));
+    if allowed.is_ok() && request.topics.iter().all(|topic| writes(&topic.name).is_ok()) {
+        return Sifted::all();
+    }
+    let results = request.topics.drain(..).map(|topic| {
+        let code = writes(&topic.name).err().map_or(error::OPERATION_NOT_ATTEMPTED, |it| it.0);
+        let indexes = topic.partitions.into_iter();
+        let results = partitions!(AddPartitionsToTxnPartitionResult, indexes, code);
+        AddPartitionsToTxnTopicResult { name: topic.name, results }
+    });
+    Sifted::nothing(AddPartitionsToTxnResponse { throttle_time_ms: 0, results: results.collect() })
+}
+
+pub(super) fn write_markers(
+    judge: &Judge<'_>,
+    request: &mut WriteTxnMarkersRequest,
+) -> Sifted<WriteTxnMarkersResponse> {
+    Sifted::of(&mut request.markers, list!(WriteTxnMarkersResponse.markers), |marker| {
+        let (code, _) = judge.require(Manage, Scope::Server, "").err()?;
+        let topics = marker.topics.iter().map(|topic| {
+            let indexes = topic.partition_indexes.iter().copied();
+            let partitions = partitions!(WritableTxnMarkerPartitionResult, indexes, code);
+            WritableTxnMarkerTopicResult { name: topic.name.clone(), partitions }
+        });
+        Some(WritableTxnMarkerResult { producer_id: marker.producer_id, topics: topics.collect() })
+    })
+}
+
+pub(super) fn list_transactions(
+    _: &Judge<'_>,
+    _: &mut ListTransactionsRequest,
+) -> Sifted<ListTransactionsResponse> {
+    Sifted::all().hiding(|answer: &mut ListTransactionsResponse, rights| {
+        answer
+            .transaction_states
+            .retain(|it| rights.show(Scope::Transaction, &it.transactional_id));
+    })
+}
+
+pub(super) fn describe_transactions(
+    judge: &Judge<'_>,
+    request: &mut DescribeTransactionsRequest,
+) -> Sifted<DescribeTransactionsResponse> {
+    Sifted::of(
+        &mut request.transactional_ids,
+        list!(DescribeTransactionsResponse.transaction_states),
+        |id| {
+            let (error_code, _) = judge.sees(Scope::Transaction, id).err()?;
+            Some(DescribedTransaction {
+                error_code,
+                transactional_id: id.clone(),
+                ..Default::default()
+            })
+        },
+    )
+    .hiding(|answer, rights| {
+        for transaction in &mut answer.transaction_states {
+            transaction.topics.retain(|topic| rights.show(Scope::Log, &topic.name));
+        }
+    })
+}
+
+/// Whether the account may read or manage the settings of a resource. Any permission on a topic allows to read them.
+fn configures(judge: &Judge<'_>, permission: Permission, kind: i8, name: &str) -> Allowed {
+    match kind {
+        TOPIC if permission == Read => judge.sees(Scope::Log, name),
+        TOPIC => judge.require(permission, Scope::Log, name),
+        GROUP => judge.require(permission, Scope::Group, name),
+        _ => judge.require(permission, Scope::Server, ""),
+    }
+}
+
+pub(super) fn describe_configs(
+    judge: &Judge<'_>,
+    request: &mut DescribeConfigsRequest,
+) -> Sifted<DescribeConfigsResponse> {
+    Sifted::of(&mut request.resources, list!(DescribeConfigsResponse.results), |it| {
+        let (error_code, text) =
+            configures(judge, Read, it.resource_type, &it.resource_name).err()?;
+        Some(DescribeConfigsResult {
+            error_code,
+            error_message: Some(text),
+            resource_type: it.resource_type,
+            resource_name: it.resource_name.clone(),
+            configs: Vec::new(),
+        })
+    })
+}
+
+fn refuse_change(
+    judge: &Judge<'_>,
+    resource_type: i8,
+    name: &str,
+) -> Option<AlterConfigsResourceResponse> {
+    let (error_code, text) = configures(judge, Manage, resource_type, name).err()?;
+    let (error_message, resource_name) = (Some(text), name.to_owned());
+    Some(AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name })
+}
+
+pub(super) fn replace_configs(
+    judge: &Judge<'_>,
+    request: &mut AlterConfigsRequest,
+) -> Sifted<AlterConfigsResponse> {
+    Sifted::of(&mut request.resources, list!(AlterConfigsResponse.responses), |it| {
+        refuse_change(judge, it.resource_type, &it.resource_name)
+    })
+}
+
+pub(super) fn change_configs(
+    judge: &Judge<'_>,
+    request: &mut IncrementalAlterConfigsRequest,
+) -> Sifted<AlterConfigsResponse> {
+    Sifted::of(&mut request.resources, list!(AlterConfigsResponse.responses), |it| {
+        refuse_change(judge, it.resource_type, &it.resource_name)
+    })
+}
