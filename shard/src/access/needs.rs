@@ -3,6 +3,7 @@
 //! A refusal does not depend on what exists: a name is judged before it is looked up, and the id of a log that the account has no
 //! permission on is answered like one that was never issued.
 
+use pyralog_kafka::COORDINATOR_SESSIONS;
 use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
@@ -185,8 +186,11 @@ impl Limited<'_> {
         let mut decoder = Decoder::new();
         for batch in Items::new(payload).batches() {
             let batch = batch.map_err(invalid)?;
-            // An open transaction would hold all readers of the log back.
-            if batch.header().flags != pyralog_log::batch::Flags::default() {
+            // An open transaction would hold all readers of the log back, and a coordinator's session would fence it.
+            let header = batch.header();
+            if header.flags != pyralog_log::batch::Flags::default()
+                || header.session.is_some_and(|it| COORDINATOR_SESSIONS.contains(&it.id))
+            {
                 return self.rights.require(Admin, Scope::Server, "");
             }
             for record in decoder.rows(&batch).map_err(invalid)?.iter() {

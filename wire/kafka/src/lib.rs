@@ -38,3 +38,7 @@ pub use codec::{Malformed, Pieces};
 pub use coordinator::{Command, Context, Groups, SESSION_TIMEOUT, Ticket, Topics};
 pub use shares::Shares;
 pub use transactions::{GroupMember, MayCommit, TransactionStatus, Transactions};
+
+/// The sessions in which coordinators write to the log of positions. Who appends in one of them can fence its coordinator.
+pub const COORDINATOR_SESSIONS: [pyralog_formats::ids::SessionId; 2] =
+    [shares::COORDINATOR, transactions::kept::COORDINATOR];

@@ -49,7 +49,7 @@ use queue::{Holder, Lock, Queue, Room, offsets};
 use settings::{Begin, Settings};
 
 /// The session by which the log of positions knows the coordinator of share groups.
-const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYSHRCOO"));
+pub(crate) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYSHRCOO"));
 
 /// The queues of a cluster's share groups, on the core that owns the log of positions.
 pub struct Shares {

@@ -11,7 +11,7 @@
 //! of its own: the next one has a higher epoch, and the log takes nothing more from the one before.
 
 mod forgotten;
-mod kept;
+pub(crate) mod kept;
 mod positions;
 mod state;
 mod status;

@@ -7,7 +7,7 @@ use super::state::{Position, Transaction, decode, encode, id_of, key_of};
 use crate::journal::Kept;
 
 /// The session by which the log knows the coordinator of transactions.
-pub(super) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYTXNCOO"));
+pub(crate) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYTXNCOO"));
 
 impl Transactions {
     /// Writes down what is known of an id from now on, with positions that count from then on.
