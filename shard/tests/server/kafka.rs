@@ -1,5 +1,8 @@
 //! Clients of Kafka and our own on the same logs. Requests and answers are those of the crate `kafka-protocol`.
 
+mod accounts;
+mod permissions;
+
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
@@ -64,22 +67,27 @@ impl Client {
     }
 
     fn ask<Q: Request>(&mut self, request: &Q, version: i16) -> Q::Response {
+        self.try_ask(request, version).expect("the connection stays open")
+    }
+
+    /// `None` if the server closes the connection.
+    fn try_ask<Q: Request>(&mut self, request: &Q, version: i16) -> Option<Q::Response> {
         let mut header = RequestHeader::default();
         (header.request_api_key, header.request_api_version) = (Q::KEY, version);
         header.correlation_id = 5;
         let mut bytes = BytesMut::new();
         header.encode(&mut bytes, Q::header_version(version)).unwrap();
         request.encode(&mut bytes, version).unwrap();
-        self.0.write_all(&u32::try_from(bytes.len()).unwrap().to_be_bytes()).unwrap();
-        self.0.write_all(&bytes).unwrap();
+        let len = u32::try_from(bytes.len()).unwrap().to_be_bytes();
+        self.0.write_all(&[&len[..], &bytes].concat()).ok()?;
         let mut len = [0; 4];
-        self.0.read_exact(&mut len).unwrap();
+        self.0.read_exact(&mut len).ok()?;
         let mut answer = vec![0; u32::from_be_bytes(len) as usize];
         self.0.read_exact(&mut answer).unwrap();
         let mut answer = Bytes::from(answer);
         let header = ResponseHeader::decode(&mut answer, Q::Response::header_version(version));
         assert_eq!(header.unwrap().correlation_id, 5);
-        Q::Response::decode(&mut answer, version).unwrap()
+        Some(Q::Response::decode(&mut answer, version).unwrap())
     }
 }
 
