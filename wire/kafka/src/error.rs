@@ -87,7 +87,10 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
         Some(ErrorCode::OffsetOutOfRange) => OFFSET_OUT_OF_RANGE,
         Some(ErrorCode::InvalidBatch | ErrorCode::DataDamaged) => CORRUPT_MESSAGE,
         Some(ErrorCode::UnknownLog | ErrorCode::UnknownPartition) => UNKNOWN_TOPIC_OR_PARTITION,
-        Some(ErrorCode::NotOwner | ErrorCode::ShuttingDown) => NOT_LEADER,
+        // A client whose login has ended tries again, loses its connection, and hears what is wrong when it logs in.
+        Some(ErrorCode::NotOwner | ErrorCode::ShuttingDown | ErrorCode::LoginRequired) => {
+            NOT_LEADER
+        }
         // Nothing was done, or a producer with a session sends it again without harm.
         Some(ErrorCode::Busy | ErrorCode::DeadlineExceeded) => REQUEST_TIMED_OUT,
         Some(ErrorCode::BatchTooLarge) => MESSAGE_TOO_LARGE,
@@ -100,8 +103,6 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
         Some(ErrorCode::UnknownSession) => UNKNOWN_PRODUCER,
         Some(ErrorCode::NoSpace | ErrorCode::StorageFailed) => STORAGE_ERROR,
         Some(ErrorCode::Denied) => TOPIC_AUTHORIZATION_FAILED,
-        // The client tries again, loses its connection, and hears what is wrong when it logs in.
-        Some(ErrorCode::LoginRequired) => NOT_LEADER,
         Some(ErrorCode::OverQuota) => POLICY_VIOLATION,
         _ => UNKNOWN,
     }

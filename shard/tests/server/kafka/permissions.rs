@@ -335,11 +335,11 @@ fn about_transactions() -> Vec<Case> {
         name: name("T"),
         partitions: partitions
     });
-    let marked = new!(write_txn_markers_request::WritableTxnMarkerTopic {
+    let topic = new!(write_txn_markers_request::WritableTxnMarkerTopic {
         name: name("T"),
         partition_indexes: vec![0]
     });
-    let marker = new!(write_txn_markers_request::WritableTxnMarker { topics: vec![marked] });
+    let marker = new!(write_txn_markers_request::WritableTxnMarker { topics: vec![topic] });
     vec![
         Case::new(4, new!(InitProducerIdRequest { transactional_id: None })),
         Case::new(4, init()).about("for transactions"),
@@ -475,7 +475,6 @@ fn every_request_takes_what_the_manual_says() {
     compare(&table);
 }
 
-#[expect(clippy::disallowed_methods, reason = "a test reads and writes its golden file")]
 fn compare(table: &str) {
     let page = std::fs::read_to_string(PAGE).unwrap();
     let start = page.find(HEAD).expect("the page has the table");

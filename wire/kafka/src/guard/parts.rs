@@ -158,7 +158,7 @@ pub(super) fn positions(
         OffsetFetchResponseTopic { name: topic.name, partitions }
     });
     let topics = topics.collect();
-    Sifted::nothing(OffsetFetchResponse { error_code, topics, ..Default::default() })
+    Sifted::nothing(OffsetFetchResponse { topics, error_code, ..Default::default() })
 }
 
 pub(super) fn delete_positions(
