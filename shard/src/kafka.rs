@@ -138,6 +138,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |peer| peer.to_string());
     let Ok(reached) = stream.local_addr() else { return }; // it has gone
     let visitor = Visitor::new("kafka", stream.peer_addr().ok());
+    crate::tls::identify(&stream, &visitor);
     let here = Here(Rc::clone(&shard), Some(Rc::clone(&visitor)));
     let broker = Broker::new(Rc::new(here), settings(&shard, reached, &peer));
     let (read, write) = stream.split();

@@ -205,7 +205,7 @@ fn replicas_fed_with_stored_commands_agree_with_a_model() {
                     known.1 = entry.config;
                 }
                 Ok(Applied::Deleted(entry)) => assert!(model.remove(&entry.name).is_some()),
-                Err(_) => {}
+                Ok(Applied::Account) | Err(_) => {}
             }
         }
         let sum: u64 = model.values().map(|(_, config)| u64::from(config.partitions)).sum();

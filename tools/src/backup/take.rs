@@ -450,8 +450,15 @@ mod tests {
         let now = make(&client);
         let copy = |log| {
             let name = "events".to_owned();
-            let target =
-                Target { log, name, partition: 0, low: 0, high: 1, is_copied_whole: false };
+            let target = Target {
+                log,
+                name,
+                partition: 0,
+                low: 0,
+                high: 1,
+                is_copied_whole: false,
+                is_encrypted: false,
+            };
             let output = Output::new(false, ColorWhen::Never);
             let progress = Progress::start(output, "backup", None, true);
             let mut tally = Tally { copied: Copied::default(), progress };

@@ -7,7 +7,7 @@ use pyralog_wire::LogConfig;
 use super::*;
 
 fn manifest() -> Manifest {
-    let command = Command::Create {
+    let command = catalog::Command::Create {
         name: "events".to_owned(),
         config: LogConfig::default(),
         created: Timestamp::new(1_700_000_000_000_000),

@@ -155,7 +155,7 @@ mod tests {
     fn a_host_of_which_one_address_is_silent_is_reached_at_the_other() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let host = Tokio { began: Instant::now() };
+            let host = Tokio { began: Instant::now(), security: Security::default() };
             // Its queue is full, so the kernel drops what asks for a connection, as a firewall does.
             let silent = tokio::net::TcpSocket::new_v4().unwrap();
             silent.bind("127.0.0.1:0".parse().unwrap()).unwrap();
