@@ -157,7 +157,11 @@ impl Grant {
             }
             None => self.pattern == name,
         };
-        self.is_everything() || (self.scope == scope && fits())
+        // The definitions of shared views are the records of this log.
+        let manages_views = (self.scope, scope, name)
+            == (Scope::Query, Scope::Log, name::VIEWS_LOG)
+            && self.permission >= Permission::Manage;
+        self.is_everything() || manages_views || (self.scope == scope && fits())
     }
 }
 
@@ -286,6 +290,13 @@ mod tests {
         }
         assert!(some.show(Scope::Log, name::VIEWS_LOG));
         assert!(!some.show(Scope::Log, name::AUDIT_LOG));
+    }
+
+    #[test]
+    fn managing_queries_includes_the_log_of_views_and_no_other() {
+        assert!(rights(&["manage:query"]).allow(Write, Scope::Log, name::VIEWS_LOG));
+        assert!(!rights(&["manage:query"]).show(Scope::Log, "a"));
+        assert!(!rights(&["read:query", "write:query"]).show(Scope::Log, name::VIEWS_LOG));
     }
 
     #[test]
