@@ -52,6 +52,9 @@ use missing::missing_field;
 /// The catalog of logs and of tables that statements make.
 pub(crate) const CATALOG: &str = "pyralog";
 
+/// Their schema.
+const SCHEMA: &str = "logs";
+
 /// Takes answers.
 pub trait Sink {
     /// An answer with these columns begins.
@@ -153,7 +156,7 @@ impl Session {
         let mut config = SessionConfig::new()
             .with_information_schema(true)
             .with_target_partitions(settings.threads)
-            .with_default_catalog_and_schema(CATALOG, "logs");
+            .with_default_catalog_and_schema(CATALOG, SCHEMA);
         let options = config.options_mut();
         options.sql_parser.enable_ident_normalization = false;
         options.sql_parser.collect_spans = true;

@@ -12,7 +12,7 @@ use datafusion::datasource::listing::{
 use datafusion::sql::parser::Statement;
 use pyralog_client::ClientError;
 
-use super::Session;
+use super::{CATALOG, SCHEMA, Session};
 use crate::copies;
 use crate::error::external;
 use crate::failure::{Failure, explain};
@@ -30,7 +30,9 @@ impl Session {
         let named = self.named(statement)?;
         let references: Vec<_> = named.iter().map(|(reference, _)| reference.clone()).collect();
         let (mut tables, made) = (Tables::new(), made(statement));
-        if lists_tables(statement, &references) {
+        // The context for clients of PostgreSQL has no such schema, and lists its tables itself.
+        let has_logs = self.context.catalog(CATALOG).is_some_and(|it| it.schema(SCHEMA).is_some());
+        if has_logs && lists_tables(statement, &references) {
             for name in self.tables().await? {
                 let table = Arc::new(EmptyTable::new(Arc::new(Schema::empty())));
                 tables.insert(TableReference::bare(name), Found::Binary(table));
