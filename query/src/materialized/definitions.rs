@@ -69,10 +69,11 @@ pub(crate) async fn read(client: &Client) -> Result<BTreeMap<String, Definition>
     while let Some(batch) = consumer.next().await? {
         for record in batch.records() {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            // It is part of the name of a folder too.
+            // The key and the name in the statement are parts of names of folders, and users may write any record here.
             let name = record.key.map(text).filter(|name| !name.contains('/'));
             let Some(name) = name else { continue };
-            match record.value.map(text).as_deref().and_then(Definition::of) {
+            let definition = record.value.map(text).as_deref().and_then(Definition::of);
+            match definition.filter(|definition| !definition.name.contains('/')) {
                 Some(definition) => definitions.insert(name, definition),
                 None => definitions.remove(&name),
             };
