@@ -1,5 +1,6 @@
 // The pages of the console and the keys that lead to them.
 
+import { get } from "./api.js";
 import { showLog } from "./log.js";
 import { showLogs } from "./logs.js";
 import { say } from "./page.js";
@@ -50,3 +51,4 @@ addEventListener("keydown", (event) => {
 
 addEventListener("hashchange", open);
 open();
+get("/whoami").then(({ account }) => document.getElementById("account")?.append(account), say);

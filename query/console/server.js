@@ -20,13 +20,15 @@ export function showServer(page, signal) {
     table(["Core", "Partitions", "Connections", "Requests", "New records", "New bytes", "Read", "Memory", "Append, 99th percentile"], cores));
 
   repeat(2000, signal, async () => {
-    const known = (await get("/groups", { signal })).groups.map((/** @type {any} */ group) => {
+    // An account may see the server and not the groups.
+    const found = await get("/groups", { signal }).catch((error) => ({ groups: [], problem: error.message }));
+    const known = found.groups.map((/** @type {any} */ group) => {
       const behind = group.behind === null ? "The log was replaced." : count(group.behind);
       const committed = group.committed_ms === null ? "" : new Date(group.committed_ms).toLocaleString();
       const cells = [group.group, group.log, behind, committed, group.reader ?? ""];
       return element("tr", {}, ...cells.map((cell) => element("td", {}, cell)));
     });
-    groups.replaceChildren(...(known.length ? known : [element("tr", {}, element("td", { colspan: 5, class: "quiet" }, "No group reads a log."))]));
+    groups.replaceChildren(...(known.length ? known : [element("tr", {}, element("td", { colspan: 5, class: "quiet" }, found.problem ?? "No group reads a log."))]));
   });
 
   /** @type {any} */

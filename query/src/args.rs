@@ -8,6 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
+use pyralog_client::{ClientError, Security, Tls};
+use pyralog_http::tls::{Certificates, TlsConfig};
 use pyralog_query::limits::{MEMORY_DEFAULT, MEMORY_MIN, QUERIES_DEFAULT, SERVER_TIMEOUT_DEFAULT};
 use pyralog_query::output::Format;
 use pyralog_query::{Failure, ServerSettings, Settings};
@@ -88,7 +90,13 @@ pub(crate) struct ServerArgs {
     /// Answer psql and drivers of PostgreSQL there too, with --serve: 127.0.0.1:5433
     #[arg(long, value_name = "HOST:PORT", requires = "serve")]
     postgres: Option<SocketAddr>,
-    /// Listen where other machines get in: each of them can then read and write all logs
+    /// PEM file with the certificate for --serve [default: setting tls.certificate, or that of `pyralog tls init`]
+    #[arg(long, value_name = "FILE", requires_all = ["serve", "tls_key"])]
+    tls_certificate: Option<String>,
+    /// PEM file with its private key [default: setting tls.key]
+    #[arg(long, value_name = "FILE", requires = "tls_certificate")]
+    tls_key: Option<String>,
+    /// Answer other machines without TLS, and everybody while there are no accounts
     #[arg(long, requires = "serve")]
     insecure: bool,
     /// Most bytes of an answer with --serve; 0 = no limit [default: setting query.max_bytes]
@@ -174,6 +182,7 @@ impl Args {
             setting(self.max_rows.as_ref(), "query.max_rows").as_ref().map(number).transpose()?;
         Ok(Settings {
             servers,
+            security: security()?,
             timeout: timeout.unwrap_or(SERVER_TIMEOUT_DEFAULT),
             memory: memory.unwrap_or(MEMORY_DEFAULT),
             time: time.filter(|time| !time.is_zero()),
@@ -200,6 +209,8 @@ impl ServerArgs {
             listen: self.listen,
             postgres: self.postgres,
             insecure: self.insecure,
+            certificates: self.certificates()?,
+            trust: encrypting(trusted()?),
             names: setting(None, "server.advertised").into_iter().map(|(_, name)| name).collect(),
             queries: queries
                 .and_then(|queries| usize::try_from(queries).ok())
@@ -208,6 +219,67 @@ impl ServerArgs {
             bytes: bytes.filter(|bytes| *bytes > 0).map(|bytes| bytes as u64),
         })
     }
+
+    /// The certificate that is named, or else that of `pyralog tls init` in the data directory.
+    fn certificates(&self) -> Result<Certificates, Failure> {
+        let path = |flag, key| {
+            setting(flag, key).filter(|(_, path)| !path.is_empty()).map(|it| PathBuf::from(it.1))
+        };
+        let config = TlsConfig {
+            certificate: path(self.tls_certificate.as_ref(), "tls.certificate"),
+            key: path(self.tls_key.as_ref(), "tls.key"),
+            client_ca: None,
+        };
+        match Certificates::watch(&config, path(None, "server.data_dir").as_deref()) {
+            // The log server's files may belong to another user, and this machine needs no TLS.
+            Err(error) if self.tls_certificate.is_none() => {
+                eprintln!("warning: TLS is off: {error}");
+                Ok(Certificates::default())
+            }
+            watched => watched.map_err(|error| Failure::usage(error.to_string())),
+        }
+    }
+}
+
+/// How the program logs in, by the variables that `pyralog sql` passes on.
+fn security() -> Result<Security, Failure> {
+    let tls = match (
+        variable("PYRALOG_CLIENT_CERTIFICATE"),
+        variable("PYRALOG_CLIENT_KEY"),
+        trusted()?,
+    ) {
+        (Some(certificate), Some(key), Some(tls)) => {
+            Some(tls.with_certificate(certificate, key).map_err(|error| unusable(&error))?)
+        }
+        (None, None, tls) => tls,
+        _ => return Err(Failure::usage("set both client.certificate and client.key, or neither")),
+    };
+    let security = encrypting(tls);
+    match (variable("PYRALOG_USER"), variable("PYRALOG_PASSWORD")) {
+        (Some(user), Some(password)) => Ok(security.with_password(&user, &password)),
+        (Some(_), None) => Err(Failure::usage("PYRALOG_USER is set, and PYRALOG_PASSWORD is not")),
+        (None, _) => Ok(security),
+    }
+}
+
+/// Which authorities the program trusts, if it uses TLS. This does not say who it is itself.
+fn trusted() -> Result<Option<Tls>, Failure> {
+    let is_on = variable("PYRALOG_CLIENT_TLS").is_some_and(|value| value == "true")
+        || variable("PYRALOG_CLIENT_CERTIFICATE").is_some();
+    let tls = variable("PYRALOG_CLIENT_CA").map(Tls::trusting);
+    tls.or_else(|| is_on.then(Tls::trusting_system)).transpose().map_err(|error| unusable(&error))
+}
+
+fn encrypting(tls: Option<Tls>) -> Security {
+    tls.into_iter().fold(Security::default(), Security::with_tls)
+}
+
+fn unusable(error: &ClientError) -> Failure {
+    Failure::usage(error.to_string())
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// A setting by its name: from the flag, or the variable that `pyralog sql` passes on.

@@ -1,4 +1,4 @@
-//! Between queries and Tokio: threads, time, signals. Only this module and the server name it.
+//! Between queries and Tokio: threads, time, signals. Only this module, the server and its logins name it.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
-use pyralog_client::{Client, ClientConfig, ClientError};
+use pyralog_client::{Client, ClientConfig, ClientError, Security};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -161,7 +161,10 @@ pub(crate) async fn pause() {
 }
 
 /// Connects to a server. One that does not listen yet is waited for, so that a script can start it in the line before.
-pub(crate) async fn connect(settings: &Settings) -> Result<Client, ClientError> {
+pub(crate) async fn connect(
+    settings: &Settings,
+    security: &Security,
+) -> Result<Client, ClientError> {
     let config = ClientConfig {
         name: concat!("pyralog-query/", env!("CARGO_PKG_VERSION")).to_owned(),
         connect_timeout: settings.timeout,
@@ -170,7 +173,8 @@ pub(crate) async fn connect(settings: &Settings) -> Result<Client, ClientError> 
     };
     let end = Instant::now() + settings.timeout;
     loop {
-        let error = match Client::connect(settings.servers.clone(), config.clone()).await {
+        let servers = settings.servers.clone();
+        let error = match Client::connect_with(servers, config.clone(), security.clone()).await {
             Ok(client) => return Ok(client),
             Err(error) => error,
         };

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use datafusion::common::{Column, DataFusionError, Diagnostic, SchemaError};
 use datafusion::sql::sqlparser::parser::ParserError;
-use pyralog_client::ClientError;
+use pyralog_client::{ClientError, ErrorCode, ErrorReply};
 use serde_json::{Value, json};
 
 use crate::error::{Misfit, cause};
@@ -60,13 +60,15 @@ pub struct Failure {
     message: String,
     place: Option<Place>,
     hint: Option<String>,
+    /// Why the log server has refused, if it has.
+    code: Option<ErrorCode>,
 }
 
 impl Failure {
     /// A failure with a message in one line, without a full stop.
     #[must_use]
     pub fn new(status: Status, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), place: None, hint: None }
+        Self { status, message: message.into(), place: None, hint: None, code: None }
     }
 
     /// A mistake in what was asked.
@@ -95,6 +97,22 @@ impl Failure {
     /// Where the SQL is wrong, if it is known.
     pub(crate) fn place(&self) -> Option<Place> {
         self.place
+    }
+
+    /// Why the log server has refused, if it has.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        self.code
+    }
+
+    /// Whether there is no login, or it is wrong or has ended.
+    #[must_use]
+    pub fn needs_login(&self) -> bool {
+        matches!(self.code, Some(ErrorCode::LoginRequired | ErrorCode::LoginFailed))
+    }
+
+    /// Whether the caller may not do this: for lack of a login, a permission or TLS.
+    pub(crate) fn is_refusal(&self) -> bool {
+        self.needs_login() || matches!(self.code, Some(ErrorCode::Denied | ErrorCode::TlsRequired))
     }
 
     /// The exit code.
@@ -126,6 +144,12 @@ impl Failure {
         let left = text.chars().count().saturating_sub(column - 1);
         write!(marked, "{}", "^".repeat(length.clamp(1, left.max(1)))).expect("it is a String");
         Some(marked)
+    }
+}
+
+impl From<ErrorReply> for Failure {
+    fn from(reply: ErrorReply) -> Self {
+        explain_client(&ClientError::Server(reply))
     }
 }
 
@@ -239,8 +263,11 @@ fn explain_parser(error: &ParserError) -> Failure {
 
 fn explain_client(error: &ClientError) -> Failure {
     let status = if error.is_unavailable() { Status::Unavailable } else { Status::Failure };
-    let failure = Failure::new(status, error.to_string());
+    let failure = Failure { code: error.code(), ..Failure::new(status, error.to_string()) };
     match error {
+        ClientError::Server(reply) if failure.is_refusal() => {
+            failure.renamed(reply.message.clone())
+        }
         ClientError::Connect { .. } => failure.hint(
             "start a server with `pyralog serve`, or name another one with --server HOST:PORT",
         ),

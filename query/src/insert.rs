@@ -26,7 +26,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Insert as Parsed, SetExpr, Statement as SqlStatement, TableObject,
 };
-use pyralog_client::{Client, Producer, ProducerConfig, Record, Timestamp};
+use pyralog_client::{Client, Permission, Producer, ProducerConfig, Record, Timestamp};
 
 use crate::error::external;
 use crate::failure::{Failure, explain};
@@ -164,10 +164,9 @@ impl Session {
         insert: &Insert,
         sink: &mut impl Sink,
     ) -> Result<(), Failure> {
-        let log = self.open_log(&insert.log).await.map_err(|error| explain(&external(error)))?;
-        let Some(log) = log else {
-            let missing = format!("table '{}' not found", insert.log);
-            return Err(self.explain(&DataFusionError::Plan(missing)).await);
+        let Some(log) = self.open_log(&insert.log, Permission::Write).await? else {
+            self.require(Permission::Write, &insert.log).await?;
+            return Err(self.no_log(&insert.log).await);
         };
         let mut rows = Spool::new(self.disk());
         let mut tables = self.find_tables(&insert.query).await?;

@@ -34,6 +34,7 @@ mod gather;
 mod insert;
 mod json;
 mod log;
+mod logins;
 mod look;
 mod materialized;
 mod moment;

@@ -80,6 +80,36 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Pause after a connection that could not be accepted: others may close meanwhile.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Bytes of the head of an HTTP request, which is all that is read before its login. Other programs on `localhost` share its cookies.
+pub const REQUEST_HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// Bytes of a message before the login of a `PostgreSQL` client, as `PostgreSQL` has it.
+pub const STARTUP_BYTES_MAX: usize = 10_000;
+
+/// Bytes of a name and its password: the longest name of a token, and the longest password.
+pub const CREDENTIALS_BYTES_MAX: usize = 129 + 1024;
+
+/// Logins that a server keeps: one for each connection that it may have.
+pub const LOGINS_MAX: usize = CONNECTIONS_MAX;
+
+/// How long a login is kept without being used. A new one costs some milliseconds.
+pub const LOGIN_IDLE_MAX: Duration = Duration::from_mins(1);
+
+/// Passwords that are checked at once. Each check holds a connection to the log server, for half a second if the password is wrong.
+pub const LOGIN_CHECKS_MAX: usize = 32;
+
+/// Turns that addresses and names share, so that strangers cannot fill the memory.
+pub const LOGIN_TURNS: usize = 1024;
+
+/// Turns that one address can hold: a quarter of the checks.
+pub const LOGIN_TURNS_OF_ADDRESS: u8 = 8;
+
+/// How long a login waits for its turn, and then for its check: ten wrong passwords.
+pub const LOGIN_WAIT: Duration = Duration::from_secs(5);
+
+/// How often a running query or a subscription asks whether its account has lost a permission.
+pub const RIGHTS_PAUSE: Duration = Duration::from_secs(2);
+
 /// Bytes of a query over HTTP, with its arguments.
 pub const SQL_BYTES_MAX: usize = 1 << 20;
 

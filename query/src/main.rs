@@ -52,13 +52,15 @@ fn run(args: &Args) -> Result<(), (Failure, String)> {
 /// Serves queries and the console until Ctrl-C.
 fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
     let (server, bridge) = (args.http.settings()?, bridge(&settings)?);
+    let has_certificate = server.certificates.current().is_some();
     let listening = |Listening { console, postgres }: Listening| {
+        let scheme = if has_certificate && !console.ip().is_loopback() { "https" } else { "http" };
         if args.json {
-            let console = format!("http://{console}/");
+            let console = format!("{scheme}://{console}/");
             println!("{}", serde_json::json!({ "console": console, "postgres": postgres }));
             return;
         }
-        println!("listening console http://{console}/");
+        println!("listening console {scheme}://{console}/");
         if let Some(address) = postgres {
             println!("listening postgres {address}");
         }
@@ -115,12 +117,14 @@ fn statements(
 
 /// Prints a failure to standard error, as `pyralog` does.
 fn complain(args: &Args, failure: &Failure, sql: &str) {
+    let log_in = "`pyralog login USER` logs in, and so do PYRALOG_USER and PYRALOG_PASSWORD";
+    let hint = failure.advice().or(failure.needs_login().then_some(log_in));
     if args.json {
         let error = serde_json::json!({ "error": {
             "status": failure.status().word(),
             "exit_code": failure.status() as u8,
             "message": failure.message(),
-            "hint": failure.advice(),
+            "hint": hint,
         }});
         eprintln!("{error}");
         return;
@@ -132,7 +136,7 @@ fn complain(args: &Args, failure: &Failure, sql: &str) {
     for line in failure.marked(sql).iter().flat_map(|marked| marked.lines()) {
         eprintln!("  {}", plain(&line.replace('\t', " ")));
     }
-    if let Some(hint) = failure.advice() {
+    if let Some(hint) = hint {
         eprintln!("{}  {}", paint("36", "hint:"), plain(hint));
     }
 }

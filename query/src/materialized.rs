@@ -10,7 +10,7 @@ mod plan;
 mod states;
 mod stored;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     CreateView, Ident, ObjectName, ObjectType, Statement as SqlStatement,
 };
-use pyralog_client::{Client, ClientError, is_internal};
+use pyralog_client::{Client, ClientError, ErrorCode, is_internal};
 
 use crate::copies::clean_deleted;
 use crate::declared::{declared, expect};
@@ -91,12 +91,6 @@ impl Session {
         let name = prefix(self.client().await.map_err(refused)?) + &definition.name.to_lowercase();
         let folder = folder(self.settings()).map(|folder| folder.join(name));
         Ok(View { definition, goal, folder })
-    }
-
-    /// All materialized views, by their names in lower case.
-    pub(crate) async fn definitions(&mut self) -> Result<BTreeMap<String, Definition>, Failure> {
-        let client = self.client().await.map_err(refused)?;
-        definitions::read(client).await.map_err(refused)
     }
 
     /// The names of logs and views.
@@ -271,6 +265,8 @@ impl Session {
         match self.client().await.map_err(refused)?.metadata(name).await {
             Ok(_) => Err(Failure::usage(format!("there is a log `{name}` already"))),
             Err(ClientError::UnknownLog { .. }) => Ok(()),
+            // The account may not know. Those who do get the log, not the view.
+            Err(error) if error.code() == Some(ErrorCode::Denied) => Ok(()),
             Err(error) => Err(refused(error)),
         }
     }

@@ -7,9 +7,10 @@
 //! | `GET /logs`, `GET /logs/{log}` | what logs hold and how fast they grow, see [`overview`] |
 //! | `GET /groups` | what consumer groups have read |
 //! | `GET /status`, `DELETE /queries/{id}` | what the servers are busy with, and an end to it |
+//! | `GET /whoami` | the account of the caller, and its grants |
 //! | `GET /` and what lies beside it | the console, see [`page`] |
 //!
-//! The same queries can be sent in the [`PostgreSQL` protocol](postgres).
+//! The same queries can be sent in the [`PostgreSQL` protocol](postgres). Each request runs as its [`user`].
 //!
 //! Each query has a thread, so that planning and formatting never hold up other requests. Its answer goes through a channel with room
 //! for one part: a slow reader slows the query down, and one that has gone ends it.
@@ -21,6 +22,7 @@ mod postgres;
 mod queue;
 mod rpc;
 mod system;
+mod user;
 
 use std::future::pending;
 use std::io;
@@ -29,40 +31,50 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::StatusCode;
+use axum::middleware::map_response;
 use axum::routing::{delete, get, post};
-use futures_util::FutureExt as _;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use pyralog_client::Client;
+use pyralog_client::{ErrorCode, Permission, Scope, Security, VIEWS_LOG};
+use pyralog_http::tls::Certificates;
 use pyralog_http::{HttpConfig, Refusal};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use crate::bridge;
-use crate::error::external;
-use crate::failure::{Failure, Status, explain};
-use crate::limits::{ACCEPT_PAUSE, CONNECTIONS_MAX, REFRESH_PAUSE, SILENCE_MAX};
+use crate::failure::{Failure, Status};
+use crate::limits::{
+    ACCEPT_PAUSE, CONNECTIONS_MAX, REFRESH_PAUSE, REQUEST_HEAD_BYTES_MAX, SILENCE_MAX,
+};
+use crate::logins::Logins;
 use crate::recall::Recall;
 use crate::session::Session;
 use crate::settings::Settings;
 use queue::Queue;
-use system::System;
+pub(crate) use system::Catalog;
 
 /// Where the server listens unless it is told or the port is taken.
 const LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7490);
 
 /// What the server is told, beside the [`Settings`] of each query.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct ServerSettings {
     /// Address to listen on; port 0 takes any free one. `None` for the usual one, or any port if that is taken.
     pub listen: Option<SocketAddr>,
     /// Address for the `PostgreSQL` protocol, if it is wanted.
     pub postgres: Option<SocketAddr>,
-    /// Whether to listen where other machines get in, without accounts.
+    /// Whether other machines get in without TLS, and without accounts while there are none.
     pub insecure: bool,
+    /// The certificate of both listeners, if there is one.
+    pub certificates: Certificates,
+    /// How to trust the log server when a user logs in there. It must have no password and no client certificate.
+    pub trust: Security,
     /// Names that browsers know this machine by, beside `localhost`.
     pub names: Vec<String>,
     /// Queries at a time.
@@ -72,9 +84,9 @@ pub struct ServerSettings {
 }
 
 impl ServerSettings {
-    /// Whether other machines can reach an address, without permission.
+    /// Whether other machines can reach an address, and none of them could be answered.
     fn is_too_open(&self, address: SocketAddr) -> bool {
-        !self.insecure && !address.ip().is_loopback()
+        !self.insecure && !address.ip().is_loopback() && self.certificates.current().is_none()
     }
 
     /// Listens on an address.
@@ -83,8 +95,8 @@ impl ServerSettings {
     /// If it is taken, or open to other machines without permission.
     async fn bind(&self, address: SocketAddr) -> Result<(TcpListener, SocketAddr), Failure> {
         if self.is_too_open(address) {
-            let text = format!("other machines can reach {address}, and there are no accounts yet");
-            let hint = "--insecure lets each of them read and write all logs";
+            let text = format!("other machines can reach {address}, and there is no certificate");
+            let hint = "`pyralog tls init` makes one, or name yours with --tls-certificate and --tls-key; --insecure goes without";
             return Err(Failure::usage(text).hint(hint));
         }
         let bound = async {
@@ -104,27 +116,22 @@ struct Shared {
     settings: Settings,
     access: HttpConfig,
     bytes: Option<u64>,
-    client: OnceCell<Client>,
+    insecure: bool,
+    certificates: Certificates,
+    logins: Arc<Logins>,
     /// What queries have found out.
     recall: Recall,
     queue: Queue,
     /// Room for connections that [`rpc`] takes over.
     sockets: Arc<Semaphore>,
-    /// What clients of `PostgreSQL` want to know, if there may be some.
-    system: Option<Arc<System>>,
-}
-
-impl Shared {
-    /// The connection to the log server.
-    async fn client(&self) -> Result<&Client, Failure> {
-        let connected = self.client.get_or_try_init(|| bridge::connect(&self.settings)).await;
-        connected.map_err(|error| explain(&external(error)))
-    }
 }
 
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Self {
+        let refused = failure.code().map_or("", ErrorCode::name);
         let (status, code) = match failure.status() {
+            _ if failure.needs_login() => (StatusCode::UNAUTHORIZED, refused),
+            _ if failure.is_refusal() => (StatusCode::FORBIDDEN, refused),
             Status::Usage => (StatusCode::BAD_REQUEST, "InvalidQuery"),
             Status::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "Unavailable"),
             _ => (StatusCode::UNPROCESSABLE_ENTITY, "QueryFailed"),
@@ -171,16 +178,17 @@ pub async fn serve(
     };
     listening(Listening { console, postgres: postgres.as_ref().map(|(_, address)| *address) });
     let settings = Settings { files: false, ..settings };
-    let system = postgres.as_ref().map(|_| System::new(settings.clone()).map(Arc::new));
     let shared = Arc::new(Shared {
         recall: Recall::new(settings.cache.clone()),
+        logins: Logins::new(settings.clone(), server.trust)?,
         settings,
-        access: HttpConfig { address: console, names: server.names, insecure: server.insecure },
+        // It keeps foreign pages out. `User` judges other machines.
+        access: HttpConfig { address: console, names: server.names, insecure: true },
         bytes: server.bytes,
-        client: OnceCell::new(),
+        insecure: server.insecure,
+        certificates: server.certificates.clone(),
         queue: Queue::new(server.queries),
         sockets: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-        system: system.transpose()?,
     });
     let (refreshed, runtime) = (Arc::clone(&shared), Handle::current());
     tokio::task::spawn_blocking(move || runtime.block_on(refresh(&refreshed)));
@@ -189,29 +197,54 @@ pub async fn serve(
         tokio::spawn(accept(listener, move |stream| postgres::serve(stream, Arc::clone(&shared))));
     }
     let routes = routes(shared);
-    accept(listener, move |stream| {
-        let service = TowerToHyperService::new(routes.clone());
-        let mut connection = http1::Builder::new();
-        connection.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
-        let done = connection.serve_connection(TokioIo::new(stream), service).with_upgrades();
-        // A client that breaks off is its own affair.
-        done.map(drop)
-    })
-    .await;
+    accept(listener, move |stream| answer(stream, server.certificates.clone(), routes.clone()))
+        .await;
     Ok(())
+}
+
+/// Answers the HTTP requests of a connection.
+async fn answer(stream: TcpStream, certificates: Certificates, routes: Router) {
+    let Ok((stream, peer)) = certificates.accept(stream).await else { return };
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(peer.clone());
+        routes.call(request)
+    });
+    let mut connection = http1::Builder::new();
+    connection.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
+    connection.max_buf_size(REQUEST_HEAD_BYTES_MAX);
+    // A client that breaks off is its own affair.
+    connection.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok();
 }
 
 /// Keeps materialized views up to date, so that a query finds their states, and removes copies of what logs have lost.
 async fn refresh(shared: &Shared) {
+    let mut has_warned = false;
     loop {
-        let refreshed = async {
-            let client = shared.client().await?.clone();
-            let mut session = Session::over(client, shared.settings.clone(), &shared.recall)?;
-            session.clean_copies().await?;
-            session.refresh_all().await
-        };
-        // Without a server there is nothing to do; queries say so.
-        bridge::bounded(None, pending(), refreshed).await.ok();
+        shared.logins.close_idle();
+        let own = shared.logins.own().await.and_then(|(own, rights)| {
+            rights.require(Permission::Read, Scope::Log, VIEWS_LOG)?;
+            Ok(own.client.clone())
+        });
+        match own {
+            Ok(client) => {
+                let refreshed = async {
+                    let mut session =
+                        Session::over(client, shared.settings.clone(), &shared.recall)?;
+                    session.clean_copies().await?;
+                    session.refresh_all().await
+                };
+                // A query of the log or view says what is wrong with it.
+                bridge::bounded(None, pending(), refreshed).await.ok();
+                has_warned = false;
+            }
+            Err(failure) if failure.is_refusal() && !has_warned => {
+                let text = failure.message();
+                eprintln!("warning: this program's own account cannot look up views: {text}");
+                has_warned = true;
+            }
+            Err(_) => {} // Without a server there is nothing to do; queries say so.
+        }
         sleep(REFRESH_PAUSE).await;
     }
 }
@@ -225,9 +258,11 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/groups", get(overview::groups))
         .route("/status", get(overview::status))
         .route("/queries/{id}", delete(overview::stop))
+        .route("/whoami", get(overview::whoami))
         .route("/", get(page::index))
         .route("/console/{file}", get(page::file))
         .fallback(page::unknown)
+        .layer(map_response(user::challenge))
         .with_state(shared)
 }
 
@@ -261,6 +296,8 @@ mod tests {
             listen: None,
             postgres: None,
             insecure: false,
+            certificates: Certificates::default(),
+            trust: Security::default(),
             names: Vec::new(),
             queries: 1,
             bytes: None,

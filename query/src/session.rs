@@ -2,6 +2,7 @@
 
 mod finding;
 mod missing;
+mod rights;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use crate::found::{Found, Tables, is_in_order};
 use crate::insert::Insert;
 use crate::limits::{NAMES_MAX, RUNS_MAX};
 use crate::log::Log;
+use crate::logins::Logins;
 use crate::moment::{self, NameAfterLog};
 use crate::recall::Recall;
 use crate::scan::records_read;
@@ -94,6 +96,8 @@ pub struct Session {
     context: SessionContext,
     settings: Settings,
     client: Option<Client>,
+    /// Those of the query server, if the session is one of its users.
+    logins: Option<Arc<Logins>>,
     /// What the records of logs are like, as far as it is known.
     shapes: BTreeMap<String, Shape>,
     recall: Recall,
@@ -180,6 +184,7 @@ impl Session {
             context,
             settings,
             client: None,
+            logins: None,
             shapes: BTreeMap::new(),
             recall,
             views: Views::default(),
@@ -357,7 +362,7 @@ impl Session {
     /// The connection to a server, which is made once it is needed.
     pub(crate) async fn client(&mut self) -> Result<&Client, ClientError> {
         if self.client.is_none() {
-            self.client = Some(bridge::connect(&self.settings).await?);
+            self.client = Some(bridge::connect(&self.settings, &self.settings.security).await?);
         }
         Ok(self.client.as_ref().expect("it is connected"))
     }

@@ -3,11 +3,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pyralog_client::Security;
+
 /// Settings of a session. `pyralog sql` fills them from its own settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Settings {
     /// Where servers are, `host:port`; tried in this order.
     pub servers: Vec<String>,
+    /// How the program logs in there.
+    pub security: Security,
     /// How long a server is waited for, and each of its answers.
     pub timeout: Duration,
     /// Bytes of memory of a query. Sorts, groups and joins that need more go on in temporary files.

@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as SqlStatement;
 use pyralog_client::{
-    Client, ClientError, ConsumerConfig, LogConfig, ProducerConfig, Record, Stop, VIEWS_LOG,
+    Client, ClientError, ConsumerConfig, LogConfig, Permission, ProducerConfig, Record, Scope,
+    Stop, VIEWS_LOG,
 };
 
 use crate::declared;
+use crate::logins::rights;
 use crate::moment;
 use crate::session::parse;
 use crate::statement::dotted;
@@ -85,12 +87,15 @@ pub(crate) async fn read(client: &Client) -> Result<BTreeMap<String, Definition>
 /// Defines a view, or drops it if there is no statement. It is so for good when this resolves.
 ///
 /// # Errors
-/// What any call can meet.
+/// If the account lacks `manage:query`, or what any call can meet.
 pub(crate) async fn write(
     client: &Client,
     name: &str,
     statement: Option<&str>,
 ) -> Result<(), ClientError> {
+    // The log server would refuse too, but name the internal log.
+    let allowed = rights(client).await?.require(Permission::Manage, Scope::Query, "");
+    allowed.map_err(ClientError::Server)?;
     // The server knows how it is to be configured.
     client.create_or_open_log(VIEWS_LOG, LogConfig::default()).await?;
     let mut producer = client.producer(VIEWS_LOG, ProducerConfig::default()).await?;

@@ -4,13 +4,12 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes, to_bytes};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use futures_util::stream;
-use pyralog_client::Client;
 use pyralog_http::{Refusal, answer};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,17 +18,15 @@ use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 
-use super::Shared;
 use super::queue::{Place, Turn};
 use super::system::{System, leave_out_schema};
+use super::user::User;
 use crate::arguments::fill;
 use crate::bridge::bounded;
 use crate::failure::{Failure, Status};
 use crate::limits::{SILENCE_MAX, SQL_BYTES_MAX};
 use crate::output::{Format, Forms, Printer, description};
-use crate::recall::Recall;
-use crate::session::{Session, parse};
-use crate::settings::Settings;
+use crate::session::parse;
 
 /// The forms of an answer: name, content type, other names of that type.
 const FORMS: [(Format, &str, &str, &[&str]); 5] = [
@@ -189,15 +186,11 @@ fn form(
 /// Part of an answer, or why there is no more.
 pub(super) type Part = Result<Bytes, Failure>;
 
-pub(super) async fn ask(
-    State(shared): State<Arc<Shared>>,
-    request: Request,
-) -> Result<Response, Refusal> {
-    shared.access.check(request.headers())?;
+pub(super) async fn ask(user: User, request: Request) -> Result<Response, Refusal> {
     let (uri, headers) = (request.uri().clone(), request.headers().clone());
     let question = Question::read(request).await?;
     let (format, kind) = form(question.format.as_deref(), &uri, &headers)?;
-    let (mut answered, place) = begin(&shared, &question, Wanted::Answer(format)).await?;
+    let (mut answered, place) = begin(&user, &question, Wanted::Answer(format)).await?;
     let first = match answered.recv().await {
         Some(Err(failure)) => return Err(failure.into()),
         first => first,
@@ -227,14 +220,14 @@ pub(super) async fn ask(
 /// # Errors
 /// If it is none that this server answers, or cannot start.
 pub(super) async fn begin(
-    shared: &Shared,
+    user: &User,
     question: &Question,
     wanted: Wanted,
 ) -> Result<(mpsc::Receiver<Part>, Place), Failure> {
-    let system = shared.system.as_ref().filter(|_| !matches!(wanted, Wanted::Answer(_)));
-    let about_system = system.and_then(|system| system.statement(&question.sql));
+    let system = (!matches!(wanted, Wanted::Answer(_))).then(|| user.system()).transpose()?;
+    let about_system = system.as_ref().and_then(|system| system.statement(&question.sql));
     let (system, mut statement) = match about_system {
-        Some(statement) => (system.cloned(), statement),
+        Some(statement) => (system, statement),
         None => (None, question.statement()?),
     };
     if !matches!(wanted, Wanted::Answer(_)) {
@@ -243,11 +236,10 @@ pub(super) async fn begin(
     if !matches!(wanted, Wanted::Description(_)) {
         fill(&mut statement, &question.args)?;
     }
-    let client = shared.client().await?.clone();
-    let (place, turn) = shared.queue.enter(&question.sql, question.key).await?;
+    let (shared, account) = (&user.shared, &user.rights.account);
+    let (place, turn) = shared.queue.enter(account, &question.sql, question.key).await?;
     let (parts, answered) = mpsc::channel(1);
-    let (settings, recall) = (shared.settings.clone(), shared.recall.clone());
-    let run = Run { client, settings, recall, system, statement, wanted, turn };
+    let run = Run { user: user.clone(), system, statement, wanted, turn };
     let pipe = Pipe { parts, room: shared.bytes };
     let runtime = Handle::current();
     tokio::task::spawn_blocking(move || run.answer(pipe, &runtime));
@@ -256,9 +248,7 @@ pub(super) async fn begin(
 
 /// A query on its way to the thread that runs it.
 struct Run {
-    client: Client,
-    settings: Settings,
-    recall: Recall,
+    user: User,
     /// The tables of the system, if it is about them.
     system: Option<Arc<System>>,
     statement: Statement,
@@ -268,12 +258,12 @@ struct Run {
 
 impl Run {
     fn answer(self, mut pipe: Pipe, runtime: &Handle) {
-        let Self { client, settings, recall, system, statement, wanted, turn } = self;
-        let (time, rows) = (settings.time, settings.rows);
+        let Self { user, system, statement, wanted, turn } = self;
+        let (time, rows) = (user.shared.settings.time, user.shared.settings.rows);
         let query = async {
             let mut session = match system {
-                Some(system) => system.session((&client, &settings), &statement).await?,
-                None => Session::over(client, settings, &recall)?,
+                Some(system) => system.session(&user, &statement).await?,
+                None => user.session()?,
             };
             let (format, forms) = match wanted {
                 Wanted::Answer(format) => (format, Forms::default()),
@@ -288,7 +278,13 @@ impl Run {
             let mut printer = Printer::new(&mut pipe, format, None, rows).with_forms(forms);
             session.run(&statement, &mut printer).await
         };
-        if let Err(failure) = runtime.block_on(bounded(time, turn.stopped(), query)) {
+        let stopped = async {
+            tokio::select! {
+                failure = turn.stopped() => failure,
+                failure = user.revoked() => failure,
+            }
+        };
+        if let Err(failure) = runtime.block_on(bounded(time, stopped, query)) {
             // Without a reader there is nothing to say.
             pipe.parts.blocking_send(Err(failure)).ok();
         }

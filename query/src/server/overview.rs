@@ -1,20 +1,18 @@
 //! What logs hold, how fast they grow, and what the servers are busy with.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use axum::extract::{Path, Request, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::extract::{Path, Request};
+use axum::http::StatusCode;
 use axum::response::Response;
-use pyralog_client::{ClientError, CommittedPosition, StartFrom, Timestamp};
+use pyralog_client::{ClientError, CommittedPosition, Permission, Scope, StartFrom, Timestamp};
 use pyralog_http::moment::Moment;
 use pyralog_http::{Refusal, answer, json_line};
 use serde_json::{Value, json};
 
-use super::Shared;
+use super::user::User;
 use crate::error::external;
 use crate::failure::{Failure, explain};
-use crate::materialized::definitions;
 
 fn refused(error: ClientError) -> Failure {
     explain(&external(error))
@@ -25,16 +23,12 @@ fn document(value: &Value) -> Response {
 }
 
 /// `GET /logs`: all logs with their size and rates, by name, and the names of materialized views.
-pub(super) async fn logs(
-    State(shared): State<Arc<Shared>>,
-    request: Request,
-) -> Result<Response, Refusal> {
-    shared.access.check(request.headers())?;
-    Ok(document(&logs_json(&shared).await?))
+pub(super) async fn logs(user: User) -> Result<Response, Refusal> {
+    Ok(document(&logs_json(&user).await?))
 }
 
-pub(super) async fn logs_json(shared: &Shared) -> Result<Value, Failure> {
-    let client = shared.client().await?;
+pub(super) async fn logs_json(user: &User) -> Result<Value, Failure> {
+    let client = user.client();
     let logs = client.list_logs("").await.map_err(refused)?;
     let names: Vec<&str> = logs.iter().map(|log| log.name.as_str()).collect();
     let mut usages = BTreeMap::<_, [u64; 4]>::new();
@@ -57,19 +51,18 @@ pub(super) async fn logs_json(shared: &Shared) -> Result<Value, Failure> {
             "bytes_per_second": byte_rate,
         })
     });
-    let views = definitions::read(client).await.map_err(refused)?;
+    let views = user.session()?.definitions().await?;
     let views = views.into_values().map(|definition| definition.name);
     Ok(json!({ "logs": logs.collect::<Value>(), "views": views.collect::<Value>() }))
 }
 
 /// `GET /logs/{log}`: its partitions; with `?time=`, each also with the offset of its first record since then.
 pub(super) async fn log(
-    State(shared): State<Arc<Shared>>,
+    user: User,
     Path(name): Path<String>,
     request: Request,
 ) -> Result<Response, Refusal> {
-    shared.access.check(request.headers())?;
-    let client = shared.client().await?;
+    let client = user.client();
     let mut start = None;
     for (name, value) in form_urlencoded::parse(request.uri().query().unwrap_or("").as_bytes()) {
         let moment: Result<Moment, _> = value.parse();
@@ -108,14 +101,11 @@ pub(super) async fn log(
 }
 
 /// `GET /groups`: what consumer groups have read, and how many records they are behind.
-pub(super) async fn groups(
-    State(shared): State<Arc<Shared>>,
-    headers: HeaderMap,
-) -> Result<Response, Refusal> {
-    shared.access.check(&headers)?;
-    let client = shared.client().await?;
-    let mut groups = Vec::new();
-    for group in client.groups().await.map_err(refused)? {
+pub(super) async fn groups(user: User) -> Result<Response, Refusal> {
+    let client = user.client();
+    user.rights.require(Permission::Read, Scope::Group, "*").map_err(Failure::from)?;
+    let (all, mut groups) = (client.groups().await.map_err(refused)?, Vec::new());
+    for group in all.into_iter().filter(|group| user.rights.show(Scope::Log, &group.log)) {
         let log = client.describe_log(&group.log).await.ok().filter(|log| log.id == group.log_id);
         let behind = log.map(|log| {
             let left = log.partitions.iter().map(|partition| {
@@ -138,16 +128,12 @@ pub(super) async fn groups(
 }
 
 /// `GET /status`: the log server, its cores, and the queries here.
-pub(super) async fn status(
-    State(shared): State<Arc<Shared>>,
-    headers: HeaderMap,
-) -> Result<Response, Refusal> {
-    shared.access.check(&headers)?;
-    Ok(document(&status_json(&shared).await?))
+pub(super) async fn status(user: User) -> Result<Response, Refusal> {
+    Ok(document(&status_json(&user).await?))
 }
 
-pub(super) async fn status_json(shared: &Shared) -> Result<Value, Failure> {
-    let client = shared.client().await?;
+pub(super) async fn status_json(user: &User) -> Result<Value, Failure> {
+    let client = user.client();
     let stats = client.stats().await.map_err(refused)?;
     let health = client.health().await.map_err(refused)?;
     let cores = stats.shards.iter().map(|core| {
@@ -173,18 +159,19 @@ pub(super) async fn status_json(shared: &Shared) -> Result<Value, Failure> {
         "logs": stats.logs,
         "problems": health.problems,
         "cores": cores.collect::<Value>(),
-        "queries": shared.queue.list(),
+        "queries": user.shared.queue.list(&user.rights),
     }))
 }
 
+/// `GET /whoami`: the account of the caller, and its grants.
+pub(super) async fn whoami(user: User) -> Response {
+    let grants: Vec<_> = user.rights.grants.iter().map(ToString::to_string).collect();
+    document(&json!({ "account": user.rights.account, "grants": grants }))
+}
+
 /// `DELETE /queries/{id}`: ends a query.
-pub(super) async fn stop(
-    State(shared): State<Arc<Shared>>,
-    Path(id): Path<String>,
-    headers: HeaderMap,
-) -> Result<Response, Refusal> {
-    shared.access.check(&headers)?;
-    if id.parse().is_ok_and(|id| shared.queue.stop(id)) {
+pub(super) async fn stop(user: User, Path(id): Path<String>) -> Result<Response, Refusal> {
+    if id.parse().is_ok_and(|id| user.shared.queue.stop_for(&user.rights, id)) {
         return Ok(document(&json!({ "stopped": true })));
     }
     let text = format!("there is no query {id} any more; /status lists them");

@@ -1,9 +1,15 @@
 //! The console: files of this program, as they lie in `query/console`.
 
-use axum::extract::Path;
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use pyralog_http::{Refusal, answer};
+
+use super::Shared;
+use super::user::User;
 
 /// The page may load its own files and talk to this server, and to nothing else. No text of users can become a script.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -35,8 +41,15 @@ const FILES: &[(&str, &str, &str)] = files! {
     "sql.js": SCRIPT,
 };
 
-pub(super) async fn index() -> Result<Response, Refusal> {
-    file(Path("index.html".to_owned())).await
+/// The page makes the browser ask for a password. Links of other sites may lead to it, and it says itself if the log server is away.
+pub(super) async fn index(
+    State(shared): State<Arc<Shared>>,
+    request: Parts,
+) -> Result<Response, Refusal> {
+    match User::of(&shared, &request).await {
+        Err(failure) if failure.is_refusal() => Err(failure.into()),
+        _ => file(Path("index.html".to_owned())).await,
+    }
 }
 
 pub(super) async fn file(Path(name): Path<String>) -> Result<Response, Refusal> {

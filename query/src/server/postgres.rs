@@ -4,6 +4,7 @@
 //! transactions and their settings is answered and has no effect, because each query reads a snapshot of its own.
 
 mod fields;
+mod startup;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,8 +14,10 @@ use axum::body::Bytes;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+use pyralog_client::ErrorCode;
+use pyralog_http::tls::Stream;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -22,17 +25,13 @@ use tokio::time::timeout;
 use super::ask::{Part, Question, Wanted};
 use super::queue::Place;
 use super::system::SETTINGS;
+use super::user::User;
 use super::{Shared, ask};
 use crate::failure::{Failure, Status};
 use crate::limits::{PREPARED_MAX, SILENCE_MAX, SQL_BYTES_MAX};
 use crate::output::{Forms, message, string};
 use crate::session::parse;
 use fields::{Fields, argument};
-
-const VERSION: u32 = 3 << 16;
-const ENCRYPTION: [u32; 2] = [80_877_103, 80_877_104];
-/// The first number of a connection that ends the query of another one.
-const CANCEL: u32 = 80_877_102;
 
 /// A query with its arguments, and its answer once that has begun.
 struct Portal {
@@ -52,8 +51,8 @@ struct Prepared {
 }
 
 struct Connection {
-    stream: BufReader<TcpStream>,
-    shared: Arc<Shared>,
+    stream: BufReader<Box<dyn Stream>>,
+    user: User,
     /// What the client has to say to end its query from another connection.
     key: u64,
     /// Whether it has begun a transaction: until that ends, it goes on with the answers that it has begun to read.
@@ -85,23 +84,22 @@ impl From<Failure> for Stop {
 pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     let (statements, portals) = (BTreeMap::new(), BTreeMap::new());
     let Ok(key) = getrandom::u64() else { return };
+    let greeted = timeout(SILENCE_MAX, Box::pin(startup::greet(stream, &shared))).await;
+    let Ok(Ok(Some((stream, user)))) = greeted else { return };
     let stream = BufReader::new(stream);
     let mut connection =
-        Connection { stream, shared, key, is_in_transaction: false, statements, portals };
+        Connection { stream, user, key, is_in_transaction: false, statements, portals };
     // A client that breaks off is its own affair.
     connection.run().await.ok();
 }
 
 impl Connection {
     async fn run(&mut self) -> io::Result<()> {
-        let greeted = timeout(SILENCE_MAX, self.greet()).await?;
-        if !greeted? {
-            return Ok(());
-        }
+        self.welcome().await?;
         let mut has_failed = false;
         loop {
             let kind = self.stream.read_u8().await?;
-            let fields = Fields(self.body().await?);
+            let fields = Fields(body(&mut self.stream, SQL_BYTES_MAX).await?);
             // After an error in a series of messages, the rest of it is passed over.
             if has_failed && !matches!(kind, b'S' | b'X') {
                 continue;
@@ -115,8 +113,12 @@ impl Connection {
             has_failed = match done {
                 Ok(()) => false,
                 Err(Stop::Gone(error)) => return Err(error),
+                // A connection logs in only once, so a pool has to make a new one.
+                Err(Stop::Failed(failure)) if failure.needs_login() => {
+                    return self.send(|out| complain(out, "FATAL", &failure)).await;
+                }
                 Err(Stop::Failed(failure)) => {
-                    self.send(|out| complain(out, &failure)).await?;
+                    self.send(|out| complain(out, "ERROR", &failure)).await?;
                     kind != b'Q'
                 }
             };
@@ -130,56 +132,18 @@ impl Connection {
         }
     }
 
-    /// The body of a message, whose length comes first.
-    async fn body(&mut self) -> io::Result<Bytes> {
-        let length = self.stream.read_u32().await? as usize;
-        if !(4..=SQL_BYTES_MAX).contains(&length) {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        let mut body = vec![0; length - 4];
-        self.stream.read_exact(&mut body).await?;
-        Ok(body.into())
-    }
-
     async fn send(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
-        let mut out = Vec::new();
-        write(&mut out);
-        self.pass(&out).await
+        send(&mut self.stream, write).await
     }
 
-    /// Sends bytes to a client that takes them.
     async fn pass(&mut self, bytes: &[u8]) -> io::Result<()> {
-        for part in bytes.chunks(64 << 10) {
-            timeout(SILENCE_MAX, self.stream.write_all(part)).await??;
-        }
-        Ok(())
+        pass(&mut self.stream, bytes).await
     }
 
-    /// Agrees on the version; `false` if the client wants something else.
-    async fn greet(&mut self) -> io::Result<bool> {
-        let version = loop {
-            let mut fields = Fields(self.body().await?);
-            match fields.long() {
-                Ok(code) if ENCRYPTION.contains(&code) => self.pass(b"N").await?,
-                Ok(CANCEL) => {
-                    if let (Ok(process), Ok(secret)) = (fields.long(), fields.long()) {
-                        let key = u64::from(process) << 32 | u64::from(secret);
-                        self.shared.queue.stop_with(key);
-                    }
-                    return Ok(false);
-                }
-                Ok(version) if version >> 16 == VERSION >> 16 => break version,
-                _ => return Ok(false),
-            }
-        };
+    /// Says that the client is logged in.
+    async fn welcome(&mut self) -> io::Result<()> {
         let key = self.key.to_be_bytes();
         self.send(|out| {
-            if version != VERSION {
-                // The newest that is spoken here, and no options that are unknown.
-                message(out, b'v', |out| {
-                    out.extend([VERSION, 0].iter().flat_map(|field| field.to_be_bytes()));
-                });
-            }
             message(out, b'R', |out| out.extend_from_slice(&[0; 4]));
             for (name, value) in SETTINGS {
                 message(out, b'S', |out| {
@@ -190,8 +154,7 @@ impl Connection {
             message(out, b'K', |out| out.extend_from_slice(&key));
             message(out, b'Z', |out| out.push(b'I'));
         })
-        .await?;
-        Ok(true)
+        .await
     }
 
     /// Queries as text.
@@ -296,7 +259,7 @@ impl Connection {
         }
         let question = Question::new(sql, Vec::new()).with_key(self.key);
         let wanted = Wanted::Description(types);
-        let (mut parts, _place) = ask::begin(&self.shared, &question, wanted).await?;
+        let (mut parts, _place) = ask::begin(&self.user.again().await?, &question, wanted).await?;
         let description = self.next(&mut parts).await?.transpose()?.unwrap_or_default();
         // Arguments come in the types that it begins with.
         let mut fields = Fields(description.clone());
@@ -312,7 +275,8 @@ impl Connection {
             return Ok(());
         }
         let wanted = Wanted::Rows(portal.forms.clone());
-        let (mut parts, place) = ask::begin(&self.shared, &portal.question, wanted).await?;
+        let (mut parts, place) =
+            ask::begin(&self.user.again().await?, &portal.question, wanted).await?;
         let mut first = self.next(&mut parts).await?.transpose()?.unwrap_or_default();
         // A description comes first.
         let description = first.split_to(message_length(&first));
@@ -324,9 +288,9 @@ impl Connection {
     }
 
     /// The next part of an answer, unless the client goes meanwhile.
-    async fn next(&self, parts: &mut mpsc::Receiver<Part>) -> io::Result<Option<Part>> {
+    async fn next(&mut self, parts: &mut mpsc::Receiver<Part>) -> io::Result<Option<Part>> {
         let gone = async {
-            match self.stream.get_ref().peek(&mut [0]).await {
+            match self.stream.fill_buf().await.map(<[u8]>::len) {
                 Ok(0) => io::ErrorKind::UnexpectedEof.into(),
                 Ok(_) => std::future::pending().await, // More messages, which wait for this answer.
                 Err(error) => error,
@@ -374,6 +338,31 @@ impl Connection {
     }
 }
 
+/// The body of a message, whose length comes first.
+async fn body(stream: &mut impl Stream, bytes_max: usize) -> io::Result<Bytes> {
+    let length = stream.read_u32().await? as usize;
+    if !(4..=bytes_max).contains(&length) {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut body = vec![0; length - 4];
+    stream.read_exact(&mut body).await?;
+    Ok(body.into())
+}
+
+async fn send(stream: &mut impl Stream, write: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+    let mut out = Vec::new();
+    write(&mut out);
+    pass(stream, &out).await
+}
+
+/// Sends bytes to a client that takes them.
+async fn pass(stream: &mut impl Stream, bytes: &[u8]) -> io::Result<()> {
+    for part in bytes.chunks(64 << 10) {
+        timeout(SILENCE_MAX, stream.write_all(part)).await??;
+    }
+    timeout(SILENCE_MAX, stream.flush()).await?
+}
+
 /// Bytes of the message that a text begins with.
 fn message_length(text: &[u8]) -> usize {
     let length = text.get(1..5).and_then(|length| length.try_into().ok());
@@ -417,14 +406,17 @@ fn effect(sql: &str) -> Option<&'static str> {
 }
 
 /// Appends an error, with the code of its kind (appendix A of the `PostgreSQL` manual).
-fn complain(out: &mut Vec<u8>, failure: &Failure) {
+fn complain(out: &mut Vec<u8>, severity: &str, failure: &Failure) {
     let code = match failure.status() {
+        _ if failure.needs_login() => "28P01",
+        _ if failure.code() == Some(ErrorCode::TlsRequired) => "28000",
+        _ if failure.is_refusal() => "42501",
         Status::Usage => "42601",
         Status::Unavailable => "08006",
         Status::Interrupted => "57014",
         _ => "XX000",
     };
-    let fields = [(b'S', "ERROR"), (b'V', "ERROR"), (b'C', code), (b'M', failure.message())];
+    let fields = [(b'S', severity), (b'V', severity), (b'C', code), (b'M', failure.message())];
     message(out, b'E', |out| {
         for (kind, value) in fields.into_iter().chain(failure.advice().map(|hint| (b'H', hint))) {
             out.push(kind);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use pyralog_client::{Permission, Rights, Scope};
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::Instant;
@@ -20,12 +21,21 @@ type Entries = BTreeMap<u64, Entry>;
 /// What is known of a query.
 struct Entry {
     sql: String,
+    account: String,
     /// See [`stop_with`](Queue::stop_with).
     key: Option<u64>,
     asked: Instant,
     has_begun: bool,
     /// Ends the query with this failure; dropped, it ends the query too.
     stop: oneshot::Sender<Failure>,
+}
+
+impl Entry {
+    /// Whether an account may see and end it: the user's own tokens may, and admins of this server.
+    fn is_shown(&self, rights: &Rights) -> bool {
+        self.account.split('+').next() == rights.account.split('+').next()
+            || rights.allow(Permission::Admin, Scope::Query, "")
+    }
 }
 
 pub(super) struct Queue {
@@ -80,12 +90,13 @@ impl Queue {
     /// If too many wait already.
     pub(super) async fn enter(
         &self,
+        account: &str,
         sql: &str,
         key: Option<u64>,
     ) -> Result<(Place, Turn), Failure> {
         let (stop, stopped) = oneshot::channel();
-        let (sql, asked) = (sql.to_owned(), Instant::now());
-        let mut entry = Some(Entry { sql, key, asked, has_begun: false, stop });
+        let (sql, account, asked) = (sql.to_owned(), account.to_owned(), Instant::now());
+        let mut entry = Some(Entry { sql, account, key, asked, has_begun: false, stop });
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         self.entries.send_modify(|entries| {
             if entries.len() < self.running_max + WAITING_MAX {
@@ -108,8 +119,13 @@ impl Queue {
         Ok((place, Turn { _permit: permit, stopped }))
     }
 
-    /// Ends a query; `false` if there is none of this number.
-    pub(super) fn stop(&self, number: u64) -> bool {
+    /// Ends a query; `false` if there is none of this number that the account may see.
+    pub(super) fn stop_for(&self, rights: &Rights, number: u64) -> bool {
+        let is_shown = self.entries.borrow().get(&number).is_some_and(|it| it.is_shown(rights));
+        is_shown && self.stop(number)
+    }
+
+    fn stop(&self, number: u64) -> bool {
         let mut entry = None;
         self.entries.send_modify(|entries| entry = entries.remove(&number));
         let failure = Failure::new(Status::Interrupted, "the query was stopped");
@@ -125,12 +141,14 @@ impl Queue {
         number.map(|number| self.stop(number));
     }
 
-    /// The queries for people, oldest first.
-    pub(super) fn list(&self) -> Value {
+    /// The queries that an account may see, oldest first.
+    pub(super) fn list(&self, rights: &Rights) -> Value {
         let entries = self.entries.borrow();
-        let queries = entries.iter().map(|(number, entry)| {
+        let shown = entries.iter().filter(|(_, entry)| entry.is_shown(rights));
+        let queries = shown.map(|(number, entry)| {
             json!({
                 "id": number,
+                "account": entry.account,
                 "sql": entry.sql.chars().take(SHOWN_MAX).collect::<String>(),
                 "state": if entry.has_begun { "running" } else { "waiting" },
                 "ms": u64::try_from(entry.asked.elapsed().as_millis()).unwrap_or(u64::MAX),

@@ -8,10 +8,9 @@ mod records;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::State;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::join_all;
 use pyralog_http::Refusal;
@@ -25,7 +24,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::ask::{Question, Wanted, begin};
-use super::{Shared, overview};
+use super::overview;
+use super::user::User;
 use crate::failure::{Failure, Status};
 use crate::limits::{ANSWER_BYTES_MAX, PARTS_DEFAULT, REQUESTS_MAX, SILENCE_MAX, SQL_BYTES_MAX};
 use crate::output::Format;
@@ -44,9 +44,17 @@ struct Call {
 }
 
 /// What the requests of a connection share.
+#[derive(Clone)]
 struct Connection {
-    shared: Arc<Shared>,
-    producers: Producers,
+    user: User,
+    producers: Arc<Producers>,
+}
+
+impl Connection {
+    /// The same with the rights of now. Each request begins with this.
+    async fn again(&self) -> Result<Self, Failure> {
+        Ok(Self { user: self.user.again().await?, producers: Arc::clone(&self.producers) })
+    }
 }
 
 /// An answer in parts.
@@ -58,6 +66,16 @@ struct Flow<'a> {
 }
 
 impl Flow<'_> {
+    /// Carries out the request that it answers.
+    async fn run(&self, connection: &Connection, call: &Call) -> Result<(), Fault> {
+        let user = &connection.again().await?.user;
+        match &*call.method {
+            "query.stream" => rows(user, self, &call.params).await,
+            "subscribe.events" => records::subscribe(user, self, &call.params).await,
+            _ => records::measure(user, self, &call.params).await,
+        }
+    }
+
     /// Answers that parts will come, so many before their reader asks for more.
     async fn begin(&self, credit: Option<usize>, result: Value) {
         self.credit.add_permits(credit.unwrap_or(PARTS_DEFAULT).min(Semaphore::MAX_PERMITS));
@@ -120,34 +138,37 @@ impl From<Failure> for Fault {
         if let Some(place) = failure.place() {
             data["place"] = place.json();
         }
-        let code = if is_unavailable { -32019 } else { -32000 };
+        let code = match failure.status() {
+            _ if failure.needs_login() => -32001,
+            _ if failure.is_refusal() => -32002,
+            Status::Unavailable => -32019,
+            _ => -32000,
+        };
         Self { code, message: failure.message().to_owned(), data }
     }
 }
 
 /// Takes a connection over for requests.
 pub(super) async fn connect(
-    State(shared): State<Arc<Shared>>,
-    headers: HeaderMap,
+    user: User,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response, Refusal> {
-    shared.access.check(&headers)?;
     let upgrade = upgrade.map_err(|_| {
         let text = "this is the address of a WebSocket: ws://…/rpc";
         Refusal::new(StatusCode::UPGRADE_REQUIRED, "WebSocketExpected", text)
     })?;
-    let place = Arc::clone(&shared.sockets).try_acquire_owned();
+    let place = Arc::clone(&user.shared.sockets).try_acquire_owned();
     let place = place.map_err(|_| Refusal::busy("there are as many WebSockets as there may be"))?;
     let upgrade = upgrade.protocols(["jsonrpc"]).max_message_size(SQL_BYTES_MAX);
     Ok(upgrade.on_upgrade(async |socket| {
-        Peer::new(shared).serve(socket).await;
+        Peer::new(user).serve(socket).await;
         drop(place);
     }))
 }
 
 /// One connection.
 struct Peer {
-    connection: Arc<Connection>,
+    connection: Connection,
     says: mpsc::Sender<Message>,
     hears: mpsc::Receiver<Message>,
     tasks: JoinSet<()>,
@@ -157,10 +178,10 @@ struct Peer {
 }
 
 impl Peer {
-    fn new(shared: Arc<Shared>) -> Self {
+    fn new(user: User) -> Self {
         let (says, hears) = mpsc::channel(1);
         let (tasks, flows) = (JoinSet::new(), BTreeMap::new());
-        let connection = Arc::new(Connection { shared, producers: Producers::default() });
+        let connection = Connection { user, producers: Arc::default() };
         Self { connection, says, hears, tasks, flows, flows_begun: 0 }
     }
 
@@ -212,7 +233,7 @@ impl Peer {
             return Some(Fault::new(-32600, text).answer(&Value::Null));
         }
         let calls: Vec<_> = calls.into_iter().map(|call| read(call.get())).collect();
-        let (connection, says) = (Arc::clone(&self.connection), self.says.clone());
+        let (connection, says) = (self.connection.clone(), self.says.clone());
         self.tasks.spawn(async move {
             let answers = calls.into_iter().map(async |call| match call {
                 Ok(call) => answer(&connection, call).await,
@@ -241,7 +262,7 @@ impl Peer {
                 });
             }
             _ => {
-                let (connection, says) = (Arc::clone(&self.connection), self.says.clone());
+                let (connection, says) = (self.connection.clone(), self.says.clone());
                 self.tasks.spawn(async move {
                     if let Some(answer) = answer(&connection, call).await {
                         say(&says, answer).await;
@@ -282,16 +303,11 @@ impl Peer {
         self.flows_begun += 1;
         let (number, credit) = (self.flows_begun, Arc::new(Semaphore::new(0)));
         let (connection, says, parts) =
-            (Arc::clone(&self.connection), self.says.clone(), Arc::clone(&credit));
+            (self.connection.clone(), self.says.clone(), Arc::clone(&credit));
         let task = self.tasks.spawn(async move {
-            let id = call.id.unwrap_or_default();
+            let id = call.id.clone().unwrap_or_default();
             let flow = Flow { says: &says, id: &id, number, credit: &parts };
-            let done = match &*call.method {
-                "query.stream" => rows(&connection.shared, &flow, &call.params).await,
-                "subscribe.events" => records::subscribe(&connection, &flow, &call.params).await,
-                _ => records::measure(&connection, &flow, &call.params).await,
-            };
-            if let Err(fault) = done {
+            if let Err(fault) = flow.run(&connection, &call).await {
                 say(&says, fault.answer(&id)).await;
             }
         });
@@ -339,9 +355,10 @@ async fn result(
     connection: &Connection,
     Call { method, params, .. }: &Call,
 ) -> Result<String, Fault> {
-    let shared = &connection.shared;
+    let connection = &connection.again().await?;
+    let user = &connection.user;
     match &**method {
-        "query.execute" | "query" => whole(shared, &question(params)?.0).await,
+        "query.execute" | "query" => whole(user, &question(params)?.0).await,
         "prql.execute" => {
             #[derive(Deserialize)]
             #[serde(deny_unknown_fields)]
@@ -351,14 +368,14 @@ async fn result(
                 args: Vec<Value>,
             }
             let Pipeline { query, args } = parameters(params)?;
-            whole(shared, &Question::new(prql::compile(&query)?, args)).await
+            whole(user, &Question::new(prql::compile(&query)?, args)).await
         }
         "produce" => Ok(records::produce(connection, params).await?.to_string()),
         "produce.batch" => Ok(records::produce_batch(connection, params).await?.to_string()),
-        "consume" => records::consume(connection, params).await,
-        "log.create" => Ok(records::create(connection, params).await?.to_string()),
-        "log.list" => Ok(overview::logs_json(shared).await?.to_string()),
-        "status" => Ok(overview::status_json(shared).await?.to_string()),
+        "consume" => records::consume(user, params).await,
+        "log.create" => Ok(records::create(user, params).await?.to_string()),
+        "log.list" => Ok(overview::logs_json(user).await?.to_string()),
+        "status" => Ok(overview::status_json(user).await?.to_string()),
         "query.stream" | "stream.ack" | "stream.cancel" | "subscribe.events"
         | "subscribe.metrics" | "unsubscribe.events" => {
             Err(Fault::new(-32600, "a request about a stream stands alone, not in a list"))
@@ -388,8 +405,8 @@ fn question(params: &RawValue) -> Result<(Question, Option<usize>), Fault> {
 }
 
 /// The whole answer to a query.
-async fn whole(shared: &Arc<Shared>, question: &Question) -> Result<String, Fault> {
-    let (mut answered, _place) = begin(shared, question, Wanted::Answer(Format::Document)).await?;
+async fn whole(user: &User, question: &Question) -> Result<String, Fault> {
+    let (mut answered, _place) = begin(user, question, Wanted::Answer(Format::Document)).await?;
     let mut text = Vec::new();
     while let Some(part) = answered.recv().await {
         text.extend_from_slice(&part?);
@@ -404,9 +421,9 @@ async fn whole(shared: &Arc<Shared>, question: &Question) -> Result<String, Faul
 }
 
 /// Sends the answer to a query in parts: some rows each, which are objects.
-async fn rows(shared: &Arc<Shared>, flow: &Flow<'_>, params: &RawValue) -> Result<(), Fault> {
+async fn rows(user: &User, flow: &Flow<'_>, params: &RawValue) -> Result<(), Fault> {
     let (question, credit) = question(params)?;
-    let (mut answered, _place) = begin(shared, &question, Wanted::Answer(Format::Json)).await?;
+    let (mut answered, _place) = begin(user, &question, Wanted::Answer(Format::Json)).await?;
     flow.begin(credit, json!({ "streamId": flow.number })).await;
     let (mut rest, mut fault) = (Vec::new(), None);
     while let Some(part) = answered.recv().await {

@@ -26,13 +26,13 @@ use datafusion_pg_catalog::setup_pg_catalog;
 use datafusion_pg_catalog::sql::PostgresCompatibilityParser;
 use datafusion_pg_catalog::sql::rules::{SqlStatementRewriteRule as _, StripCallableQualifier};
 use futures_util::stream::{self, StreamExt as _};
-use pyralog_client::Client;
+use pyralog_client::Rights;
 use tokio::time::Instant;
 
+use super::user::User;
 use crate::bridge::Common;
 use crate::failure::{Failure, explain};
 use crate::limits::{COLUMNS_KEPT, REQUESTS_MAX};
-use crate::recall::Recall;
 use crate::session::{CATALOG, Session, parse};
 use crate::settings::Settings;
 use crate::statement::visit;
@@ -136,7 +136,27 @@ impl SchemaProvider for Tables {
     }
 }
 
-/// The tables of the system, for all clients: they have numbers that have to stay the same.
+/// The tables of the system for one login, and the rights that they were made for.
+#[derive(Default)]
+pub(crate) struct Catalog(Common<Option<(Rights, Arc<System>)>>);
+
+impl Catalog {
+    /// They are made anew when the rights have changed, so that they remember nothing that is forbidden now.
+    pub(super) fn system(
+        &self,
+        rights: &Rights,
+        settings: &Settings,
+    ) -> Result<Arc<System>, Failure> {
+        if let Some((_, system)) = self.0.read(|known| known.clone().filter(|it| it.0 == *rights)) {
+            return Ok(system);
+        }
+        let system = Arc::new(System::new(settings.clone())?);
+        self.0.change(|known| *known = Some((rights.clone(), Arc::clone(&system))));
+        Ok(system)
+    }
+}
+
+/// The tables of the system. They last longer than a statement, because their numbers have to stay the same.
 pub(super) struct System {
     context: SessionContext,
     parser: PostgresCompatibilityParser,
@@ -148,7 +168,7 @@ impl System {
     ///
     /// # Errors
     /// If there is no place for temporary files.
-    pub(super) fn new(settings: Settings) -> Result<Self, Failure> {
+    fn new(settings: Settings) -> Result<Self, Failure> {
         let context = Session::new(settings)?.into_context();
         let tables = Arc::new(Tables(Common::default()));
         let made = setup_pg_catalog(&context, CATALOG, EmptyContextProvider);
@@ -223,11 +243,10 @@ impl System {
     /// If the log server does not answer.
     pub(super) async fn session(
         &self,
-        (client, settings): (&Client, &Settings),
+        user: &User,
         statement: &Statement,
     ) -> Result<Session, Failure> {
-        let recall = Recall::new(settings.cache.clone());
-        let mut session = Session::over(client.clone(), settings.clone(), &recall)?;
+        let mut session = user.session()?;
         let names = session.tables().await?;
         let sql = statement.to_string().to_lowercase();
         let needs_columns = sql.contains("attribute") || sql.contains("columns");
@@ -240,7 +259,7 @@ impl System {
             let table = match known.get(&name).filter(is_fresh) {
                 Some(table) => table.clone(),
                 None if needs_columns => Table {
-                    schema: columns((client, settings), &name)
+                    schema: columns(user, &name)
                         .await
                         .unwrap_or_else(|_| Arc::new(Schema::empty())),
                     looked: Some(Instant::now()),
@@ -262,12 +281,8 @@ fn setting(name: &str) -> Option<&'static str> {
 }
 
 /// The columns of a table, as `SELECT *` shows them. Objects and lists are text.
-async fn columns(
-    (client, settings): (&Client, &Settings),
-    name: &str,
-) -> Result<SchemaRef, Failure> {
-    let recall = Recall::new(settings.cache.clone());
-    let mut session = Session::over(client.clone(), settings.clone(), &recall)?;
+async fn columns(user: &User, name: &str) -> Result<SchemaRef, Failure> {
+    let mut session = user.session()?;
     let sql = format!("SELECT * FROM {}", Ident::with_quote('"', name));
     let described = session.describe(&parse(&sql)?[0]).await?;
     let fields = described.schema.fields().iter().map(|field| {

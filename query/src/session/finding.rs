@@ -10,7 +10,7 @@ use datafusion::datasource::listing::{
     ListingTable, ListingTableConfig, ListingTableConfigExt as _, ListingTableUrl,
 };
 use datafusion::sql::parser::Statement;
-use pyralog_client::ClientError;
+use pyralog_client::Permission;
 
 use super::{CATALOG, SCHEMA, Session};
 use crate::copies;
@@ -18,7 +18,6 @@ use crate::error::external;
 use crate::failure::{Failure, explain};
 use crate::file::{Files, is_binary, is_file};
 use crate::found::{Found, Tables};
-use crate::log::Log;
 use crate::look::look;
 use crate::moment::{self, Moment};
 use crate::statement::{lists_tables, made};
@@ -90,28 +89,13 @@ impl Session {
         Ok(Found::Binary(Arc::new(ListingTable::try_new(config)?)))
     }
 
-    /// The log of this name, in any case if only one fits.
-    pub(crate) async fn open_log(&mut self, name: &str) -> Result<Option<Log>, ClientError> {
-        let client = self.client().await?.clone();
-        match Log::open(&client, name).await {
-            Err(ClientError::UnknownLog { .. } | ClientError::Name(_)) => {
-                let logs = client.list_logs("").await?;
-                let mut alike = logs.iter().filter(|log| log.name.eq_ignore_ascii_case(name));
-                let (Some(log), None) = (alike.next(), alike.next()) else { return Ok(None) };
-                Log::open(&client, &log.name).await.map(Some)
-            }
-            opened => opened.map(Some),
-        }
-    }
-
     /// A log, now or at a moment.
     pub(crate) async fn find_log(
         &mut self,
         name: &str,
         moment: Option<&str>,
     ) -> Result<Option<Found>, Failure> {
-        let log = self.open_log(name).await.map_err(|error| explain(&external(error)))?;
-        let Some(log) = log else { return Ok(None) };
+        let Some(log) = self.open_log(name, Permission::Read).await? else { return Ok(None) };
         let folder = copies::folder(&self.settings);
         let log = log.with_copies(folder.as_deref(), &self.recall.footers).await;
         let mut log = log.map_err(|error| explain(&external(error)))?;

@@ -1,6 +1,7 @@
 //! What a statement names and what is not there: searched, or explained.
 
 use datafusion::common::{Column, DataFusionError, Result, SchemaError};
+use pyralog_client::Permission;
 
 use super::Session;
 use crate::failure::{Failure, explain, listed, nearest};
@@ -47,19 +48,29 @@ impl Session {
         let missing = missing.strip_prefix("pyralog.").unwrap_or(missing);
         let missing = missing.strip_prefix("logs.").unwrap_or(missing);
         let missing = moment::split(missing).0.to_owned();
+        if self.client.is_some()
+            && let Err(refusal) = self.require(Permission::Read, &missing).await
+        {
+            return refusal.at(failure.place());
+        }
+        self.no_log(&missing).await.at(failure.place())
+    }
+
+    /// Says that there is no such log, and which ones are like it.
+    pub(crate) async fn no_log(&mut self, missing: &str) -> Failure {
         let tables = match self.client {
             Some(_) => self.tables().await.unwrap_or_default(),
             None => Vec::new(),
         };
         let names: Vec<&str> = tables.iter().map(String::as_str).collect();
-        let hint = match nearest(&missing, &names) {
+        let hint = match nearest(missing, &names) {
             Some(name) => format!("did you mean `{name}`?"),
             None if names.is_empty() => {
                 format!("there are no logs yet; `pyralog log create {missing}` makes one")
             }
             None => format!("there are {}", listed(&names)),
         };
-        failure.renamed(format!("there is no log `{missing}`")).hint(hint)
+        Failure::usage(format!("there is no log `{missing}`")).hint(hint)
     }
 }
 

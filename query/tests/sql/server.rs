@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pyralog_client::blocking::Client;
-use pyralog_client::{ClientConfig, LogConfig, ProducerConfig, Record, Timestamp};
+use pyralog_client::{ClientConfig, LogConfig, ProducerConfig, Record, Security, Timestamp};
 use pyralog_query::output::{Format, Printer};
 use pyralog_query::{Bridge, Failure, Session, Settings, parse};
 use pyralog_shard::{DataConfig, Server, ServerConfig};
@@ -85,6 +85,7 @@ impl Served {
     pub(crate) fn session_in(&self, cache: Option<PathBuf>) -> (Session, Settings) {
         let settings = Settings {
             servers: vec![self.address()],
+            security: Security::default(),
             timeout: Duration::from_secs(20),
             memory: 256 << 20,
             time: None,

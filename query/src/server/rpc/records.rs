@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt as _};
 use pyralog_client::{
     Client, ClientError, Consumer, ConsumerConfig, Delivery, ErrorCode, FetchedBatch, LogConfig,
-    PartitionId, Producer, ProducerConfig, Record, StartFrom, Stop, Timestamp,
+    PartitionId, Permission, Producer, ProducerConfig, Record, Scope, StartFrom, Stop, Timestamp,
 };
 use pyralog_http::json_record::{JsonValue, OutRecord, write_record};
 use pyralog_http::start::Start;
@@ -20,6 +20,7 @@ use super::{Connection, Fault, Flow, parameters};
 use crate::limits::{CONSUME_BYTES, METRICS_PAUSE_MIN, PRODUCERS_MAX, SILENCE_MAX};
 use crate::materialized::refused;
 use crate::server::overview::status_json;
+use crate::server::user::User;
 
 impl From<ClientError> for Fault {
     fn from(error: ClientError) -> Self {
@@ -60,16 +61,19 @@ impl Written {
     /// Hands it to the producer of its log.
     async fn send(
         &self,
-        client: &Client,
+        user: &User,
         producers: &mut BTreeMap<String, Producer>,
     ) -> Result<Delivery, ClientError> {
+        user.rights
+            .require(Permission::Write, Scope::Log, &self.log)
+            .map_err(ClientError::Server)?;
         if !producers.contains_key(&self.log) {
             if producers.len() >= PRODUCERS_MAX
                 && let Some((_, first)) = producers.pop_first()
             {
                 first.close().await.ok(); // Each record has its own outcome.
             }
-            let producer = client.producer(&self.log, ProducerConfig::default()).await?;
+            let producer = user.client().producer(&self.log, ProducerConfig::default()).await?;
             producers.insert(self.log.clone(), producer);
         }
         let text: Result<String, _> = serde_json::from_str(self.value.get());
@@ -92,13 +96,12 @@ impl Written {
 
 /// Appends records in their order, and tells of each where it is.
 async fn append(
-    Connection { shared, producers }: &Connection,
+    Connection { user, producers }: &Connection,
     records: &[Written],
 ) -> Result<Vec<Result<Value, Fault>>, Fault> {
-    let client = shared.client().await?;
     let mut sent = Vec::new();
     for record in records {
-        sent.push(record.send(client, &mut *producers.lock().await).await);
+        sent.push(record.send(user, &mut *producers.lock().await).await);
     }
     let mut places = Vec::new();
     for (record, sent) in records.iter().zip(sent) {
@@ -136,7 +139,7 @@ pub(super) async fn produce_batch(of: &Connection, params: &RawValue) -> Result<
 }
 
 /// `log.create`: makes a log.
-pub(super) async fn create(of: &Connection, params: &RawValue) -> Result<Value, Fault> {
+pub(super) async fn create(user: &User, params: &RawValue) -> Result<Value, Fault> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Create {
@@ -146,7 +149,7 @@ pub(super) async fn create(of: &Connection, params: &RawValue) -> Result<Value, 
     let Create { log, partitions } = parameters(params)?;
     let mut config = LogConfig::default();
     config.partitions = partitions.unwrap_or(config.partitions);
-    of.shared.client().await?.create_log(&log, config).await?;
+    user.client().create_log(&log, config).await?;
     Ok(json!({ "name": log }))
 }
 
@@ -244,12 +247,15 @@ struct Reading<'a> {
 impl<'a> Reading<'a> {
     /// Finds a place in all partitions of a log, or in the one that is asked for.
     async fn begin(
-        client: &'a Client,
+        user: &'a User,
         log: &'a str,
         only: Option<u32>,
         from: &Place,
     ) -> Result<Self, Fault> {
+        let client = user.client();
         let all = client.metadata(log).await?.config.partitions;
+        // The log server would refuse only the first fetch, when a subscription has begun already.
+        user.rights.require(Permission::Read, Scope::Log, log).map_err(ClientError::Server)?;
         let partitions = only.map_or(0..all, |only| only..only.saturating_add(1));
         let partitions: Vec<_> = partitions.map(PartitionId::new).collect();
         let next = from.starts(client, (log, &partitions)).await?;
@@ -275,7 +281,7 @@ impl<'a> Reading<'a> {
 }
 
 /// `consume`: reads records from a place on.
-pub(super) async fn consume(of: &Connection, params: &RawValue) -> Result<String, Fault> {
+pub(super) async fn consume(user: &User, params: &RawValue) -> Result<String, Fault> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct Consume {
@@ -291,8 +297,7 @@ pub(super) async fn consume(of: &Connection, params: &RawValue) -> Result<String
         Place::Words("earliest".to_owned())
     }
     let Consume { log, from, partition, max_records, wait_ms } = parameters(params)?;
-    let client = of.shared.client().await?;
-    let mut reading = Reading::begin(client, &log, partition, &from).await?;
+    let mut reading = Reading::begin(user, &log, partition, &from).await?;
     let (mut room, mut list) = (max_records.unwrap_or(usize::MAX), Vec::new());
     let mut old = reading.consumer(Stop::AtEnd).await?;
     while room > 0
@@ -315,7 +320,7 @@ pub(super) async fn consume(of: &Connection, params: &RawValue) -> Result<String
 
 /// `subscribe.events`: sends the records of logs as they come.
 pub(super) async fn subscribe(
-    of: &Connection,
+    user: &User,
     flow: &Flow<'_>,
     params: &RawValue,
 ) -> Result<(), Fault> {
@@ -331,9 +336,9 @@ pub(super) async fn subscribe(
         Place::Words("latest".to_owned())
     }
     let Subscribe { topics, from, credit } = parameters(params)?;
-    let (client, mut consumers) = (of.shared.client().await?, Vec::new());
+    let mut consumers = Vec::new();
     for topic in &topics {
-        let reading = Reading::begin(client, topic, None, &from).await?;
+        let reading = Reading::begin(user, topic, None, &from).await?;
         let consumer = reading.consumer(Stop::Never).await?;
         let batches = stream::unfold(consumer, async |mut consumer| {
             let batch = consumer.next().await.transpose()?;
@@ -343,27 +348,26 @@ pub(super) async fn subscribe(
     }
     flow.begin(credit, json!({ "subscriptionId": flow.number, "topics": topics })).await;
     let mut batches = stream::select_all(consumers);
-    while let Some((topic, batch)) = batches.next().await {
-        let batch = match batch {
-            Ok(batch) => batch,
-            Err(error) => return flow.end(Some(error.into())).await,
-        };
-        let (mut room, mut list) = (usize::MAX, Vec::new());
-        write(&batch, &mut room, &mut list);
-        let (number, topic, events) = (flow.number, json!(topic), listed(list));
-        let params =
-            format!("{{\"subscriptionId\":{number},\"topic\":{topic},\"events\":{events}}}");
-        flow.send("notification", &params).await;
-    }
-    flow.end(None).await
+    let sent = async {
+        while let Some((topic, batch)) = batches.next().await {
+            let (mut room, mut list) = (usize::MAX, Vec::new());
+            write(&batch?, &mut room, &mut list);
+            let (number, topic, events) = (flow.number, json!(topic), listed(list));
+            let params =
+                format!("{{\"subscriptionId\":{number},\"topic\":{topic},\"events\":{events}}}");
+            flow.send("notification", &params).await;
+        }
+        Ok::<_, Fault>(())
+    };
+    let fault = tokio::select! {
+        sent = sent => sent.err(),
+        failure = user.revoked() => Some(failure.into()),
+    };
+    flow.end(fault).await
 }
 
 /// `subscribe.metrics`: says from time to time what the servers are busy with.
-pub(super) async fn measure(
-    of: &Connection,
-    flow: &Flow<'_>,
-    params: &RawValue,
-) -> Result<(), Fault> {
+pub(super) async fn measure(user: &User, flow: &Flow<'_>, params: &RawValue) -> Result<(), Fault> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Measure {
@@ -376,9 +380,10 @@ pub(super) async fn measure(
     }
     let Measure { interval, credit } = parameters(params)?;
     let pause = Duration::from_millis(interval).clamp(METRICS_PAUSE_MIN, SILENCE_MAX);
+    user.rights.require(Permission::Read, Scope::Server, "").map_err(ClientError::Server)?;
     flow.begin(credit, json!({ "subscriptionId": flow.number })).await;
     loop {
-        match status_json(&of.shared).await {
+        match async { status_json(&user.again().await?).await }.await {
             Ok(status) => {
                 let params = json!({ "subscriptionId": flow.number, "status": status });
                 flow.send("metrics.update", &params.to_string()).await;

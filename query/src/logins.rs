@@ -1,0 +1,215 @@
+//! The query server's connections to the log server, one client for each name and password.
+//!
+//! A password is checked by logging in with it. The client is kept under a keyed hash of name and password, because HTTP sends them
+//! with every request. Rights are never kept: each use asks the log server again.
+//!
+//! The log server makes a wrong password slow. A kept client would answer the right one at once, and so tell it from the wrong ones
+//! without that pause. So looking a password up and checking it take the same *turn*, which depends on the caller's address and the
+//! name, and a check keeps its turn even if the caller leaves.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use pyralog_client::{Client, ClientError, ErrorCode, ErrorReply, Rights, Security};
+use tokio::sync::{Mutex, OnceCell, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use crate::bridge::{self, Common};
+use crate::failure::{Failure, Status};
+use crate::limits::{
+    CREDENTIALS_BYTES_MAX, LOGIN_CHECKS_MAX, LOGIN_IDLE_MAX, LOGIN_TURNS, LOGIN_TURNS_OF_ADDRESS,
+    LOGIN_WAIT, LOGINS_MAX,
+};
+use crate::materialized::refused;
+use crate::server::Catalog;
+use crate::settings::Settings;
+
+type Key = [u8; blake3::OUT_LEN];
+
+/// A name and its password.
+pub(crate) struct Credentials {
+    pub(crate) name: String,
+    pub(crate) password: String,
+}
+
+/// A client that has logged in.
+pub(crate) struct Login {
+    pub(crate) client: Client,
+    /// Empty if the log server had no accounts.
+    account: String,
+    pub(crate) catalog: Catalog,
+}
+
+/// The logins of a query server.
+pub(crate) struct Logins {
+    settings: Settings,
+    /// How to trust the log server. It has no password and no client certificate, which would count for every user.
+    trust: Security,
+    secret: Key,
+    /// With the time of their last use.
+    kept: Common<BTreeMap<Key, (Arc<Login>, Instant)>>,
+    stranger: OnceCell<Arc<Login>>,
+    turns: Vec<Arc<Mutex<()>>>,
+    checks: Semaphore,
+}
+
+/// What a client may do now. A server that knows no accounts allows everything.
+pub(crate) async fn rights(client: &Client) -> Result<Rights, ClientError> {
+    match client.rights().await {
+        Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Rights::of_everybody()),
+        rights => rights,
+    }
+}
+
+impl Login {
+    fn new(client: Client, account: String) -> Arc<Self> {
+        Arc::new(Self { client, account, catalog: Catalog::default() })
+    }
+
+    /// What it may do now.
+    ///
+    /// # Errors
+    /// If the login has ended, or the log server does not answer.
+    pub(crate) async fn rights(&self) -> Result<Rights, Failure> {
+        let rights = rights(&self.client).await.map_err(refused)?;
+        // The log server has got its first account or lost its last, so the connections of the client differ in who they are.
+        if rights.account != self.account {
+            let text = "the accounts have changed: log in again";
+            return Err(ErrorReply::new(ErrorCode::LoginRequired, text).into());
+        }
+        Ok(rights)
+    }
+}
+
+impl Logins {
+    /// # Errors
+    /// If the system has no random numbers.
+    pub(crate) fn new(settings: Settings, trust: Security) -> Result<Arc<Self>, Failure> {
+        let mut secret = Key::default();
+        getrandom::fill(&mut secret).map_err(|error| {
+            Failure::new(Status::Failure, format!("cannot get random numbers: {error}"))
+        })?;
+        Ok(Arc::new(Self {
+            settings,
+            trust,
+            secret,
+            kept: Common::default(),
+            stranger: OnceCell::new(),
+            turns: (0..LOGIN_TURNS).map(|_| Arc::default()).collect(),
+            checks: Semaphore::new(LOGIN_CHECKS_MAX),
+        }))
+    }
+
+    /// Logs in a caller at this address. Without credentials that succeeds only while the log server has no accounts.
+    ///
+    /// # Errors
+    /// If the log server refuses the login or does not answer, or if too many logins wait.
+    pub(crate) async fn of(
+        self: &Arc<Self>,
+        address: IpAddr,
+        credentials: Option<Credentials>,
+    ) -> Result<(Arc<Login>, Rights), Failure> {
+        let Some(Credentials { name, password }) = credentials else {
+            let connect = async || {
+                let client = bridge::connect(&self.settings, &self.trust).await;
+                client.map(|client| Login::new(client, String::new()))
+            };
+            let login = self.stranger.get_or_try_init(connect).await.map_err(refused)?;
+            return Ok((Arc::clone(login), login.rights().await?));
+        };
+        if name.len() + password.len() > CREDENTIALS_BYTES_MAX {
+            return Err(ErrorReply::from(ErrorCode::LoginFailed).into());
+        }
+        let share = self.hash(&[&name])[0] % LOGIN_TURNS_OF_ADDRESS;
+        let turn = self.hash(&[&address.to_string(), &share.to_string()]);
+        let security = self.trust.clone().with_password(&name, &password);
+        self.enter(self.hash(&[&name, &password]), turn, &security).await
+    }
+
+    /// Logs in as the query server's own account.
+    ///
+    /// # Errors
+    /// As [`Logins::of`].
+    pub(crate) async fn own(self: &Arc<Self>) -> Result<(Arc<Login>, Rights), Failure> {
+        let key = self.hash(&[]);
+        self.enter(key, key, &self.settings.security).await
+    }
+
+    /// Closes the clients that nobody has used for a while: they count against the quotas of their users.
+    pub(crate) fn close_idle(&self) {
+        self.kept.change(|kept| kept.retain(|_, (_, used)| used.elapsed() < LOGIN_IDLE_MAX));
+    }
+
+    async fn enter(
+        self: &Arc<Self>,
+        key: Key,
+        turn: Key,
+        security: &Security,
+    ) -> Result<(Arc<Login>, Rights), Failure> {
+        let mut login = self.find(key, turn, security).await?;
+        let mut rights = login.rights().await;
+        if rights.as_ref().is_err_and(Failure::needs_login) {
+            // The password may still be right: the account may be newer than the client.
+            self.kept.change(|kept| drop(kept.remove(&key)));
+            login = self.find(key, turn, security).await?;
+            rights = login.rights().await;
+        }
+        Ok((login, rights?))
+    }
+
+    /// The login that is kept under this key, or a new one.
+    async fn find(
+        self: &Arc<Self>,
+        key: Key,
+        turn: Key,
+        security: &Security,
+    ) -> Result<Arc<Login>, Failure> {
+        let turn = &self.turns[usize::from(u16::from_le_bytes([turn[0], turn[1]])) % LOGIN_TURNS];
+        let turn = timeout(LOGIN_WAIT, Arc::clone(turn).lock_owned()).await.map_err(|_| busy())?;
+        let mut found = None;
+        self.kept.change(|kept| {
+            if let Some((login, used)) = kept.get_mut(&key) {
+                (found, *used) = (Some(Arc::clone(login)), Instant::now());
+            }
+        });
+        if let Some(login) = found {
+            return Ok(login);
+        }
+        let (logins, security) = (Arc::clone(self), security.clone());
+        let checked = tokio::spawn(async move {
+            let _turn = turn;
+            logins.check(key, &security).await
+        });
+        checked.await.map_err(|error| Failure::new(Status::Failure, error.to_string()))?
+    }
+
+    /// Logs in, and keeps the client.
+    async fn check(&self, key: Key, security: &Security) -> Result<Arc<Login>, Failure> {
+        let _permit = timeout(LOGIN_WAIT, self.checks.acquire()).await.map_err(|_| busy())?;
+        let client = bridge::connect(&self.settings, security).await.map_err(refused)?;
+        let account = rights(&client).await.map_err(refused)?.account;
+        let login = Login::new(client, account);
+        self.kept.change(|kept| {
+            if kept.len() >= LOGINS_MAX
+                && let Some((&oldest, _)) = kept.iter().min_by_key(|(_, (_, used))| *used)
+            {
+                kept.remove(&oldest);
+            }
+            kept.insert(key, (Arc::clone(&login), Instant::now()));
+        });
+        Ok(login)
+    }
+
+    fn hash(&self, parts: &[&str]) -> Key {
+        let mut hasher = blake3::Hasher::new_keyed(&self.secret);
+        for part in parts {
+            hasher.update(&part.len().to_le_bytes()).update(part.as_bytes());
+        }
+        hasher.finalize().into()
+    }
+}
+
+fn busy() -> Failure {
+    Failure::new(Status::Unavailable, "many passwords wait to be checked: try again")
+}

@@ -1,0 +1,158 @@
+//! Who asks. A request gets a client of the log server only from its [`User`], so the log server judges all that it reads and writes.
+
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use pyralog_client::{Client, ErrorCode, ErrorReply, Grant, Permission, Rights, Scope};
+use pyralog_http::Refusal;
+use pyralog_http::tls::Peer;
+use tokio::time::sleep;
+
+use super::Shared;
+use super::system::System;
+use crate::failure::Failure;
+use crate::limits::RIGHTS_PAUSE;
+use crate::logins::{Credentials, Login};
+use crate::session::Session;
+
+/// Somebody who may use this server, with the rights of the moment when that was checked.
+#[derive(Clone)]
+pub(super) struct User {
+    pub(super) shared: Arc<Shared>,
+    pub(super) rights: Arc<Rights>,
+    login: Arc<Login>,
+    /// Whether it may stay while the log server has no accounts.
+    is_trusted: bool,
+}
+
+/// Whether the other end of a connection is on this machine.
+pub(super) fn is_local(peer: &Peer) -> bool {
+    peer.address.ip().to_canonical().is_loopback()
+}
+
+impl User {
+    /// Lets a peer in.
+    ///
+    /// # Errors
+    /// If it needs TLS, a login or `read:query`, or if the log server does not answer.
+    pub(super) async fn admit(
+        shared: &Arc<Shared>,
+        peer: &Peer,
+        credentials: Option<Credentials>,
+    ) -> Result<Self, Failure> {
+        let is_trusted = shared.insecure || is_local(peer);
+        if !is_trusted && !peer.is_encrypted {
+            let text = "this server requires TLS of other machines";
+            let failure = Failure::from(ErrorReply::new(ErrorCode::TlsRequired, text));
+            return Err(failure.hint("use https:// or sslmode=verify-full with the same port"));
+        }
+        let (login, rights) = shared.logins.of(peer.address.ip(), credentials).await?;
+        Self { shared: Arc::clone(shared), rights: Arc::new(rights), login, is_trusted }.checked()
+    }
+
+    /// Lets the sender of an HTTP request in, whatever page has sent it.
+    ///
+    /// # Errors
+    /// As [`User::admit`].
+    pub(super) async fn of(shared: &Arc<Shared>, request: &Parts) -> Result<Self, Failure> {
+        let peer = request.extensions.get().expect("the listener adds it to every request");
+        Self::admit(shared, peer, credentials(&request.headers)).await
+    }
+
+    /// The same user with the rights of now, for the next request on an open connection.
+    ///
+    /// # Errors
+    /// As [`User::admit`].
+    pub(super) async fn again(&self) -> Result<Self, Failure> {
+        Self { rights: Arc::new(self.login.rights().await?), ..self.clone() }.checked()
+    }
+
+    /// Resolves when the login has ended or has lost a permission. What runs for long has to end then: it may read copies, which
+    /// the log server does not see.
+    pub(super) async fn revoked(&self) -> Failure {
+        loop {
+            sleep(RIGHTS_PAUSE).await;
+            let now = match self.again().await {
+                Ok(now) => now.rights,
+                Err(failure) if failure.is_refusal() => return failure,
+                Err(_) => continue, // The log server may be back soon.
+            };
+            let is_lost = |had: &&Grant| !now.allow(had.permission, had.scope, &had.pattern);
+            if let Some(lost) = self.rights.grants.iter().find(is_lost) {
+                let text = format!("{} has lost {lost}: ask again", now.account);
+                return ErrorReply::new(ErrorCode::Denied, text).into();
+            }
+        }
+    }
+
+    /// The client that has logged in as this user.
+    pub(super) fn client(&self) -> &Client {
+        &self.login.client
+    }
+
+    /// A session over that client.
+    ///
+    /// # Errors
+    /// As [`Session::new`].
+    pub(super) fn session(&self) -> Result<Session, Failure> {
+        let Shared { settings, recall, logins, .. } = &*self.shared;
+        Ok(Session::over(self.client().clone(), settings.clone(), recall)?.served_by(logins))
+    }
+
+    /// The tables of the system as this user sees them.
+    ///
+    /// # Errors
+    /// As [`Session::new`].
+    pub(super) fn system(&self) -> Result<Arc<System>, Failure> {
+        self.login.catalog.system(&self.rights, &self.shared.settings)
+    }
+
+    fn checked(self) -> Result<Self, Failure> {
+        if self.rights.account.is_empty() && !self.is_trusted {
+            let text = "other machines get in only with an account, and the log server has none";
+            let failure = Failure::from(ErrorReply::new(ErrorCode::Denied, text));
+            return Err(failure.hint("`pyralog user add` makes one; --insecure lets everybody in"));
+        }
+        self.rights.require(Permission::Read, Scope::Query, "")?;
+        Ok(self)
+    }
+}
+
+impl FromRequestParts<Arc<Shared>> for User {
+    type Rejection = Refusal;
+
+    async fn from_request_parts(
+        request: &mut Parts,
+        shared: &Arc<Shared>,
+    ) -> Result<Self, Refusal> {
+        // A browser adds the password also to the requests of foreign pages.
+        shared.access.check(&request.headers)?;
+        Ok(Self::of(shared, request).await?)
+    }
+}
+
+/// Makes browsers ask for a password when an answer needs one.
+pub(super) async fn challenge(mut response: Response) -> Response {
+    if response.status() == StatusCode::UNAUTHORIZED {
+        let basic = HeaderValue::from_static("Basic realm=\"Pyralog\", charset=\"UTF-8\"");
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, basic);
+    }
+    response
+}
+
+/// The credentials in the header `Authorization`. One that cannot be read counts as none.
+fn credentials(headers: &HeaderMap) -> Option<Credentials> {
+    let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let (text, separator) = match &*scheme.to_ascii_lowercase() {
+        "basic" => (String::from_utf8(STANDARD.decode(value.trim()).ok()?).ok()?, ':'),
+        "bearer" => (value.trim().to_owned(), '~'),
+        _ => return None,
+    };
+    let (name, password) = text.split_once(separator)?;
+    Some(Credentials { name: name.to_owned(), password: password.to_owned() })
+}
