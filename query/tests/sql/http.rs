@@ -2,13 +2,14 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
+use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use serde_json::{Value, json};
 
 use crate::server::Served;
 
-const ENDLESS: &str =
+pub(crate) const ENDLESS: &str =
     "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000000) b";
 
 /// `pyralog sql --serve`, which ends with the test.
@@ -27,27 +28,39 @@ impl Drop for Program {
 
 /// An answer to a request.
 #[derive(Debug)]
-struct Answer {
-    status: u16,
-    head: String,
-    body: String,
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) head: String,
+    pub(crate) body: String,
 }
 
 impl Answer {
-    fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap()
     }
 }
 
 impl Program {
     pub(crate) fn start(served: &Served, arguments: &[&str]) -> Self {
+        Self::start_with(served, arguments, &[])
+    }
+
+    /// The same with these variables in its environment.
+    pub(crate) fn start_with(
+        served: &Served,
+        arguments: &[&str],
+        variables: &[(&str, PathBuf)],
+    ) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
-        command.args(["--serve", "--listen", "127.0.0.1:0", "--server", &served.address()]);
-        let mut child = command.args(arguments).env_clear().stdout(Stdio::piped()).spawn().unwrap();
+        command.args(["--serve", "--server", &served.address()]).args(arguments);
+        command.args((!arguments.contains(&"--listen")).then_some("--listen=127.0.0.1:0"));
+        command.env_clear().envs(variables.iter().cloned());
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         let mut output = BufReader::new(child.stdout.take().unwrap());
         output.read_line(&mut line).unwrap();
-        let address = line.strip_prefix("listening console http://").unwrap();
+        let address =
+            line.strip_prefix("listening console http").unwrap().split_once("://").unwrap().1;
         let address = address.trim_end().trim_end_matches('/').to_owned();
         Self { child, output, address }
     }
@@ -73,7 +86,7 @@ impl Program {
         stream
     }
 
-    fn ask(&self, request: &str, headers: &str, body: &str) -> Answer {
+    pub(crate) fn ask(&self, request: &str, headers: &str, body: &str) -> Answer {
         let mut bytes = Vec::new();
         self.send(request, headers, body).read_to_end(&mut bytes).unwrap();
         let text = String::from_utf8_lossy(&bytes);

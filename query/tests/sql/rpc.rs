@@ -1,26 +1,36 @@
 //! Queries over a WebSocket, with a client that is not ours.
 
 use serde_json::{Value, json};
+use tungstenite::client::IntoClientRequest as _;
 use tungstenite::{Message, WebSocket, client};
 
 use crate::http::Program;
 use crate::server::Served;
 
 /// A connection to the console's server.
-struct Rpc(WebSocket<std::net::TcpStream>);
+pub(crate) struct Rpc(WebSocket<std::net::TcpStream>);
 
 impl Rpc {
     fn connect(program: &Program) -> Self {
+        Self::connect_as(program, None).unwrap()
+    }
+
+    /// The same with a header `Authorization`; `None` if it is refused.
+    pub(crate) fn connect_as(program: &Program, authorization: Option<String>) -> Option<Self> {
         let address = program.address();
         let stream = std::net::TcpStream::connect(address).unwrap();
-        Self(client(format!("ws://{address}/rpc"), stream).unwrap().0)
+        let mut request = format!("ws://{address}/rpc").into_client_request().unwrap();
+        if let Some(value) = authorization {
+            request.headers_mut().insert("authorization", value.parse().unwrap());
+        }
+        Some(Self(client(request, stream).ok()?.0))
     }
 
     fn send(&mut self, message: &str) {
         self.0.send(Message::text(message)).unwrap();
     }
 
-    fn next(&mut self) -> Value {
+    pub(crate) fn next(&mut self) -> Value {
         loop {
             if let Message::Text(text) = self.0.read().unwrap() {
                 return serde_json::from_str(&text).unwrap();
@@ -28,7 +38,7 @@ impl Rpc {
         }
     }
 
-    fn ask(&mut self, method: &str, params: &Value) -> Value {
+    pub(crate) fn ask(&mut self, method: &str, params: &Value) -> Value {
         self.send(
             &json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params }).to_string(),
         );
