@@ -244,8 +244,8 @@ impl ServerArgs {
 /// How the program logs in, by the variables that `pyralog sql` passes on.
 fn security() -> Result<Security, Failure> {
     let tls = match (
-        variable("PYRALOG_CLIENT_CERTIFICATE"),
-        variable("PYRALOG_CLIENT_KEY"),
+        variable("PYRALOG__CLIENT__CERTIFICATE"),
+        variable("PYRALOG__CLIENT__KEY"),
         trusted()?,
     ) {
         (Some(certificate), Some(key), Some(tls)) => {
@@ -264,9 +264,9 @@ fn security() -> Result<Security, Failure> {
 
 /// Which authorities the program trusts, if it uses TLS. This does not say who it is itself.
 fn trusted() -> Result<Option<Tls>, Failure> {
-    let is_on = variable("PYRALOG_CLIENT_TLS").is_some_and(|value| value == "true")
-        || variable("PYRALOG_CLIENT_CERTIFICATE").is_some();
-    let tls = variable("PYRALOG_CLIENT_CA").map(Tls::trusting);
+    let is_on = variable("PYRALOG__CLIENT__TLS").is_some_and(|value| value == "true")
+        || variable("PYRALOG__CLIENT__CERTIFICATE").is_some();
+    let tls = variable("PYRALOG__CLIENT__CA").map(Tls::trusting);
     tls.or_else(|| is_on.then(Tls::trusting_system)).transpose().map_err(|error| unusable(&error))
 }
 

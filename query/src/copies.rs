@@ -226,7 +226,7 @@ impl Session {
         };
         let (Some(folder), Some(copies)) = (folder(self.settings()), log.copies) else {
             return Err(Failure::usage(format!("`{name}` is read as it is, without copies")).hint(
-                "only logs on disk that are synced and not compacted have copies, and only with a folder for caches",
+                "only logs on disk that are synced and neither compacted nor encrypted have copies, and only with a folder for caches",
             ));
         };
         let Some(lock) = lock(&folder).map_err(unusable)?.map(Arc::new) else {

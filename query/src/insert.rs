@@ -4,19 +4,18 @@
 //! nothing in the log.
 
 use std::collections::BTreeSet;
-use std::fs::OpenOptions;
-use std::io::BufReader;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
     Array as _, ArrayRef, AsArray as _, BinaryArray, RecordBatch, UInt64Array,
 };
+use datafusion::arrow::buffer::Buffer;
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{
     DataType, Field, Int64Type, Schema, SchemaRef, TimeUnit, TimestampMicrosecondType,
 };
 use datafusion::arrow::error::ArrowError;
-use datafusion::arrow::ipc::reader::StreamReader;
+use datafusion::arrow::ipc::reader::StreamDecoder;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::arrow::json::LineDelimitedWriter;
 use datafusion::common::DataFusionError;
@@ -26,6 +25,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Insert as Parsed, SetExpr, Statement as SqlStatement, TableObject,
 };
+use futures_util::TryStreamExt as _;
 use pyralog_client::{Client, Permission, Producer, ProducerConfig, Record, Timestamp};
 
 use crate::error::external;
@@ -76,7 +76,7 @@ impl Insert {
 /// The rows of an answer in a temporary file.
 pub(crate) struct Spool {
     disk: Arc<DiskManager>,
-    file: Option<Arc<dyn SpillFile>>,
+    file: Option<(Arc<dyn SpillFile>, SchemaRef)>,
     writer: Option<StreamWriter<Box<dyn SpillWriter>>>,
     rows: u64,
 }
@@ -96,7 +96,7 @@ impl Sink for Spool {
         let file = self.disk.create_tmp_file("rows to insert").map_err(|error| explain(&error))?;
         let writer = file.open_writer().map_err(|error| explain(&error))?;
         self.writer = Some(StreamWriter::try_new(writer, schema).map_err(failed)?);
-        self.file = Some(file);
+        self.file = Some((file, Arc::clone(schema)));
         Ok(())
     }
 
@@ -128,24 +128,11 @@ impl Spool {
         (log, names): (&str, &[String]),
         sink: &mut impl Sink,
     ) -> Result<(), Failure> {
-        let file = self.file.as_ref().and_then(|file| file.path()).expect("rows are in a file");
-        let open = OpenOptions::new().read(true).open(file);
-        let open = open.map_err(|error| explain(&DataFusionError::IoError(error)))?;
-        let batches = StreamReader::try_new(BufReader::new(open), None).map_err(failed)?;
-        let columns = Columns::new(&batches.schema(), names)?;
+        let (file, schema) = self.file.as_ref().expect("the answer was begun");
+        let columns = Columns::new(schema, names)?;
         let producer = client.producer(log, ProducerConfig::default()).await;
         let mut producer = producer.map_err(|error| explain(&external(error)))?;
-        let mut sent = Ok(());
-        for rows in batches {
-            let records = rows.and_then(|rows| columns.records(&rows)).map_err(failed);
-            sent = match records {
-                Ok(records) => records.send(&mut producer).await,
-                Err(failure) => Err(failure),
-            };
-            if sent.is_err() {
-                break;
-            }
-        }
+        let sent = columns.send(&**file, &mut producer).await;
         let flushed = producer.flush().await.map_err(|error| explain(&external(error)));
         let count = producer.stats().records_delivered;
         if let Err(failure) = sent.and(flushed) {
@@ -241,6 +228,19 @@ impl Columns {
             }
             _ => Ok(columns),
         }
+    }
+
+    /// Sends the rows of a file.
+    async fn send(&self, file: &dyn SpillFile, producer: &mut Producer) -> Result<(), Failure> {
+        let mut pieces = file.read_stream().map_err(|error| explain(&error))?;
+        let mut decoder = StreamDecoder::new();
+        while let Some(piece) = pieces.try_next().await.map_err(|error| explain(&error))? {
+            let mut piece = Buffer::from(piece);
+            while let Some(rows) = decoder.decode(&mut piece).map_err(failed)? {
+                self.records(&rows).map_err(failed)?.send(producer).await?;
+            }
+        }
+        decoder.finish().map_err(failed)
     }
 
     /// The records that rows are.

@@ -45,6 +45,7 @@ mod server;
 mod session;
 mod settings;
 mod shape;
+mod spill;
 mod statement;
 mod stores;
 mod table;

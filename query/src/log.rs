@@ -32,8 +32,10 @@ pub(crate) struct Log {
     pub(crate) identity: String,
     /// The offsets of each partition, by its number: a query reads these, whatever is appended meanwhile.
     pub(crate) snapshot: Vec<Range<u64>>,
-    /// Whether an offset stands for the same record for good.
+    /// Whether what is made from its records may be kept: an offset stands for the same record for good, and none is a secret.
     pub(crate) is_lasting: bool,
+    /// Whether it is encrypted at rest. Then nothing of it is written to a disk as it is.
+    pub(crate) is_encrypted: bool,
     /// Its columnar copies; `None` if it is to have none.
     pub(crate) copies: Option<Copies>,
 }
@@ -75,15 +77,17 @@ impl Log {
             Ok::<_, ClientError>(found.low.get()..found.high.get())
         });
         let snapshot = stream::iter(ranges).buffered(REQUESTS_MAX).try_collect().await?;
+        let is_encrypted = client.wrapped_key(log, route.id).await?.is_some();
         // An offset has to stand for the same record for good: without a sync it may get another one after a power cut, and compaction
         // takes records away.
         let config = &route.config;
         let is_lasting = config.storage == LogStorage::Durable
             && config.durability == Durability::Synced
-            && !config.compaction.is_on;
+            && !config.compaction.is_on
+            && !is_encrypted;
         let copies = is_lasting.then(Copies::default);
         let (client, name) = (client.clone(), log.to_owned());
-        Ok(Self { client, name, identity, snapshot, is_lasting, copies })
+        Ok(Self { client, name, identity, snapshot, is_lasting, is_encrypted, copies })
     }
 
     /// The log with its copies in this folder.

@@ -5,9 +5,12 @@ mod args;
 mod shell;
 
 use std::io::{self, IsTerminal as _};
+use std::net::SocketAddr;
+use std::path;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use pyralog_http::tls::Certificate;
 use pyralog_query::output::{Printer, plain};
 use pyralog_query::{Bridge, Failure, Listening, Session, Settings, Status, parse, prql};
 use terminal_size::{Width, terminal_size_of};
@@ -52,9 +55,10 @@ fn run(args: &Args) -> Result<(), (Failure, String)> {
 /// Serves queries and the console until Ctrl-C.
 fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
     let (server, bridge) = (args.http.settings()?, bridge(&settings)?);
-    let has_certificate = server.certificates.current().is_some();
+    let (certificate, name) = (server.certificates.current(), server.names.first().cloned());
     let listening = |Listening { console, postgres }: Listening| {
-        let scheme = if has_certificate && !console.ip().is_loopback() { "https" } else { "http" };
+        let scheme =
+            if certificate.is_some() && !console.ip().is_loopback() { "https" } else { "http" };
         if args.json {
             let console = format!("{scheme}://{console}/");
             println!("{}", serde_json::json!({ "console": console, "postgres": postgres }));
@@ -63,12 +67,26 @@ fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
         println!("listening console {scheme}://{console}/");
         if let Some(address) = postgres {
             println!("listening postgres {address}");
+            if let Some(certificate) = &certificate {
+                eprintln!("{}", psql_line(certificate, address, name.as_ref()));
+            }
         }
     };
     match bridge.run_last(pyralog_query::serve(settings, server, listening)) {
         Err(failure) if failure.status() == Status::Interrupted => Ok(()),
         ended => ended,
     }
+}
+
+/// The command with which psql connects and checks the certificate.
+fn psql_line(certificate: &Certificate, address: SocketAddr, name: Option<&String>) -> String {
+    let (host, port) = (certificate.host(address.ip(), name), address.port());
+    let authority = certificate.authority.as_ref().and_then(|file| path::absolute(file).ok());
+    let authority = authority.map_or("system".to_owned(), |file| file.display().to_string());
+    format!(
+        "connect with PYRALOG_USER and PYRALOG_PASSWORD set:\n  PGPASSWORD=\"$PYRALOG_PASSWORD\" \
+         PGSSLMODE=verify-full PGSSLROOTCERT='{authority}' psql -h {host} -p {port} -U \"$PYRALOG_USER\" pyralog"
+    )
 }
 
 /// The text with the statements; `None` if a person is to type them.

@@ -315,9 +315,9 @@ impl Session {
         for found in tables.values() {
             if let Found::Log(Log { name, is_lasting: false, .. }, _) = found {
                 let text = format!(
-                    "records of `{name}` may change or go, so nothing of this view would last"
+                    "records of `{name}` may change or go, or are encrypted, so nothing of this view can be kept"
                 );
-                return Err(Failure::usage(text).hint("that is so in logs that are in memory, compacted or not synced; CREATE VIEW asks them each time"));
+                return Err(Failure::usage(text).hint("that is so in logs that are in memory, compacted, encrypted or not synced; CREATE VIEW asks them each time"));
             }
         }
         let view = self.view(definition, Goal::Define).await?;

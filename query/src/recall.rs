@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::bridge::Common;
 use crate::copied::Footers;
 use crate::limits::{LOOKS_MAX, RECALL_BYTES_MAX};
-use crate::log::Piece;
+use crate::log::{Log, Piece};
 use crate::shape::Shape;
 
 /// The form of the files. Others are not read.
@@ -71,8 +71,14 @@ impl Recall {
         (kept.version == VERSION).then_some(kept.shape)
     }
 
-    /// Keeps what is known of a log.
-    pub(crate) fn put(&self, log: &str, shape: &Shape) {
+    /// Keeps what is known of a log, unless it is encrypted: the names of its fields come from its records.
+    pub(crate) fn put_for(&self, log: &Log, shape: &Shape) {
+        if !log.is_encrypted {
+            self.put(&log.identity, shape);
+        }
+    }
+
+    fn put(&self, log: &str, shape: &Shape) {
         if let Some(path) = self.path(log) {
             write(&path, shape).ok(); // See above.
         }

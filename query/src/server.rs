@@ -116,7 +116,6 @@ struct Shared {
     settings: Settings,
     access: HttpConfig,
     bytes: Option<u64>,
-    insecure: bool,
     certificates: Certificates,
     logins: Arc<Logins>,
     /// What queries have found out.
@@ -182,10 +181,8 @@ pub async fn serve(
         recall: Recall::new(settings.cache.clone()),
         logins: Logins::new(settings.clone(), server.trust)?,
         settings,
-        // It keeps foreign pages out. `User` judges other machines.
-        access: HttpConfig { address: console, names: server.names, insecure: true },
+        access: HttpConfig { address: console, names: server.names, insecure: server.insecure },
         bytes: server.bytes,
-        insecure: server.insecure,
         certificates: server.certificates.clone(),
         queue: Queue::new(server.queries),
         sockets: Arc::new(Semaphore::new(CONNECTIONS_MAX)),

@@ -44,6 +44,7 @@ use crate::recall::Recall;
 use crate::scan::records_read;
 use crate::settings::Settings;
 use crate::shape::Shape;
+use crate::spill::Encrypting;
 use crate::statement::{
     analyzed, is_whole, leave_out_values, name_refresh, quote_subscript, rename, visit,
 };
@@ -166,7 +167,9 @@ impl Session {
         options.sql_parser.collect_spans = true;
         options.explain.physical_plan_only = true;
         options.execution.parquet.pushdown_filters = true;
+        let files = Arc::new(Encrypting::new().map_err(|error| explain(&error))?);
         let runtime = RuntimeEnvBuilder::new()
+            .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(files))
             .with_memory_limit(settings.memory, 1.0)
             .with_object_store_registry(Arc::new(Stores::default()))
             .build_arc();
@@ -330,7 +333,7 @@ impl Session {
                 if let Found::Log(log, shape) = found
                     && log.name == misfit.table
                 {
-                    self.recall.put(&log.identity, shape);
+                    self.recall.put_for(log, shape);
                 }
             }
             if !sink.restart() {
@@ -520,7 +523,7 @@ impl Session {
     pub(crate) fn remember(&self, tables: &Tables) {
         for found in tables.values() {
             if let Found::Log(log, shape) = found {
-                self.recall.put(&log.identity, shape);
+                self.recall.put_for(log, shape);
             }
         }
     }

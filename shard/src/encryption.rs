@@ -41,10 +41,13 @@ pub struct EncryptionConfig {
     pub default: Option<String>,
 }
 
+/// A master key, or why it cannot be had.
+type Master = Result<SecretKey, String>;
+
 /// Master keys that a core has just read, so that it does not ask once for each partition.
 #[derive(Debug, Default)]
 pub(crate) struct Masters {
-    known: RefCell<BTreeMap<String, (Monotonic, Result<SecretKey, String>)>>,
+    known: RefCell<BTreeMap<String, (Monotonic, Master)>>,
     reading: Turns,
 }
 

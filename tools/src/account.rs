@@ -84,12 +84,11 @@ pub(crate) fn token(session: &Session, command: TokenCommand) -> Done {
     }
 }
 
+/// Makes the change of an account from its name, grants and roles.
+type Regrant = fn(String, Vec<Grant>, Vec<String>) -> ChangeAccount;
+
 /// Runs `grant` or `revoke`, as `make` says.
-pub(crate) fn grant(
-    session: &Session,
-    args: &GrantArgs,
-    (word, make): (&str, fn(String, Vec<Grant>, Vec<String>) -> ChangeAccount),
-) -> Done {
+pub(crate) fn grant(session: &Session, args: &GrantArgs, (word, make): (&str, Regrant)) -> Done {
     let (grants, roles) = parse_grants(&args.grants)?;
     let wanted = make(checked(&args.name)?.to_owned(), grants, roles);
     change(&connect(session, &args.client)?.client, wanted)?;

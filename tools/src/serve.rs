@@ -175,8 +175,8 @@ fn announce(
 
 /// Who can read and write records over HTTP.
 fn records_line(config: &ServerConfig, server: &Server, http: SocketAddr) -> String {
-    let serves = serves_records(config, server);
-    match (http.ip().is_loopback() || (serves && server.had_accounts()), serves) {
+    let is_open = serves_records(config, server);
+    match (http.ip().is_loopback() || (is_open && server.had_accounts()), is_open) {
         (true, _) => format!("listening records http://{http}/logs"),
         (false, true) => format!(
             "listening records http://{http}/logs, open to everybody who reaches it: there are no accounts"

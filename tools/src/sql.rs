@@ -45,6 +45,17 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
         .envs(
             settings.server.advertised.as_ref().map(|name| ("PYRALOG__SERVER__ADVERTISED", name)),
         );
+    let (client, server) = (&settings.tls, &settings.server);
+    let files = [
+        ("PYRALOG__CLIENT__CA", client.ca.as_deref()),
+        ("PYRALOG__CLIENT__CERTIFICATE", client.certificate.as_deref()),
+        ("PYRALOG__CLIENT__KEY", client.key.as_deref()),
+        ("PYRALOG__TLS__CERTIFICATE", server.tls.certificate.as_deref()),
+        ("PYRALOG__TLS__KEY", server.tls.key.as_deref()),
+        ("PYRALOG__SERVER__DATA_DIR", server.data.path()),
+    ];
+    command.env("PYRALOG__CLIENT__TLS", client.is_on.to_string());
+    command.envs(files.into_iter().filter_map(|(variable, path)| Some((variable, path?))));
     if let Some(Credentials { user, password }) =
         Credentials::find(&servers(&settings, &args.words))?
     {

@@ -61,6 +61,10 @@ pub struct Admitted {
 
 /// What the shell has to do next.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most steps are requests, and a box would be an allocation for each"
+)]
 pub enum ServerStep<'b> {
     /// Read more: until the buffer holds at least this many bytes there is nothing to tell.
     NeedMore {

@@ -4,13 +4,11 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use pyralog_client::{Client, ErrorCode, ErrorReply, Grant, Permission, Rights, Scope};
-use pyralog_http::Refusal;
 use pyralog_http::tls::Peer;
+use pyralog_http::{Refusal, credentials};
 use tokio::time::sleep;
 
 use super::Shared;
@@ -45,7 +43,7 @@ impl User {
         peer: &Peer,
         credentials: Option<Credentials>,
     ) -> Result<Self, Failure> {
-        let is_trusted = shared.insecure || is_local(peer);
+        let is_trusted = shared.access.insecure || is_local(peer);
         if !is_trusted && !peer.is_encrypted {
             let text = "this server requires TLS of other machines";
             let failure = Failure::from(ErrorReply::new(ErrorCode::TlsRequired, text));
@@ -61,7 +59,9 @@ impl User {
     /// As [`User::admit`].
     pub(super) async fn of(shared: &Arc<Shared>, request: &Parts) -> Result<Self, Failure> {
         let peer = request.extensions.get().expect("the listener adds it to every request");
-        Self::admit(shared, peer, credentials(&request.headers)).await
+        let named = credentials(&request.headers);
+        Self::admit(shared, peer, named.map(|(name, password)| Credentials { name, password }))
+            .await
     }
 
     /// The same user with the rights of now, for the next request on an open connection.
@@ -143,16 +143,4 @@ pub(super) async fn challenge(mut response: Response) -> Response {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, basic);
     }
     response
-}
-
-/// The credentials in the header `Authorization`. One that cannot be read counts as none.
-fn credentials(headers: &HeaderMap) -> Option<Credentials> {
-    let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    let (text, separator) = match &*scheme.to_ascii_lowercase() {
-        "basic" => (String::from_utf8(STANDARD.decode(value.trim()).ok()?).ok()?, ':'),
-        "bearer" => (value.trim().to_owned(), '~'),
-        _ => return None,
-    };
-    let (name, password) = text.split_once(separator)?;
-    Some(Credentials { name: name.to_owned(), password: password.to_owned() })
 }

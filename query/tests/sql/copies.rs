@@ -82,3 +82,20 @@ fn copies_answer_as_the_log_does() {
     fs::write(log.join("0-1.parquet"), "PAR1").unwrap();
     agree(&QUESTIONS[..1]);
 }
+
+#[test]
+fn nothing_of_an_encrypted_log_is_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = Served::start_encrypting(folder.path(), "a");
+    let cache = folder.path().join("cache");
+    let (mut session, _) = served.session_in(Some(cache.clone()));
+    let mut ask = |sql: &str| served.ask_in(&mut session, sql, Format::Csv);
+    // Far more than a frame of the temporary file, and a field that a look at the log misses.
+    let rows = "SELECT value AS n, CASE value WHEN 33333 THEN 1 END AS rare FROM range(70000)";
+    assert_eq!(ask(&format!("INSERT INTO a {rows}")).unwrap(), "count\n70000\n");
+    assert_eq!(ask("SELECT n FROM a WHERE rare = 1").unwrap(), "n\n33333\n");
+    for sql in ["ANALYZE a", "CREATE MATERIALIZED VIEW v AS SELECT sum(n) FROM a"] {
+        assert!(ask(sql).unwrap_err().advice().unwrap().contains("encrypted"), "{sql}");
+    }
+    assert_eq!(fs::read_dir(cache).map_or(0, Iterator::count), 0);
+}

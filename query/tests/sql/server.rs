@@ -1,11 +1,13 @@
 //! A server in this process, and statements that it is asked.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pyralog_client::blocking::Client;
-use pyralog_client::{ClientConfig, LogConfig, ProducerConfig, Record, Security, Timestamp};
+use pyralog_client::{
+    ClientConfig, LogConfig, LogOptions, ProducerConfig, Record, Security, Timestamp,
+};
 use pyralog_query::output::{Format, Printer};
 use pyralog_query::{Bridge, Failure, Session, Settings, parse};
 use pyralog_shard::{DataConfig, Server, ServerConfig};
@@ -27,13 +29,27 @@ impl Served {
 
     /// The same with its records where `data` says.
     pub(crate) fn start_with(data: DataConfig) -> Self {
+        Self::start_as(ServerConfig { data, ..ServerConfig::default() })
+    }
+
+    /// The same with a data directory and a master key in `folder`, and this encrypted log.
+    pub(crate) fn start_encrypting(folder: &Path, log: &str) -> Self {
+        std::fs::write(folder.join("master"), "secret".repeat(8)).unwrap();
+        let data = DataConfig::Dir(folder.join("data"));
+        let mut config = ServerConfig { data, ..ServerConfig::default() };
+        config.encryption.keys = Some(folder.to_owned());
+        let served = Self::start_as(config);
+        served.client.create_encrypted_log(log, LogOptions::default(), "master").unwrap();
+        served
+    }
+
+    fn start_as(config: ServerConfig) -> Self {
         let mut config = ServerConfig {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             shards: 1,
             pin: false,
-            data,
             http: None,
-            ..ServerConfig::default()
+            ..config
         };
         config.memory.io_bytes = 8 << 20;
         let server = Server::start(config).unwrap();

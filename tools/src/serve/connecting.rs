@@ -1,6 +1,6 @@
 //! The lines with which clients connect to a server that has accounts and a certificate.
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 
 use pyralog_shard::{Server, ServerConfig};
 
@@ -9,13 +9,11 @@ pub(super) fn lines(config: &ServerConfig, server: &Server) -> Vec<String> {
     let certificate = server.certificates().current().filter(|_| server.had_accounts());
     let Some(certificate) = certificate else { return Vec::new() };
     let addresses = server.addresses();
-    let host = |address: IpAddr| {
-        let is_shared = |name: &&String| *name != "localhost" && !name.contains('*');
-        let named = config.advertised.as_ref().or(certificate.names.iter().find(is_shared));
-        let host = named.filter(|_| !address.is_loopback()).cloned().unwrap_or(address.to_string());
-        if host.contains(':') { format!("[{host}]") } else { host }
+    let at = |address: SocketAddr| {
+        let (host, port) =
+            (certificate.host(address.ip(), config.advertised.as_ref()), address.port());
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     };
-    let at = |address: std::net::SocketAddr| format!("{}:{}", host(address.ip()), address.port());
     // Without an authority of its own, the clients' systems trust the certificate.
     let ca =
         certificate.authority.as_deref().map(|file| super::absolute(file).display().to_string());

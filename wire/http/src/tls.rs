@@ -100,6 +100,14 @@ impl Certificate {
         Arc::clone(&self.rustls)
     }
 
+    /// The host that clients should name to reach a listener at this address, so that they accept this certificate.
+    #[must_use]
+    pub fn host(&self, address: IpAddr, advertised: Option<&String>) -> String {
+        let is_shared = |name: &&String| *name != "localhost" && !name.contains('*');
+        let named = advertised.or(self.names.iter().find(is_shared));
+        named.filter(|_| !address.is_loopback()).cloned().unwrap_or(address.to_string())
+    }
+
     /// What the operator should do soon, a sentence each. `now` is in seconds since 1970.
     #[must_use]
     pub fn warnings(&self, now: u64) -> Vec<String> {

@@ -58,6 +58,7 @@ impl Request {
     ///
     /// # Errors
     /// The reply that says which one is not and what is allowed.
+    #[expect(clippy::too_many_lines, reason = "one table, with a row for each request")]
     pub fn check(&self) -> Result<(), ErrorReply> {
         match self {
             Self::Hello(hello) => hello.check(),
