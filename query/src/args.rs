@@ -90,7 +90,7 @@ pub(crate) struct ServerArgs {
     /// Answer psql and drivers of PostgreSQL there too, with --serve: 127.0.0.1:5433
     #[arg(long, value_name = "HOST:PORT", requires = "serve")]
     postgres: Option<SocketAddr>,
-    /// PEM file with the certificate for --serve [default: setting tls.certificate, or that of `pyralog tls init`]
+    /// PEM file with the certificate for --serve [default: setting tls.certificate, or that of `tls init`]
     #[arg(long, value_name = "FILE", requires_all = ["serve", "tls_key"])]
     tls_certificate: Option<String>,
     /// PEM file with its private key [default: setting tls.key]

@@ -34,7 +34,6 @@ mod gather;
 mod insert;
 mod json;
 mod log;
-mod logins;
 mod look;
 mod materialized;
 mod moment;

@@ -16,6 +16,7 @@
 //! for one part: a slow reader slows the query down, and one that has gone ends it.
 
 mod ask;
+pub(crate) mod logins;
 mod overview;
 mod page;
 mod postgres;
@@ -52,8 +53,8 @@ use crate::failure::{Failure, Status};
 use crate::limits::{
     ACCEPT_PAUSE, CONNECTIONS_MAX, REFRESH_PAUSE, REQUEST_HEAD_BYTES_MAX, SILENCE_MAX,
 };
-use crate::logins::Logins;
 use crate::recall::Recall;
+use crate::server::logins::Logins;
 use crate::session::Session;
 use crate::settings::Settings;
 use queue::Queue;

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 74] = [
+const COMMANDS: [&str; 93] = [
     "",
     "serve",
     "log",
@@ -53,6 +53,25 @@ const COMMANDS: [&str; 74] = [
     "cluster undrain",
     "cluster remove",
     "cluster token",
+    "user",
+    "user add",
+    "user list",
+    "user password",
+    "user limit",
+    "user expire",
+    "user remove",
+    "user recover",
+    "role",
+    "role add",
+    "role remove",
+    "token",
+    "token add",
+    "token remove",
+    "grant",
+    "revoke",
+    "login",
+    "logout",
+    "whoami",
     "tls",
     "tls init",
     "tls issue",

@@ -10,8 +10,7 @@ use pyralog_runtime::{IoError, IoErrorKind};
 
 use super::tiering::Tiering;
 use crate::FormatError;
-use crate::batch::BatchError;
-use crate::batch::SecretKey;
+use crate::batch::{BatchError, SecretKey};
 use crate::budget::Budget;
 use crate::durability::Durability;
 use crate::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
@@ -60,8 +59,7 @@ pub struct PartitionConfig {
     pub segment_bytes: u64,
     /// Memory for recent records, which readers at the tail are served from.
     pub tail_bytes: usize,
-    /// Keep an index from keys to their latest records, so that the latest record of a key is found
-    /// without a scan.
+    /// Keep an index from keys to their latest records, so that the latest record of a key is found without a scan.
     pub key_index: bool,
     /// Most keys of one segment of which that index holds the hashes in memory at a time.
     pub key_index_keys_max: usize,
@@ -69,8 +67,7 @@ pub struct PartitionConfig {
     pub extent: Extent,
     /// What its Merkle tree needs, if it has one. A partition in memory has none.
     pub proofs: Option<Proofs>,
-    /// The key of its batches, if they are encrypted. Whoever appends and reads does that; the partition needs it to compact, to
-    /// index keys and to prove.
+    /// The key of its batches, if they are encrypted. It needs that to compact, to index keys and to prove.
     pub key: Option<SecretKey>,
     /// How its records age; nothing of it is for a partition in memory.
     pub life: Life,

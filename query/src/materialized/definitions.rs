@@ -13,8 +13,8 @@ use pyralog_client::{
 };
 
 use crate::declared;
-use crate::logins::rights;
 use crate::moment;
+use crate::server::logins::rights;
 use crate::session::parse;
 use crate::statement::dotted;
 

@@ -15,7 +15,7 @@ use super::Shared;
 use super::system::System;
 use crate::failure::Failure;
 use crate::limits::RIGHTS_PAUSE;
-use crate::logins::{Credentials, Login};
+use crate::server::logins::{Credentials, Login};
 use crate::session::Session;
 
 /// Somebody who may use this server, with the rights of the moment when that was checked.

@@ -11,10 +11,10 @@ use pyralog_client::{ClientError, Permission, Rights, Scope, VIEWS_LOG};
 use super::Session;
 use crate::failure::Failure;
 use crate::log::Log;
-use crate::logins::{Logins, rights};
 use crate::materialized::definitions::{self, Definition};
 use crate::materialized::refused;
 use crate::moment;
+use crate::server::logins::{Logins, rights};
 
 impl Session {
     /// The same session of a query server, whose own account reads the definitions of views for users who may not.

@@ -259,9 +259,11 @@ impl Day {
         assert!(compaction["removed_records"].as_u64() > Some(0), "{compaction}");
         assert!(compaction["last_run"].is_string(), "{compaction}");
         let store = self.place("store");
-        self.until("the object store", |day| objects(&store) >= 3 && day.local_segments() <= 4);
-        let described = &self.partition("ledger")["store"];
-        assert!(described["remote_only_bytes"].as_u64() > Some(0), "{described}");
+        self.until("the object store", |day| {
+            let has_moved =
+                day.partition("ledger")["store"]["remote_only_bytes"].as_u64() > Some(0);
+            has_moved && objects(&store) >= 3 && day.local_segments() <= 4
+        });
         self.until("retention", |day| day.partition("visits")["low"].as_u64() > Some(0));
         assert_eq!(self.read_the_ledger(), 0, "through all tiers, from the first record");
     }

@@ -109,7 +109,7 @@ fn no_file_has_a_record_and_proofs_keys_compaction_tiering_and_backups_work() {
 
     let key = run(&["key", "--data-dir", &place.text("data")]).text();
     let proven =
-        read(&served, "proven", &["--verify", "all", "--key", key.lines().next().unwrap()]);
+        read(&served, "proven", &["--verify", "every", "--key", key.lines().next().unwrap()]);
     assert_eq!(proven.lines().count(), 3500);
     let newest =
         |served: &Served| served.run(&["log", "get", "keyed", &format!("{MARKER}-899")]).text();

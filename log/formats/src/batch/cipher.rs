@@ -220,7 +220,7 @@ mod tests {
             assert!(key.decrypt(&Batch::parse(&changed).unwrap()).is_err(), "byte {at}");
         }
         // What is on disks today stays readable.
-        assert_eq!(blake3::hash(&stored).to_hex()[..16], *"GOLDEN3");
+        assert_eq!(blake3::hash(&stored).to_hex()[..16], *"8e58b40e012a0d27");
     }
 
     #[test]

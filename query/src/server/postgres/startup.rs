@@ -12,9 +12,9 @@ use super::fields::Fields;
 use super::{body, complain, send};
 use crate::failure::Failure;
 use crate::limits::STARTUP_BYTES_MAX;
-use crate::logins::Credentials;
 use crate::output::message;
 use crate::server::Shared;
+use crate::server::logins::Credentials;
 use crate::server::user::{User, is_local};
 
 const VERSION: u32 = 3 << 16;

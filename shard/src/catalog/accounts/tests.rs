@@ -77,7 +77,7 @@ fn a_stored_change_stays_readable() {
     let change =
         ChangeAccount::Grant("bob".into(), vec!["write:log:a*".parse().unwrap()], Vec::new());
     let stored = encode(&Command::Account(change)).unwrap();
-    assert_eq!(blake3::hash(&stored).to_hex()[..16], *"GOLDEN1");
+    assert_eq!(blake3::hash(&stored).to_hex()[..16], *"a9031a71a62eddab");
     let stored =
         encode(&Command::Account(add("bob", AccountKind::User, &["admin:server"]))).unwrap();
     assert_eq!(blake3::hash(&stored).to_hex()[..16], *"GOLDEN2");
