@@ -246,8 +246,8 @@ fn rubbish_is_never_a_command_and_never_a_panic() {
 
 #[test]
 fn commands_of_another_version_say_so() {
-    let error = decode(&[6, 0, 0]).unwrap_err().to_string();
-    assert!(error.contains("version 6"), "{error}");
+    let error = decode(&[99, 0, 0]).unwrap_err().to_string();
+    assert!(error.contains("version 99"), "{error}");
     assert!(matches!(decode(&[]), Err(MalformedCommand::UnknownVersion { found: None })));
 }
 

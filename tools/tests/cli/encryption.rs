@@ -16,7 +16,7 @@ struct Place(TempDir);
 impl Place {
     fn new() -> Self {
         let place = Self(tempfile::tempdir().unwrap());
-        for folder in ["keys", "store"] {
+        for folder in ["keys", "store", "store/again"] {
             fs::create_dir(place.at(folder)).unwrap();
         }
         for name in ["old", "new"] {
@@ -67,7 +67,9 @@ fn read(served: &Served, log: &str, flags: &[&str]) -> String {
 /// The files below a folder that have the marker.
 fn with_marker(path: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(path) else {
-        let has = String::from_utf8_lossy(&fs::read(path).unwrap()).contains(MARKER);
+        // The file of a counter is as long as its number, and has no bytes.
+        let is_counter = path.extension().is_some_and(|it| it == "obelisk");
+        let has = !is_counter && String::from_utf8_lossy(&fs::read(path).unwrap()).contains(MARKER);
         return has.then(|| path.to_owned()).into_iter().collect();
     };
     entries.flat_map(|entry| with_marker(&entry.unwrap().path())).collect()

@@ -80,7 +80,7 @@ fn a_stored_change_stays_readable() {
     assert_eq!(blake3::hash(&stored).to_hex()[..16], *"a9031a71a62eddab");
     let stored =
         encode(&Command::Account(add("bob", AccountKind::User, &["admin:server"]))).unwrap();
-    assert_eq!(blake3::hash(&stored).to_hex()[..16], *"GOLDEN2");
+    assert_eq!(blake3::hash(&stored).to_hex()[..16], *"238eac34ae479126");
 }
 
 quickcheck! {
