@@ -155,7 +155,7 @@ pub(crate) async fn greet(
     }
 }
 
-/// The server itself is nobody, and may do everything.
+/// The server itself has no account, and may do everything.
 fn answer_for_server(pending: PendingRequest, request: &Request) -> Option<PendingRequest> {
     let answer = match request {
         Request::Login(_) => Err(ErrorCode::NoAccounts.into()),

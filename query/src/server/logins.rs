@@ -136,7 +136,7 @@ impl Logins {
         self.enter(key, key, &self.settings.security).await
     }
 
-    /// Closes the clients that nobody has used for a while: they count against the quotas of their users.
+    /// Closes the clients that no request has used for a while: they count against the quotas of their users.
     pub(crate) fn close_idle(&self) {
         self.kept.change(|kept| kept.retain(|_, (_, used)| used.elapsed() < LOGIN_IDLE_MAX));
     }

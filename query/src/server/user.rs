@@ -18,7 +18,7 @@ use crate::limits::RIGHTS_PAUSE;
 use crate::server::logins::{Credentials, Login};
 use crate::session::Session;
 
-/// Somebody who may use this server, with the rights of the moment when that was checked.
+/// A user who may use this server, with the rights of the moment when that was checked.
 #[derive(Clone)]
 pub(super) struct User {
     pub(super) shared: Arc<Shared>,

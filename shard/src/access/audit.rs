@@ -41,7 +41,7 @@ pub(crate) struct Audit {
     untold: Cell<u64>,
 }
 
-/// A change that somebody has asked for.
+/// A change that a client has asked for.
 #[derive(Debug)]
 pub(crate) struct Change(Value);
 

@@ -29,7 +29,7 @@ use crate::shard::Shard;
 /// What a core remembers of logins.
 #[derive(Debug, Default)]
 pub(super) struct Logins {
-    /// Until when a slot is paused. Addresses and names share [`LOGIN_SLOTS`], so that nobody can fill the memory.
+    /// Until when a slot is paused. Addresses and names share [`LOGIN_SLOTS`], so that no client can fill the memory.
     paused: RefCell<BTreeMap<u16, Monotonic>>,
     /// Of each account, the fingerprint of its salt and right password.
     right: RefCell<BTreeMap<String, Fingerprint>>,
@@ -211,7 +211,7 @@ impl Logins {
     }
 }
 
-/// The name and the password in a message of PLAIN that acts for nobody else.
+/// The name and the password in a message of PLAIN that acts for no other account.
 fn read_plain(message: &[u8]) -> Option<(&str, &[u8])> {
     let mut parts = message.splitn(3, |byte| *byte == 0);
     let (acts_for, name, password) = (parts.next()?, parts.next()?, parts.next()?);
