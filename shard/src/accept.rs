@@ -11,7 +11,7 @@ use crate::connection::{Connection, Port, unless};
 use crate::limits::{ACCEPT_RETRY, LINGER, NODE_CONNECTIONS_MAX, REFUSING_AT_ONCE};
 use crate::metrics::Counter;
 use crate::shard::{Phase, Shard};
-use crate::{kafka, reader, tls, writer};
+use crate::{kafka, reader, redis, tls, writer};
 
 /// Accepts until the core is quiet. Dropping it loses no connection that was accepted.
 pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: Port) {
@@ -36,16 +36,22 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: Port) {
 fn admit(shard: &Rc<Shard>, stream: Stream, port: Port, refusing: &Rc<Cell<usize>>) {
     let most = shard.config.limits.connections_max
         + match port {
-            Port::Clients | Port::Kafka => 0,
+            Port::Clients | Port::Kafka | Port::Redis => 0,
             // Clients never keep the nodes of a cluster from each other.
             Port::Nodes => NODE_CONNECTIONS_MAX,
         };
-    if port == Port::Kafka {
-        let open = shard.coordinator.connections.get();
-        if open < most && admits_kafka(shard) {
+    if matches!(port, Port::Kafka | Port::Redis) {
+        let open = if port == Port::Kafka {
+            &shard.coordinator.connections
+        } else {
+            &shard.spaces.connections
+        };
+        if open.get() >= most || is_closed(shard, port) {
+            shard.metrics.add(Counter::ConnectionsRefused, 1);
+        } else if port == Port::Kafka {
             spawn(kafka::serve(Rc::clone(shard), stream)).detach(); // counted until it ends
         } else {
-            shard.metrics.add(Counter::ConnectionsRefused, 1);
+            spawn(redis::serve(Rc::clone(shard), stream)).detach(); // counted until it ends
         }
         return;
     }
@@ -72,26 +78,34 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: Port, refusing: &Rc<Cell<usize
     .detach(); // ends after the time for a handshake and LINGER
 }
 
-/// Whether the port for Kafka may be used now. A server with that port on the network does not start without a certificate.
-fn admits_kafka(shard: &Shard) -> bool {
-    let needs_accounts = shard.config.kafka.as_ref().is_some_and(|it| it.needs_both(&shard.config));
-    let is_closed = needs_accounts && shard.catalog.borrow().accounts().are_open();
+/// Whether the port for Kafka or Redis waits for accounts. A server with that port on the network does not start without a certificate.
+fn is_closed(shard: &Shard, port: Port) -> bool {
+    let address = match port {
+        Port::Kafka => shard.config.kafka.as_ref().map(|kafka| kafka.listen),
+        _ => shard.config.redis.map(|redis| redis.listen),
+    };
+    let is_closed = address.is_some_and(|address| shard.config.needs_both(address))
+        && shard.catalog.borrow().accounts().are_open();
     if is_closed && shard.coordinator.complaints.is_due("accounts", time::now()) {
         tracing::warn!(
-            "refused a client of Kafka: its port is on the network, and stays closed until `pyralog user add`"
+            "refused a client of {port:?}: its port is on the network, and stays closed until `pyralog user add`"
         );
     }
-    !is_closed
+    is_closed
 }
 
-/// Sends an error and closes, late enough for the peer to read it.
-pub(crate) async fn refuse(mut stream: Stream, error: &ErrorReply) {
+/// Sends an error and closes.
+pub(crate) async fn refuse(stream: Stream, error: &ErrorReply) {
     let mut bytes = Vec::new();
-    if encode_error(&mut bytes, 0, Correlation::CONNECTION, error).is_err() {
-        return;
+    if encode_error(&mut bytes, 0, Correlation::CONNECTION, error).is_ok() {
+        say_last(stream, &bytes).await;
     }
+}
+
+/// Sends these bytes and closes, late enough for the peer to read them.
+pub(crate) async fn say_last(mut stream: Stream, bytes: &[u8]) {
     let told = async {
-        stream.write_all(&bytes).await?;
+        stream.write_all(bytes).await?;
         stream.shutdown(Shutdown::Write)?;
         let mut scratch = [0; 1024];
         while stream.read(&mut scratch).await? > 0 {}

@@ -122,14 +122,16 @@ async fn judge(
     match (request, limited) {
         (Request::WhoAmI(_), _) => answer(Response::WhoAmI((*visitor.rights(shard)?).clone())),
         (Request::ListAccounts(list), _) => answer(accounts(shard, list, limited.map(|it| &**it))),
-        (Request::ListLogs(_) | Request::ListCounters(_), Some(rights)) => {
-            Ok(Verdict::Filter(Rc::clone(rights)))
-        }
+        (
+            Request::ListLogs(_) | Request::ListCounters(_) | Request::ListSpaces(_),
+            Some(rights),
+        ) => Ok(Verdict::Filter(Rc::clone(rights))),
         (Request::Fetch(fetch), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log))),
         (Request::FetchEncrypted(fetch), _) => {
             Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log)))
         }
         (Request::FetchKey(fetch), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log))),
+        (Request::AskSpace(asked), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(asked.log))),
         (Request::Append(_), _) => Ok(Verdict::CarryOut(Afterwards::Nothing)),
         _ => {
             let change = audit::Change::of(shard, visitor, request);
@@ -230,6 +232,10 @@ async fn list_shown(shard: Rc<Shard>, rights: Rc<Rights>, mut request: Request) 
                 list.after = page.counters.last().map(|it| it.name.clone()).unwrap_or_default();
                 page.counters.retain(|counter| rights.show(Scope::Counter, &counter.name));
                 page.more && page.counters.is_empty() && !list.after.is_empty()
+            }
+            (_, Response::ListSpaces(list)) => {
+                list.spaces.retain(|space| rights.show(Scope::Log, &space.name));
+                false
             }
             _ => return Err(ErrorCode::Internal.into()),
         };

@@ -29,7 +29,8 @@ use crate::partitions::recycle_folder;
 use crate::server::{Addresses, StartError};
 use crate::shard::{Phase, Shard, shard_number};
 use crate::{
-    accept, changes, deleted_logs, housekeeping, node_key, scrubber, space, tiering, watchdog,
+    accept, changes, deleted_logs, housekeeping, node_key, scrubber, space, spaces, tiering,
+    watchdog,
 };
 
 /// Boots the node from shard 0. Resolves when every shard accepts; the task takes changes of the catalog.
@@ -45,6 +46,8 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
     let for_nodes = for_nodes.transpose()?;
     let kafka = shard.config.kafka.as_ref();
     let kafka = kafka.map(|kafka| listen(shard, Port::Kafka, kafka.listen, true)).transpose()?;
+    let redis =
+        shard.config.redis.map(|it| listen(shard, Port::Redis, it.listen, true)).transpose()?;
     make_folders(shard).await.map_err(|problem| StartError::Shard { shard: 0, problem })?;
     let Opened { log, catalog, begun } = open_catalog(shard).await.map_err(StartError::Catalog)?;
     catalog_log::remove_leftovers(shard, &catalog).await;
@@ -60,13 +63,15 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
         listen: address,
         listen_for_nodes: for_nodes,
         listen_for_kafka: kafka,
+        listen_for_redis: redis,
     };
     let booted = boot_all(shard, order).await?;
     space::remove_old(shard).await;
     // What the partitions had to take of it to be opened, before appends get it.
     shard.keep_reserve().await;
     let own: Vec<SocketAddr> = booted.iter().filter_map(|booted| booted.address).collect();
-    let addresses = Addresses { listen: address, shards: own, nodes: for_nodes, http: None, kafka };
+    let addresses =
+        Addresses { listen: address, shards: own, nodes: for_nodes, http: None, kafka, redis };
     let told = listening(shard, &addresses, &booted);
     let recovery = booted.into_iter().flat_map(|booted| booted.recovery).collect();
     let changes = changes::serve(shard, log);
@@ -177,6 +182,7 @@ fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> Listeni
         for_clients: told(&mut addresses.shards.iter().copied(), shard.config.advertised.as_ref()),
         for_nodes: told(own_for_nodes, cluster.advertised.as_ref()),
         for_kafka: booted.iter().filter_map(|booted| booted.port_for_kafka).collect(),
+        for_redis: booted.iter().filter_map(|booted| booted.port_for_redis).collect(),
         node_address: node_address.unwrap_or_default(),
     }
 }
@@ -195,13 +201,17 @@ pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, Str
     let for_nodes =
         for_nodes.map(|shared| listen_on(Port::Nodes, shared, shard.config.cluster.listen));
     let address_for_nodes = for_nodes.transpose().map_err(told)?;
-    if let Some(kafka) = order.listen_for_kafka.filter(|_| shard.index != CATALOG_SHARD) {
-        listen(shard, Port::Kafka, kafka, true).map_err(told)?;
-    }
-    let kafka = shard.config.kafka.as_ref().filter(|kafka| kafka.has_core_ports);
-    let own =
-        kafka.map(|it| listen(shard, Port::Kafka, own_address(it.listen, shard.index), false));
-    let port_for_kafka = own.transpose().map_err(told)?.map(|own| own.port());
+    // The port of this shard alone, if each is to have one.
+    let listen_too = |port, all: Option<SocketAddr>, own: Option<SocketAddr>| {
+        let all = all.filter(|_| shard.index != CATALOG_SHARD);
+        all.map(|all| listen(shard, port, all, true)).transpose()?;
+        own.map(|own| Ok(listen(shard, port, own_address(own, shard.index), false)?.port()))
+            .transpose()
+    };
+    let kafka = shard.config.kafka.as_ref().filter(|it| it.has_core_ports).map(|it| it.listen);
+    let port_for_kafka = listen_too(Port::Kafka, order.listen_for_kafka, kafka).map_err(told)?;
+    let redis = shard.config.redis.filter(|it| it.has_core_ports).map(|it| it.listen);
+    let port_for_redis = listen_too(Port::Redis, order.listen_for_redis, redis).map_err(told)?;
     make_folders(shard).await?;
     shard.take_key(*order.key);
     shard.open_ids().await;
@@ -213,7 +223,13 @@ pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, Str
     }
     let recovery = shard.open_logs(&logs).await;
     tracing::info!(shard = shard.index, %address, partitions = shard.partitions.len(), "ready");
-    Ok(Booted { address: Some(address), address_for_nodes, port_for_kafka, recovery })
+    Ok(Booted {
+        address: Some(address),
+        address_for_nodes,
+        port_for_kafka,
+        port_for_redis,
+        recovery,
+    })
 }
 
 /// Makes the folder that partitions recycle files in.
@@ -232,6 +248,7 @@ pub(crate) fn serve(shard: &Rc<Shard>, listening: Listening) {
     }
     spawn(watchdog::run(Rc::clone(shard))).detach(); // ends with the core
     spawn(space::watch(Rc::clone(shard))).detach(); // ends when the core is quiet
+    spaces::tick(shard);
     housekeeping::start(shard);
     scrubber::start(shard);
     tiering::start(shard);

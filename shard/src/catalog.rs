@@ -15,7 +15,7 @@ use std::ops::Bound;
 
 use pyralog_log::ids::{LogId, Timestamp};
 use pyralog_wire::config::ConfigError;
-use pyralog_wire::message::{ChangeAccount, WrappedKey};
+use pyralog_wire::message::{ChangeAccount, SpaceConfig, WrappedKey};
 use pyralog_wire::name::{self, NameError};
 use pyralog_wire::{LogConfig, limits as wire};
 
@@ -23,6 +23,7 @@ use crate::limits::{LOGS_MAX, PARTITIONS_TOTAL_MAX};
 
 mod accounts;
 mod saved;
+mod spaces;
 mod stored;
 
 pub use accounts::Accounts;
@@ -80,6 +81,10 @@ pub enum Command {
     },
     /// Changes an account.
     Account(ChangeAccount),
+    /// Creates a log as this command does, which is a key-value space.
+    CreateSpace(Box<Command>, SpaceConfig),
+    /// Gives a space another configuration.
+    AlterSpace(LogId, SpaceConfig),
 }
 
 impl Command {
@@ -105,6 +110,7 @@ impl Command {
             Self::CreateEncrypted { name, config, created, key } => {
                 (name, config, created, Some(key))
             }
+            Self::CreateSpace(creation, _) => return creation.creation(id),
             _ => return None,
         };
         Some((LogEntry { id, name, config, created }, key))
@@ -166,6 +172,8 @@ pub enum Refusal {
     },
     /// The change does not fit the accounts, for this reason.
     Account(String),
+    /// The change does not fit a key-value space, for this reason.
+    Space(String),
     /// The node has as many logs as it may.
     TooManyLogs,
     /// The node would have more partitions than it may.
@@ -199,7 +207,7 @@ impl fmt::Display for Refusal {
                 formatter,
                 "the log was given more partitions, so a key may have records in two of them, and {feature} would be wrong: create another log with {feature} and copy the records"
             ),
-            Self::Account(reason) => formatter.write_str(reason),
+            Self::Account(reason) | Self::Space(reason) => formatter.write_str(reason),
             Self::TooManyLogs => {
                 write!(formatter, "there are {LOGS_MAX} logs already: delete some first")
             }
@@ -238,6 +246,7 @@ pub struct Catalog {
     parted: BTreeSet<LogId>,
     /// The keys of the logs that are encrypted.
     keys: BTreeMap<LogId, WrappedKey>,
+    spaces: BTreeMap<LogId, SpaceConfig>,
     accounts: Accounts,
     next_id: u64,
     partitions: u64,
@@ -251,6 +260,7 @@ impl Default for Catalog {
             names: BTreeMap::new(),
             parted: BTreeSet::new(),
             keys: BTreeMap::new(),
+            spaces: BTreeMap::new(),
             accounts: Accounts::default(),
             next_id: 1,
             partitions: 0,
@@ -270,7 +280,17 @@ impl Catalog {
     pub fn apply(&mut self, command: &Command) -> Result<Applied, Refusal> {
         self.version += 1;
         self.check(command)?;
+        let mut command = command;
+        if let Command::CreateSpace(creation, config) = command {
+            self.spaces.insert(LogId::new(self.next_id), *config);
+            command = creation;
+        }
         let applied = match command {
+            Command::CreateSpace(..) => unreachable!("a space is made of a log"),
+            Command::AlterSpace(id, config) => {
+                self.spaces.insert(*id, *config);
+                Applied::Altered(self.logs[id].clone())
+            }
             Command::Create { name, config, created } => self.create(name, *config, *created),
             Command::CreateEncrypted { name, config, created, key } => {
                 self.keys.insert(LogId::new(self.next_id), key.clone());
@@ -301,6 +321,7 @@ impl Catalog {
                 self.partitions -= u64::from(entry.config.partitions);
                 self.parted.remove(id);
                 self.keys.remove(id);
+                self.spaces.remove(id);
                 Applied::Deleted(entry)
             }
             Command::Account(change) => {
@@ -322,6 +343,13 @@ impl Catalog {
             | Command::CreateEncrypted { name, config, .. } => self.check_create(name, config),
             Command::Rewrap { id, .. } => {
                 self.key(*id).map(drop).ok_or(Refusal::UnknownLog { id: *id })
+            }
+            Command::CreateSpace(creation, config) => self.check_new_space(creation, config),
+            Command::AlterSpace(id, config) => self.check_space(self.known(*id)?, config, false),
+            Command::Alter { id, .. } | Command::AddPartitions { id, .. }
+                if self.spaces.contains_key(id) =>
+            {
+                Err(Refusal::Space("it is a key-value space: `pyralog kv alter` changes it".into()))
             }
             Command::Alter { id, config } => self.check_alter(*id, config),
             Command::AddPartitions { id, partitions } => self.check_add(*id, *partitions),

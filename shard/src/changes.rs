@@ -114,6 +114,8 @@ async fn answer(shard: &Rc<Shard>, kind: Kind, applied: Applied) -> Result<Respo
         Kind::CreateLog => Response::CreateLog(description),
         Kind::CreateLogWith => Response::CreateLogWith(description),
         Kind::CreateEncryptedLog => Response::CreateEncryptedLog(description),
+        Kind::CreateSpace => Response::CreateSpace(description),
+        Kind::AlterSpace => Response::AlterSpace(description),
         Kind::RewrapKey => Response::RewrapKey(description),
         Kind::AddPartitions => Response::AddPartitions(description),
         _ => Response::AlterLog(description),

@@ -5,6 +5,7 @@
 
 mod check;
 mod kafka;
+mod redis;
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -24,6 +25,7 @@ use crate::encryption::EncryptionConfig;
 use crate::limits;
 
 pub use kafka::KafkaConfig;
+pub use redis::RedisConfig;
 
 /// Everything a server can be told.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,9 +45,11 @@ pub struct ServerConfig {
     pub http: Option<SocketAddr>,
     /// How the server speaks with Kafka's clients, if it does.
     pub kafka: Option<KafkaConfig>,
+    /// How the server speaks with Redis' clients, if it does.
+    pub redis: Option<RedisConfig>,
     /// The files of the certificate for clients.
     pub tls: TlsConfig,
-    /// Whether other machines are served without accounts and TLS over HTTP and Kafka's protocol, as they are over the native one.
+    /// Whether other machines are served without accounts and TLS over all protocols, as they are over the native one.
     pub insecure: bool,
     /// How long an idle core looks for work before it parks; zero parks at once.
     pub spin: Duration,
@@ -248,6 +252,7 @@ impl Default for ServerConfig {
             data: DataConfig::Dir(PathBuf::from("pyralog-data")),
             http: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 7480))),
             kafka: None,
+            redis: None,
             tls: TlsConfig::default(),
             insecure: false,
             spin: SPIN,
@@ -351,6 +356,11 @@ impl ServerConfig {
             (false, false) => ("need no account", "`pyralog user add NAME` and `pyralog tls init`"),
         };
         Some(format!("other machines can reach {open}, and {harm}: run {cure}"))
+    }
+
+    /// Whether other machines reach a port for Kafka's or Redis' clients, and are served only with accounts and TLS.
+    pub(crate) fn needs_both(&self, port: SocketAddr) -> bool {
+        !port.ip().is_loopback() && !self.insecure
     }
 
     /// Bytes that all memory logs of the node may be promised together.

@@ -52,6 +52,8 @@ pub(crate) enum Port {
     Nodes,
     /// For clients of Kafka, whose connections are in [`crate::kafka`].
     Kafka,
+    /// For clients of Redis, whose connections are in [`crate::redis`].
+    Redis,
 }
 
 /// A connection on the core that accepted it.

@@ -57,6 +57,7 @@ mod outbox;
 mod partitions;
 mod reader;
 mod receive;
+mod redis;
 mod request;
 mod scrubber;
 mod server;
@@ -64,6 +65,7 @@ mod service;
 mod shard;
 mod slab;
 mod space;
+mod spaces;
 mod stop;
 mod tier_home;
 mod tiering;
@@ -73,7 +75,7 @@ mod writer;
 
 pub use config::{
     ClusterConfig, ConfigError, DataConfig, HousekeepingConfig, IdsConfig, KafkaConfig,
-    MemoryConfig, ServerConfig, ServerLimits, TierConfig,
+    MemoryConfig, RedisConfig, ServerConfig, ServerLimits, TierConfig,
 };
 pub use data_dir::DataDirError;
 pub use encryption::EncryptionConfig;

@@ -117,6 +117,9 @@ declare_limits! {
     pub const MEMORY_ONLY_IO_BYTES: usize = 8 << 20, "bytes";
     /// How often it looks meanwhile.
     pub const PORT_RELEASE_STEP: Duration = Duration::from_millis(10), "ms";
+
+    /// Such tries for a port that the server can do without: each start beside another user of that port takes so many.
+    pub const OPTIONAL_PORT_TRIES: u32 = 15, "tries";
     /// Refused connections that are told why at the same time; more are closed without a word.
     pub const REFUSING_AT_ONCE: usize = 64, "connections";
     /// Shortest master key: 128 bits in hexadecimal digits.

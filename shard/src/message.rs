@@ -171,6 +171,8 @@ pub(crate) struct Boot {
     pub(crate) listen_for_nodes: Option<SocketAddr>,
     /// The shared address for Kafka's clients, if there is one.
     pub(crate) listen_for_kafka: Option<SocketAddr>,
+    /// The shared address for Redis' clients, if there is one.
+    pub(crate) listen_for_redis: Option<SocketAddr>,
 }
 
 /// Where the cores of the node listen, as others are told.
@@ -182,6 +184,8 @@ pub(crate) struct Listening {
     pub(crate) for_nodes: Vec<ShardAddress>,
     /// The ports for Kafka's clients, in order of index; none unless each core is a broker.
     pub(crate) for_kafka: Vec<u16>,
+    /// The same for Redis' clients.
+    pub(crate) for_redis: Vec<u16>,
     /// Host and port that other nodes connect to first; empty without a cluster.
     pub(crate) node_address: String,
 }
@@ -228,6 +232,8 @@ pub(crate) struct Booted {
     pub(crate) address_for_nodes: Option<SocketAddr>,
     /// Its own port for Kafka's clients.
     pub(crate) port_for_kafka: Option<u16>,
+    /// Its own port for Redis' clients.
+    pub(crate) port_for_redis: Option<u16>,
     /// One line for each partition that needed more than a clean open.
     pub(crate) recovery: Vec<String>,
 }

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use pyralog_kafka::members;
+use pyralog_wire::message::SpaceList;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use crate::changes;
@@ -18,7 +19,7 @@ pub(crate) mod errors;
 mod fetch;
 mod keys;
 mod logs;
-mod newness;
+pub(crate) mod newness;
 mod node;
 mod proofs;
 pub(crate) mod replicas;
@@ -79,6 +80,10 @@ pub(crate) fn at_once(
         Request::HandOverKey(_) => Some(Ok(proofs::hand_over_key(shard))),
         Request::Metadata(metadata) => Some(Ok(logs::metadata(shard, metadata))),
         Request::ListLogs(list) => Some(Ok(logs::list(shard, list))),
+        Request::ListSpaces(_) => {
+            let spaces = shard.catalog.borrow().spaces().collect();
+            Some(Ok(Response::ListSpaces(SpaceList { spaces })))
+        }
         Request::DescribeKey(describe) => Some(logs::describe_key(shard, &describe.name)),
         Request::FindReplicas(find) => Some(Ok(logs::find_replicas(shard, *find))),
         Request::DealIds(deal) => shard.deal_ids_now(*deal),

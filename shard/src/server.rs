@@ -12,9 +12,9 @@ use pyralog_runtime::{JoinError, Machine};
 use pyralog_seq::pharaoh::SlotSet;
 use pyralog_wire::service::Service;
 
-use crate::config::{ConfigError, ServerConfig};
+use crate::config::{ConfigError, KafkaConfig, RedisConfig, ServerConfig};
 use crate::data_dir::{DataDir, DataDirError, Identity};
-use crate::limits::{PORT_RELEASE_STEP, PORT_RELEASE_WAIT};
+use crate::limits::{OPTIONAL_PORT_TRIES, PORT_RELEASE_STEP, PORT_RELEASE_WAIT};
 use crate::node::{Node, Started};
 use crate::service::threads::ThreadService;
 
@@ -31,6 +31,8 @@ pub struct Addresses {
     pub http: Option<SocketAddr>,
     /// The port that all shards share for Kafka's clients.
     pub kafka: Option<SocketAddr>,
+    /// The port that all shards share for Redis' clients.
+    pub redis: Option<SocketAddr>,
 }
 
 /// Why a server did not start. Displays as a sentence that says what to do.
@@ -155,29 +157,25 @@ impl Server {
     pub fn start(mut config: ServerConfig) -> Result<Self, StartError> {
         config.validate().map_err(StartError::Config)?;
         require_free(config.listen, config.shards)?;
-        if let Some(kafka) = &config.kafka {
-            let address = kafka.listen;
-            let is_taken = || address.port() != 0 && TcpListener::bind(address).is_err();
-            if kafka.is_optional && is_taken() {
-                tracing::warn!(%address, "serving without the Kafka protocol: something else listens there");
-                config.kafka = None;
-            } else {
-                require_free(address, if kafka.has_core_ports { config.shards } else { 0 })?;
-            }
+        let shards = config.shards;
+        if let Some(KafkaConfig { listen, is_optional, has_core_ports, .. }) = config.kafka
+            && !takes("Kafka", listen, is_optional, if has_core_ports { shards } else { 0 })?
+        {
+            config.kafka = None;
+        }
+        if let Some(RedisConfig { listen, is_optional, has_core_ports }) = config.redis
+            && !takes("Redis", listen, is_optional, if has_core_ports { shards } else { 0 })?
+        {
+            config.redis = None;
         }
         if let Some(kafka) = &config.kafka {
             tracing::info!("clients of Kafka are told to go on at {}", kafka.told(config.shards));
         }
-        let (http, cluster, shards) = (config.http_config(), config.cluster.listen, config.shards);
+        let (http, cluster) = (config.http_config(), config.cluster.listen);
         let certificates = Certificates::watch(&config.tls, config.data.path());
         let has_certificate = certificates.as_ref().map_or(true, |it| it.current().is_some());
-        if let Some(kafka) =
-            config.kafka.as_ref().filter(|it| it.needs_both(&config) && !has_certificate)
-        {
-            let problem = "other machines could read and write everything: run `pyralog user add` and `pyralog tls init` first, \
-                           or allow it with --insecure";
-            let (value, problem) = (kafka.listen.to_string(), problem.to_owned());
-            return Err(StartError::Config(ConfigError { key: "kafka.listen", value, problem }));
+        if !has_certificate {
+            refuse_open_ports(&config)?;
         }
         let mut node = Node::open(config)?;
         node.certificates = certificates.map_err(StartError::Tls)?;
@@ -198,6 +196,7 @@ impl Server {
                 nodes: None,
                 http: None,
                 kafka: None,
+                redis: None,
             },
             identity: node.identity(),
             slots: node.slots(),
@@ -333,6 +332,38 @@ fn require_free(listen: SocketAddr, shards: usize) -> Result<(), StartError> {
         }
     }
     Ok(())
+}
+
+/// Whether the server listens for another protocol, on this port and so many above it.
+fn takes(
+    protocol: &str,
+    address: SocketAddr,
+    is_optional: bool,
+    above: usize,
+) -> Result<bool, StartError> {
+    // A server that was just killed may hold it a little longer than its other ports.
+    let is_taken =
+        |_| TcpListener::bind(address).inspect_err(|_| pause(PORT_RELEASE_STEP)).is_err();
+    if is_optional && (0..OPTIONAL_PORT_TRIES).all(is_taken) {
+        tracing::warn!(%address, "serving without the {protocol} protocol: something else listens there");
+        return Ok(false);
+    }
+    require_free(address, above).map(|()| true)
+}
+
+/// Of a server without a certificate.
+fn refuse_open_ports(config: &ServerConfig) -> Result<(), StartError> {
+    let kafka = config.kafka.as_ref().map(|kafka| ("kafka.listen", kafka.listen));
+    let mut ports =
+        kafka.into_iter().chain(config.redis.map(|redis| ("redis.listen", redis.listen)));
+    let Some((key, port)) = ports.find(|(_, port)| config.needs_both(*port)) else { return Ok(()) };
+    let problem = "other machines could read and write everything: run `pyralog user add` and `pyralog tls init` first, \
+                   or allow it with --insecure";
+    Err(StartError::Config(ConfigError {
+        key,
+        value: port.to_string(),
+        problem: problem.to_owned(),
+    }))
 }
 
 #[expect(clippy::disallowed_methods, reason = "an ordinary thread, and no shard runs yet")]

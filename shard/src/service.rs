@@ -29,10 +29,10 @@ use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::{Class, spawn, spawn_into, time};
 use pyralog_seq::pharaoh::Role;
 use pyralog_wire::message::{
-    Append, AskCoordinator, CommitRecords, CopyTree, CreateCounter, DescribeCounter, Fetch,
-    FetchEncrypted, FetchKey, FindFile, FindOffset, FollowLeader, GetCheckpoint, KeepCheckpoint,
-    ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate, Scrub,
-    TakeNumbers, TruncateLog,
+    Append, AskCoordinator, AskSpace, CommitRecords, CopyTree, CreateCounter, DescribeCounter,
+    Fetch, FetchEncrypted, FetchKey, FindFile, FindOffset, FollowLeader, GetCheckpoint,
+    KeepCheckpoint, ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate,
+    Scrub, TakeNumbers, TruncateLog,
 };
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request};
 
@@ -48,6 +48,7 @@ use crate::partitions::Owned;
 use crate::request::errors::{unknown_id, unknown_partition};
 use crate::request::{self, append::NoRoom};
 use crate::shard::{Phase, Shard};
+use crate::spaces;
 
 pub(crate) use pending::{Caller, CoreReply, Outcome, Payload, PendingRequest, Room};
 
@@ -90,6 +91,7 @@ impl<'r> Subject<'r> {
             | Request::FindOffset(FindOffset { log, partition, .. })
             | Request::FindFile(FindFile { log, partition, .. })
             | Request::AskCoordinator(AskCoordinator { log, partition })
+            | Request::AskSpace(AskSpace { log, partition, .. })
             | Request::FetchEncrypted(FetchEncrypted { log, partition, .. })
             | Request::FetchKey(FetchKey { log, partition, .. })
             | Request::TruncateLog(TruncateLog { log, partition, .. })
@@ -112,6 +114,8 @@ impl<'r> Subject<'r> {
             | Request::CreateLogWith(_)
             | Request::CreateEncryptedLog(_)
             | Request::RewrapKey(_)
+            | Request::CreateSpace(_)
+            | Request::AlterSpace(_)
             | Request::AlterLog(_)
             | Request::AddPartitions(_)
             | Request::DeleteLog(_)
@@ -137,6 +141,7 @@ impl<'r> Subject<'r> {
             | Request::DescribeLog(_)
             | Request::DescribeKey(_)
             | Request::ListLogs(_)
+            | Request::ListSpaces(_)
             | Request::MeasureLogs(_)
             | Request::FindReplicas(_)
             | Request::GroupHeartbeat(_)
@@ -186,6 +191,7 @@ fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
         Kind::CreateLog
         | Kind::CreateLogWith
         | Kind::CreateEncryptedLog
+        | Kind::CreateSpace
         | Kind::AlterLog
         | Kind::AddPartitions
         | Kind::DeleteLog
@@ -309,6 +315,11 @@ fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
             }
             if let Request::AskCoordinator(asked) = request {
                 return coordinator::answer(pending, asked, payload.to_vec());
+            }
+            match request {
+                Request::AskSpace(asked) => return spaces::answer(pending, &owned, asked, payload),
+                Request::Fetch(_) | Request::FindOffset(_) => spaces::be_watched(&shard, &owned),
+                _ => {}
             }
             let is_long = matches!(request, Request::Scrub(_));
             let class = if is_long { Class::Background } else { Class::Foreground };
@@ -494,7 +505,7 @@ impl Shard {
             Request::DescribeKey(describe) => is_unknown(&describe.name),
             Request::ListReplicas(list) => is_unknown(&list.name),
             Request::DescribePartition(describe) => is_unknown(&describe.name),
-            Request::ListLogs(_) => true,
+            Request::ListLogs(_) | Request::ListSpaces(_) => true,
             _ => false,
         }
     }

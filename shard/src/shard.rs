@@ -49,6 +49,7 @@ use crate::partitions::{Owned, Partitions};
 use crate::service::threads::Thread;
 use crate::service::{Caller, OtherCore, PendingRequest, busy};
 use crate::slab::Slab;
+use crate::spaces::Spaces;
 
 /// Where a core is in its life. Only ever moves forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,6 +106,7 @@ pub(crate) struct Shard {
     pub(crate) counters: Counters,
     /// Consumer groups whose positions this core has.
     pub(crate) coordinator: Coordinator,
+    pub(crate) spaces: Spaces,
     /// A log was altered: housekeeping need not wait for its time.
     pub(crate) housekeeping_due: Event,
     pub(crate) connections: RefCell<Slab<Rc<Connection>>>,
@@ -174,6 +176,7 @@ impl Shard {
             ids: Ids::default(),
             counters: Counters::default(),
             coordinator: Coordinator::default(),
+            spaces: Spaces::default(),
             housekeeping_due: Event::new(),
             connections: RefCell::default(),
             flights: RefCell::default(),
@@ -457,6 +460,7 @@ impl Shard {
             logs: catalog.len() as u64,
             catalog_version: catalog.version(),
             partitions: partitions.iter().map(|owned| self.partition_snapshot(owned)).collect(),
+            spaces: self.spaces.stats(),
             ids: self.ids.snapshot(),
             sequencers: self.counters_snapshot(),
             tier: self.tier.as_ref().map(Tier::stats).unwrap_or_default(),
@@ -469,7 +473,7 @@ impl Shard {
     /// The answer to a Hello; the machine fills in what it has agreed on.
     pub(crate) fn welcome(&self, port: Port) -> Welcome {
         let (shard, shards) = match port {
-            Port::Clients | Port::Kafka => (self.number(), self.told_to_clients()),
+            Port::Clients | Port::Kafka | Port::Redis => (self.number(), self.told_to_clients()),
             Port::Nodes => (shard_number(self.index), self.listening.borrow().for_nodes.clone()),
         };
         Welcome {

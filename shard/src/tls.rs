@@ -9,7 +9,7 @@ use pyralog_runtime::net::Stream;
 use pyralog_runtime::time;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use crate::accept::refuse;
+use crate::accept::{refuse, say_last};
 use crate::access::Visitor;
 use crate::connection::Port;
 use crate::metrics::Counter;
@@ -28,8 +28,8 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: Port) -> Option<
         }
     };
     let time_max = shard.config.limits.handshake_timeout;
-    // Kafka's clients may connect long before their first request.
-    let patience = if port == Port::Kafka { IDLE_MAX } else { time_max };
+    // Clients of other protocols may connect long before their first request.
+    let patience = if port == Port::Clients { time_max } else { IDLE_MAX };
     let accepting = time::timeout(patience, stream.accept_tls(certificate.rustls(), time_max));
     let stream = match select(Box::pin(accepting), pin!(shard.reached(Phase::Quiet))).await {
         Either::Left((Ok(accepted), _)) => accepted.map_err(|it| complain(&it.to_string())).ok()?,
@@ -47,6 +47,8 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: Port) -> Option<
     // Kafka's protocol has no error for this. Its clients suggest TLS when the first request gets no answer.
     if port == Port::Clients {
         Box::pin(refuse(stream, &ErrorReply::new(ErrorCode::TlsRequired, text))).await;
+    } else if port == Port::Redis {
+        Box::pin(say_last(stream, format!("-ERR {text}\r\n").as_bytes())).await;
     }
     None
 }

@@ -20,6 +20,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
     while shard.phase() < Phase::Closed {
         time::sleep(period).await;
         access::tick(&shard);
+        crate::spaces::tick(&shard);
         shard.forget_masters();
         look(&shard, period);
     }

@@ -10,6 +10,7 @@ mod cluster;
 mod consume;
 mod group;
 mod keep;
+mod kv;
 mod life;
 mod log;
 mod migrate;
@@ -38,6 +39,9 @@ pub(crate) use cluster::{
 pub(crate) use consume::{ConsumeArgs, NewnessArgs, OutputFormat};
 pub(crate) use group::{GroupCommand, GroupListArgs, GroupNameArgs, GroupResetArgs};
 pub(crate) use keep::{BackupArgs, BackupCommand, InspectArgs, RestoreArgs};
+pub(crate) use kv::{
+    KvAlterArgs, KvCommand, KvCreateArgs, KvKeyArgs, KvPrefixArgs, KvPutArgs, KvSpaceArgs,
+};
 pub(crate) use log::{
     AlterArgs, CreateArgs, DeleteArgs, GetArgs, ListArgs, LogCommand, ReplicaArgs, ScrubArgs,
     Switch, TruncateArgs,
@@ -63,7 +67,7 @@ Exit codes:
   2    wrong usage or settings; nothing was attempted
   3    no server answered
   4    verification failed: what was read differs from what was written
-  5    no record has the key (log get)
+  5    the key is not there (log get, kv get, kv del)
   130  stopped by Ctrl-C";
 
 const FIRST_STEPS: &str = "\
@@ -153,6 +157,9 @@ pub(crate) enum Command {
     Consume(ConsumeArgs),
     /// Ask logs and files in SQL
     Sql(SqlArgs),
+    /// Key-value spaces: caches and tables, also for clients of Redis
+    #[command(subcommand)]
+    Kv(KvCommand),
     /// Consumer groups: what they have read, and where they go on
     #[command(subcommand)]
     Group(GroupCommand),

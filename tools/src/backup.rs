@@ -249,7 +249,15 @@ fn take_log(
 ) -> Result<LogBackup, Failure> {
     let key = connected.client.wrapped_key(&log.name, log.id).map_err(|error| explain(&error))?;
     let is_encrypted = key.is_some();
-    let command = Command::create(log.name.clone(), log.config, log.created, key);
+    // Only logs that are compacted or in memory can be spaces.
+    let may_be_space = log.config.compaction.is_on || log.config.storage == LogStorage::Memory;
+    let spaces = may_be_space
+        .then(|| connected.client.list_spaces())
+        .transpose()
+        .map_err(|error| explain(&error))?;
+    let space =
+        spaces.into_iter().flatten().find(|space| space.log == log.id).map(|space| space.config);
+    let command = Command::create(log.name.clone(), log.config, log.created, key).of_space(space);
     let create = catalog::encode(&command).map_err(|error| Failure::failed(error.to_string()))?;
     let mut taken = LogBackup {
         id: log.id.get(),

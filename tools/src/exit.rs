@@ -20,7 +20,7 @@ pub(crate) enum Status {
     Unavailable = 3,
     /// Data that was read back differs from what was written.
     VerificationFailed = 4,
-    /// `log get` found no value for the key.
+    /// The key has no value.
     NoSuchKey = 5,
     /// Stopped by Ctrl-C or a termination signal, as shells count it (128 + SIGINT).
     Interrupted = 130,

@@ -20,6 +20,7 @@ mod group;
 mod id_command;
 mod inspect;
 mod key_command;
+mod kv;
 mod limits;
 mod log_command;
 mod machine;
@@ -79,6 +80,7 @@ fn run(command: Command, global: &GlobalArgs, session: Session) -> Result<(), Fa
         Command::Produce(args) => produce::run(&session, &args),
         Command::Consume(args) => consume::run(&session, args),
         Command::Sql(args) => sql::run(&session, global, args),
+        Command::Kv(command) => kv::run(&session, &command),
         Command::Group(command) => group::run(&session, &command),
         Command::Txn(command) => txn::run(&session, &command),
         Command::User(command) => account::user(session, command),

@@ -116,7 +116,7 @@ fn log(dir: &std::path::Path, log: &LogBackup) -> Result<RestoreLog, String> {
         })
     });
     let partitions = partitions.collect::<Result<_, String>>()?;
-    Ok(RestoreLog { entry, key, partitions })
+    Ok(RestoreLog { entry, key, space: log.space(), partitions })
 }
 
 fn counter(counter: &CounterBackup) -> Result<RestoreCounter, String> {

@@ -32,6 +32,7 @@ pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> 
     session.flag("listen", "server.listen", args.listen);
     session.flag("http", "http.listen", args.http);
     session.flag("kafka", "kafka.listen", args.kafka);
+    session.flag("redis", "redis.listen", args.redis);
     session.flag("insecure", "server.insecure", args.insecure.then(|| "true".to_owned()));
     session.flag("shards", "server.shards", args.shards);
     session.flag("memory-only", "server.memory_only", args.memory_only.then(|| "true".to_owned()));
@@ -154,23 +155,40 @@ fn announce(
         output.line(&format!("listening http http://{http}/metrics"))?;
         output.line(&records_line(config, server, http))?;
     }
-    if let Some(kafka) = addresses.kafka {
-        let open = match (kafka.ip().is_loopback() || server.had_accounts(), config.insecure) {
-            (true, _) => "",
-            (false, true) => ", open to everybody who reaches it",
-            (false, false) => ", closed until `pyralog user add`",
-        };
-        output.line(&format!("listening kafka {kafka}{open}"))?;
-        let told = config.kafka.as_ref().map(|kafka| kafka.told(config.shards)).unwrap_or_default();
-        output.line(&format!("clients of Kafka are told to go on at {told}"))?;
-    } else if config.kafka.as_ref().is_some_and(|kafka| kafka.is_optional) {
-        output
-            .line("not listening kafka: its port is taken; --kafka 127.0.0.1:0 takes a free one")?;
+    for line in protocol_lines(config, server) {
+        output.line(&line)?;
     }
     for line in connecting::lines(config, server) {
         output.line(&line)?;
     }
     output.line("ready")
+}
+
+/// Where clients of Kafka and of Redis connect.
+fn protocol_lines(config: &ServerConfig, server: &Server) -> Vec<String> {
+    let line = |name: &str, address: Option<SocketAddr>| {
+        let Some(address) = address else {
+            return format!(
+                "not listening {name}: its port is taken; --{name} 127.0.0.1:0 takes a free one"
+            );
+        };
+        let open = match (address.ip().is_loopback() || server.had_accounts(), config.insecure) {
+            (true, _) => "",
+            (false, true) => ", open to everybody who reaches it",
+            (false, false) => ", closed until `pyralog user add`",
+        };
+        format!("listening {name} {address}{open}")
+    };
+    let (addresses, mut lines) = (server.addresses(), Vec::new());
+    if let Some(kafka) = &config.kafka {
+        lines.push(line("kafka", addresses.kafka));
+        let told = kafka.told(config.shards);
+        lines.extend(
+            addresses.kafka.map(|_| format!("clients of Kafka are told to go on at {told}")),
+        );
+    }
+    lines.extend(config.redis.map(|_| line("redis", addresses.redis)));
+    lines
 }
 
 /// Who can read and write records over HTTP.
@@ -253,6 +271,7 @@ fn ready_json(config: &ServerConfig, server: &Server) -> Value {
         "shards": shards,
         "nodes": addresses.nodes.map(|nodes| nodes.to_string()),
         "http": addresses.http.map(|http| http.to_string()),
+        "redis": addresses.redis.map(|redis| redis.to_string()),
         "kafka": addresses.kafka.map(|kafka| kafka.to_string()),
         "http_records": serves_records(config, server),
         "data_dir": data_dir,

@@ -19,7 +19,7 @@ use std::time::Duration;
 use pyralog_http::tls::TlsConfig;
 use pyralog_shard::{
     ClusterConfig, DataConfig, EncryptionConfig, HousekeepingConfig, IdsConfig, KafkaConfig,
-    MemoryConfig, ServerConfig, ServerLimits, TierConfig,
+    MemoryConfig, RedisConfig, ServerConfig, ServerLimits, TierConfig,
 };
 use pyralog_store::StoreConfig;
 use pyralog_wire::config::LogConfig;
@@ -134,6 +134,12 @@ fn kafka(layers: &Layers) -> Option<KafkaConfig> {
     })
 }
 
+fn redis(layers: &Layers) -> Option<RedisConfig> {
+    let listen = layers.address("redis.listen")?;
+    let is_optional = Layers::default().address("redis.listen") == Some(listen);
+    Some(RedisConfig { listen, is_optional, has_core_ports: layers.flag("redis.core_ports") })
+}
+
 fn file(layers: &Layers, key: &str) -> Option<PathBuf> {
     Some(layers.text(key)).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
@@ -170,6 +176,7 @@ fn server(layers: &Layers) -> ServerConfig {
         data,
         http: layers.address("http.listen"),
         kafka: kafka(layers),
+        redis: redis(layers),
         tls: tls(layers),
         encryption: encryption(layers),
         insecure: layers.flag("server.insecure"),

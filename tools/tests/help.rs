@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 93] = [
+const COMMANDS: [&str; 103] = [
     "",
     "serve",
     "log",
@@ -21,6 +21,16 @@ const COMMANDS: [&str; 93] = [
     "produce",
     "consume",
     "sql",
+    "kv",
+    "kv create",
+    "kv alter",
+    "kv list",
+    "kv get",
+    "kv put",
+    "kv del",
+    "kv scan",
+    "kv stats",
+    "kv watch",
     "group",
     "group list",
     "group describe",

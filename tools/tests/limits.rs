@@ -16,7 +16,7 @@ reasons.
 /// Sections of the page: what is limited, the package that exports the limit, and its name there.
 type Section = (&'static str, &'static [(&'static str, &'static str, &'static str)]);
 
-const SECTIONS: [Section; 7] = [
+const SECTIONS: [Section; 8] = [
     (
         "Records",
         &[
@@ -94,6 +94,19 @@ const SECTIONS: [Section; 7] = [
         ],
     ),
     (
+        "Key-value spaces",
+        &[
+            ("Key, field or member", "resp", "KEY_BYTES_MAX"),
+            ("String, element, or entry of a stream", "resp", "VALUE_BYTES_MAX"),
+            ("Command", "resp", "COMMAND_BYTES_MAX"),
+            ("Reply", "resp", "REPLY_BYTES_MAX"),
+            ("Keys of a partition", "resp", "KEYS_MAX"),
+            ("Messages that wait for a subscriber", "resp", "MAILBOX_BYTES_MAX"),
+            ("Time of a script", "resp", "SCRIPT_TIME_MAX"),
+            ("Memory of the scripts of a partition", "resp", "SCRIPT_BYTES_MAX"),
+        ],
+    ),
+    (
         "Server",
         &[
             ("Cores", "shard", "SHARDS_MAX"),
@@ -107,7 +120,7 @@ const SECTIONS: [Section; 7] = [
 /// Name, value, unit and reason.
 type Row = (&'static str, u64, &'static str, &'static str);
 
-fn exported() -> [(&'static str, Vec<Row>); 11] {
+fn exported() -> [(&'static str, Vec<Row>); 12] {
     let own = |limits: Vec<pyralog_runtime::limits::Limit>| {
         limits.iter().map(|limit| (limit.name, limit.value, limit.unit, limit.why)).collect()
     };
@@ -124,6 +137,7 @@ fn exported() -> [(&'static str, Vec<Row>); 11] {
         ("client", rows(pyralog_client::limits::limits())),
         ("http", rows(pyralog_http::limits::limits())),
         ("kafka", rows(pyralog_kafka::limits::limits())),
+        ("resp", rows(pyralog_resp::limits::limits())),
         ("replication", rows(pyralog_replication::limits::limits())),
         ("shard", rows(pyralog_shard::limits::limits())),
     ]

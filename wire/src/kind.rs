@@ -91,6 +91,14 @@ kinds! {
     DescribeKey = 46,
     /// Takes a run of Scarab ids.
     DealIds = 48,
+    /// Creates a key-value space.
+    CreateSpace = 56,
+    /// Gives a space another configuration.
+    AlterSpace = 57,
+    /// All spaces.
+    ListSpaces = 58,
+    /// Has a partition of a space carry commands out.
+    AskSpace = 59,
     /// Creates a counter.
     CreateCounter = 64,
     /// Takes numbers from a counter.
@@ -161,7 +169,14 @@ impl Kind {
     /// Whether a request of this kind carries a payload. Others must not.
     #[must_use]
     pub const fn request_has_payload(self) -> bool {
-        matches!(self, Self::Append | Self::AskCoordinator | Self::Consensus | Self::Replicate)
+        matches!(
+            self,
+            Self::Append
+                | Self::AskCoordinator
+                | Self::AskSpace
+                | Self::Consensus
+                | Self::Replicate
+        )
     }
 
     /// Whether a response of this kind carries a payload. Others must not.
@@ -173,6 +188,7 @@ impl Kind {
                 | Self::FetchKey
                 | Self::FetchEncrypted
                 | Self::AskCoordinator
+                | Self::AskSpace
                 | Self::ReadTree
                 | Self::Consensus
                 | Self::CopyTree

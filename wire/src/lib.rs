@@ -73,6 +73,7 @@ pub mod message;
 pub mod name;
 pub mod positions;
 mod raw;
+pub mod resp;
 pub mod rights;
 pub mod scram;
 pub mod server;

@@ -21,6 +21,7 @@ pub mod logs;
 pub mod node;
 pub mod proofs;
 pub mod scrub;
+pub mod spaces;
 pub mod usage;
 
 pub use accounts::{
@@ -62,6 +63,10 @@ pub use proofs::{
     KeyHandedOver, ProveConsistency, ProveRecord, Proven, ReadTree, TreeCopied, TreeRead,
 };
 pub use scrub::{DamagedRange, Scrub, Scrubbed};
+pub use spaces::{
+    AlterSpace, AskSpace, CreateSpace, Eviction, ListSpaces, SpaceAnswered, SpaceConfig, SpaceInfo,
+    SpaceList, SpaceStats,
+};
 pub use usage::{LogsMeasured, MeasureLogs, PartitionUsage};
 
 pub use pyralog_formats::durability::Acks;
@@ -187,6 +192,10 @@ messages! {
     CreateEncryptedLog => CreateEncryptedLog, LogDescription;
     RewrapKey => RewrapKey, LogDescription;
     DescribeKey => DescribeKey, KeyDescription;
+    CreateSpace => CreateSpace, LogDescription;
+    AlterSpace => AlterSpace, LogDescription;
+    ListSpaces => ListSpaces, SpaceList;
+    AskSpace => AskSpace, SpaceAnswered;
     DealIds => DealIds, IdsDealt;
     CreateCounter => CreateCounter, CounterInfo;
     TakeNumbers => TakeNumbers, NumbersTaken;

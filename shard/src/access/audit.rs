@@ -57,6 +57,8 @@ impl Change {
             Request::CreateEncryptedLog(create) => {
                 format!("{} with {}", create.name, create.master)
             }
+            Request::CreateSpace(create) => create.name.clone(),
+            Request::AlterSpace(alter) => format!("{} {:?}", alter.name, alter.config),
             Request::RewrapKey(rewrap) => format!("{} with {}", rewrap.name, rewrap.master),
             Request::AlterLog(alter) => format!("{} {:?}", alter.name, alter.changes),
             Request::AddPartitions(add) => format!("{} to {}", add.name, add.partitions),

@@ -7,10 +7,10 @@ use pyralog_kafka::COORDINATOR_SESSIONS;
 use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
-    AccountKind, AddPartitions, AlterLog, ChangeAccount, CreateEncryptedLog, CreateLog,
-    CreateLogWith, DeleteLog, DescribeKey, DescribeLog, DescribePartition, FetchEncrypted,
-    FindFile, FindOffset, FindReplicas, GetCheckpoint, ListReplicas, MeasureLogs, Metadata,
-    ProveConsistency, ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
+    AccountKind, AddPartitions, AlterLog, AlterSpace, Append, ChangeAccount, CreateEncryptedLog,
+    CreateLog, CreateLogWith, CreateSpace, DeleteLog, DescribeKey, DescribeLog, DescribePartition,
+    FetchEncrypted, FindFile, FindOffset, FindReplicas, GetCheckpoint, ListReplicas, MeasureLogs,
+    Metadata, ProveConsistency, ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
 };
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
 use pyralog_wire::positions::PositionKey;
@@ -36,6 +36,15 @@ pub(super) fn check(
     match request {
         Request::Append(append) if is_audit_log(shard, append.log) => {
             Err(ErrorReply::new(ErrorCode::Denied, "only the server writes to the audit log"))
+        }
+        Request::Append(Append { log, .. }) | Request::TruncateLog(TruncateLog { log, .. })
+            if shard.catalog.borrow().space(*log).is_some() =>
+        {
+            Limited { shard, rights }.by_id(*log, |name| {
+                let text =
+                    format!("{name} is a key-value space, whose log only the server changes");
+                Err(ErrorReply::new(ErrorCode::Denied, text))
+            })
         }
         Request::ChangeAccount(_) if rights.account.is_empty() && !visitor.is_local() => {
             let text =
@@ -82,6 +91,7 @@ impl Limited<'_> {
             | Request::WhoAmI(_)
             | Request::ListAccounts(_)
             | Request::ListLogs(_)
+            | Request::ListSpaces(_)
             | Request::ListCounters(_)
             | Request::DealIds(_)
             | Request::JoinCluster(_) => Ok(()),
@@ -116,6 +126,11 @@ impl Limited<'_> {
             Request::FetchEncrypted(FetchEncrypted { log, .. })
             | Request::FindFile(FindFile { log, .. })
             | Request::ReadTree(ReadTree { log, .. }) => self.by_id(*log, on_log(Read)),
+            // A command that writes tells what it finds.
+            Request::AskSpace(asked) => self.by_id(asked.log, |name| {
+                on_log(Read)(name)?;
+                if asked.may_write { on_log(Write)(name) } else { Ok(()) }
+            }),
             Request::GroupHeartbeat(heartbeat) => {
                 rights.require(Read, Scope::Group, &heartbeat.group)?;
                 on_log(Read)(&heartbeat.name)
@@ -126,6 +141,8 @@ impl Limited<'_> {
             Request::CreateLog(CreateLog { name, .. })
             | Request::CreateLogWith(CreateLogWith { name, .. })
             | Request::CreateEncryptedLog(CreateEncryptedLog { name, .. })
+            | Request::CreateSpace(CreateSpace { name, .. })
+            | Request::AlterSpace(AlterSpace { name, .. })
             | Request::AlterLog(AlterLog { name, .. })
             | Request::AddPartitions(AddPartitions { name, .. })
             | Request::SetReplicas(SetReplicas { name, .. })

@@ -33,7 +33,8 @@ impl Catalog {
     pub fn save(&self) -> Result<Vec<u8>, MalformedCommand> {
         let saved = |entry: &LogEntry| {
             let LogEntry { id, name, config, created } = entry.clone();
-            let creation = encode(&Command::create(name, config, created, self.key(id).cloned()))?;
+            let creation = Command::create(name, config, created, self.key(id).cloned());
+            let creation = encode(&creation.of_space(self.space(id).copied()))?;
             Ok(SavedLog { id: id.get(), is_parted: self.parted.contains(&id), creation })
         };
         let accounts = self.accounts.save().map(|change| {
@@ -54,7 +55,8 @@ impl Catalog {
     pub fn restore(bytes: &[u8]) -> Result<Self, MalformedCommand> {
         let saved = rkyv::from_bytes::<SavedCatalog, rancor::Error>(bytes)
             .map_err(MalformedCommand::Archive)?;
-        let (mut logs, mut parted) = (BTreeMap::new(), BTreeSet::new());
+        let (mut logs, mut parted, mut spaces) =
+            (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let (mut accounts, mut keys) = (Accounts::default(), BTreeMap::new());
         for SavedLog { id, is_parted, creation } in saved.logs {
             let id = LogId::new(id);
@@ -63,7 +65,12 @@ impl Catalog {
                     accounts.restore(account, verifier);
                     continue;
                 }
-                command => command.creation(id).ok_or(MalformedCommand::NotACreation)?,
+                command => {
+                    if let Command::CreateSpace(_, config) = &command {
+                        spaces.insert(id, *config);
+                    }
+                    command.creation(id).ok_or(MalformedCommand::NotACreation)?
+                }
             };
             keys.extend(key.map(|key| (id, key)));
             if is_parted {
@@ -74,6 +81,6 @@ impl Catalog {
         let names = logs.values().map(|entry| (entry.name.clone(), entry.id)).collect();
         let partitions = logs.values().map(|entry| u64::from(entry.config.partitions)).sum();
         let (next_id, version) = (saved.next_id, saved.version);
-        Ok(Self { logs, names, parted, keys, accounts, next_id, partitions, version })
+        Ok(Self { logs, names, parted, keys, spaces, accounts, next_id, partitions, version })
     }
 }

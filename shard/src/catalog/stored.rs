@@ -7,7 +7,8 @@
 //! Versions 4 and 5 are for the commands that earlier releases would refuse: they would then go on without them and deal
 //! other ids. Each command has the lowest version that is safe, so earlier releases can still open a data directory that has
 //! none of these. Version 6 is a change of an account, in the layout of the wire: a release that knows no accounts does not start on
-//! it, and so does not serve the logs to everybody. Version 7 has the key of a log, for the same reason.
+//! it, and so does not serve the logs to everybody. Version 7 has the key of a log, for the same reason, and version 8
+//! key-value spaces.
 //!
 //! Enums are numbers of their own here, not those of a library or of the wire, so that neither can change what an old
 //! catalog means. Golden bytes are in the tests and stay for good.
@@ -17,7 +18,7 @@ use std::fmt;
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{LogId, Timestamp};
 use pyralog_wire::config::{Compaction, Integrity, Retention};
-use pyralog_wire::message::WrappedKey;
+use pyralog_wire::message::{SpaceConfig, WrappedKey};
 use pyralog_wire::name::{POSITIONS_LOG, VIEWS_LOG};
 use pyralog_wire::{LogConfig, LogStorage};
 use rkyv::api::high::{HighDeserializer, HighValidator};
@@ -27,8 +28,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::Command;
 
+/// The version of commands about spaces.
+const VERSION: u8 = 8;
 /// The version of commands with the key of a log.
-const VERSION: u8 = 7;
+const VERSION_WITH_KEY: u8 = 7;
 /// The version of changes of accounts.
 const VERSION_WITH_ACCOUNTS: u8 = 6;
 /// The version of logs whose names begin with `_` and that came after version 4.
@@ -59,6 +62,8 @@ enum StoredCommand<C> {
     // Behind a pointer, because a larger variant would change the layout of all.
     CreateEncrypted(Box<(String, i64, C, WrappedKey)>),
     Rewrap(Box<(u64, WrappedKey)>),
+    CreateSpace(Box<(Vec<u8>, SpaceConfig)>),
+    AlterSpace(Box<(u64, SpaceConfig)>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -166,6 +171,10 @@ pub fn encode(command: &Command) -> Result<Vec<u8>, MalformedCommand> {
             Box::new((name.clone(), created.get(), config.into(), key.clone())),
         ),
         Command::Rewrap { id, key } => StoredCommand::Rewrap(Box::new((id.get(), key.clone()))),
+        Command::CreateSpace(creation, config) => {
+            StoredCommand::CreateSpace(Box::new((encode(creation)?, *config)))
+        }
+        Command::AlterSpace(id, config) => StoredCommand::AlterSpace(Box::new((id.get(), *config))),
         Command::Account(change) => {
             return rkyv::api::high::to_bytes_in::<_, rancor::Error>(
                 change,
@@ -186,7 +195,8 @@ pub(crate) fn is_new_name(name: &str) -> bool {
 /// The oldest version whose readers carry the command out.
 fn version_of(command: &Command) -> u8 {
     match command {
-        Command::CreateEncrypted { .. } | Command::Rewrap { .. } => VERSION,
+        Command::CreateEncrypted { .. } | Command::Rewrap { .. } => VERSION_WITH_KEY,
+        Command::CreateSpace(..) | Command::AlterSpace(..) => VERSION,
         Command::AddPartitions { .. } => VERSION_WITH_GROWTH,
         Command::Create { name, .. } if is_new_name(name) => VERSION_WITH_NAMES,
         Command::Create { name, .. } if name.starts_with('_') => VERSION_WITH_GROWTH,
@@ -206,9 +216,11 @@ pub fn decode(bytes: &[u8]) -> Result<Command, MalformedCommand> {
         VERSION_WITH_ACCOUNTS => rkyv::from_bytes::<_, rancor::Error>(archive)
             .map(Command::Account)
             .map_err(MalformedCommand::Archive),
-        VERSION | VERSION_WITH_NAMES | VERSION_WITH_GROWTH | VERSION_WITHOUT_GROWTH => {
-            read::<StoredConfig>(archive)
-        }
+        VERSION
+        | VERSION_WITH_KEY
+        | VERSION_WITH_NAMES
+        | VERSION_WITH_GROWTH
+        | VERSION_WITHOUT_GROWTH => read::<StoredConfig>(archive),
         VERSION_WITHOUT_LIFE => read::<ConfigWithoutLife>(archive),
         VERSION_WITHOUT_KEYS => read::<ConfigWithoutKeys>(archive),
         other => Err(MalformedCommand::UnknownVersion { found: Some(other) }),
@@ -241,6 +253,13 @@ where
             let (name, created_us, config, key) = *fields;
             Command::create(name, config.try_into()?, Timestamp::new(created_us), Some(key))
         }
+        StoredCommand::CreateSpace(fields) if fields.0.first() == Some(&VERSION) => {
+            return Err(MalformedCommand::NotACreation);
+        }
+        StoredCommand::CreateSpace(fields) => {
+            Command::CreateSpace(Box::new(decode(&fields.0)?), fields.1)
+        }
+        StoredCommand::AlterSpace(fields) => Command::AlterSpace(LogId::new(fields.0), fields.1),
         StoredCommand::Rewrap(fields) => {
             Command::Rewrap { id: LogId::new(fields.0), key: fields.1 }
         }

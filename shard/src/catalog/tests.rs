@@ -251,11 +251,15 @@ fn commands_of_another_version_say_so() {
     assert!(matches!(decode(&[]), Err(MalformedCommand::UnknownVersion { found: None })));
 }
 
-fn golden_commands() -> [Command; 3] {
+fn golden_commands() -> [Command; 5] {
+    let (evict, database) = (pyralog_wire::message::Eviction::Lfu, Some(7));
+    let space = SpaceConfig { memory_bytes: 1 << 30, evict, ttl_ms: 1000, database };
     [
         create("access-log"),
         Command::Alter { id: LogId::new(3), config: LogConfig::memory() },
         Command::Delete { id: LogId::new(0x0102) },
+        create("sessions").of_space(Some(space)),
+        Command::AlterSpace(LogId::new(3), space),
     ]
 }
 

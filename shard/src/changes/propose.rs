@@ -6,7 +6,7 @@
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::MEMORY_BYTES_MIN;
 use pyralog_wire::limits::MEMORY_BYTES_DEFAULT;
-use pyralog_wire::message::{AddPartitions, AlterLog};
+use pyralog_wire::message::{AddPartitions, AlterLog, CreateSpace};
 use pyralog_wire::name;
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, LogStorage, Request};
 
@@ -23,6 +23,9 @@ const LEVEL_OF_NEW_NAMES: u32 = 2;
 
 /// The [`FEATURE_LEVEL`] from which on nodes know accounts and encrypted logs.
 const LEVEL_OF_ACCOUNTS: u32 = 4;
+
+/// The [`FEATURE_LEVEL`] from which on nodes know key-value spaces.
+const LEVEL_OF_SPACES: u32 = 5;
 
 /// The command that does what is asked for. Nothing has changed yet.
 ///
@@ -41,6 +44,20 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
             let config = create.options.over(shard.config.log_defaults);
             create_command(shard, &create.name, config, Some(&create.master)).await?
         }
+        Request::CreateSpace(create) => {
+            require_level(shard, LEVEL_OF_SPACES, "key-value spaces", ErrorCode::InvalidConfig)?;
+            let log = create_command(
+                shard,
+                &create.name,
+                log_of_space(shard, create),
+                create.master.as_ref(),
+            )
+            .await?;
+            Command::CreateSpace(Box::new(log), create.config)
+        }
+        Request::AlterSpace(alter) => {
+            Command::AlterSpace(entry_of(shard, &alter.name)?.id, alter.config)
+        }
         Request::RewrapKey(rewrap) => {
             let id = entry_of(shard, &rewrap.name)?.id;
             Command::Rewrap { id, key: shard.wrap_key(Some(id), &rewrap.master).await? }
@@ -49,7 +66,7 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
         Request::AddPartitions(add) => add_command(shard, add)?,
         Request::DeleteLog(delete) => Command::Delete { id: entry_of(shard, &delete.name)?.id },
         Request::ChangeAccount(change) => {
-            require_level(shard, "accounts", ErrorCode::AccountRefused)?;
+            require_level(shard, LEVEL_OF_ACCOUNTS, "accounts", ErrorCode::AccountRefused)?;
             Command::Account(change.clone())
         }
         other => {
@@ -60,6 +77,24 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
     shard.catalog.borrow().check(&command).map_err(|error| refusal(&error))?;
     require_space(shard, &command).await?;
     Ok(command)
+}
+
+/// A compacted log; for a space in memory alone, a short one that says which keys change.
+fn log_of_space(shard: &Shard, create: &CreateSpace) -> LogConfig {
+    let partitions = if create.partitions == 0 {
+        shard.shards.try_into().unwrap_or(1)
+    } else {
+        create.partitions
+    };
+    if create.durability == Durability::Memory || shard.config.data.path().is_none() {
+        return LogConfig { partitions, memory_bytes_max: MEMORY_BYTES_MIN, ..LogConfig::memory() };
+    }
+    LogConfig {
+        partitions,
+        durability: create.durability,
+        segment_bytes: 64 << 20,
+        ..LogConfig::internal()
+    }
 }
 
 fn entry_of(shard: &Shard, name: &str) -> Result<LogEntry, ErrorReply> {
@@ -95,7 +130,7 @@ async fn create_command(
     require_release(shard, name)?;
     let key = match (config.storage, master, &shard.config.encryption.default) {
         (LogStorage::Durable, Some(master), _) | (LogStorage::Durable, None, Some(master)) => {
-            require_level(shard, "encrypted logs", ErrorCode::InvalidConfig)?;
+            require_level(shard, LEVEL_OF_ACCOUNTS, "encrypted logs", ErrorCode::InvalidConfig)?;
             Some(shard.wrap_key(None, master).await?)
         }
         (LogStorage::Memory, Some(_), _) => {
@@ -138,7 +173,9 @@ async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorRepl
             let Some(config) = config else { return Ok(()) };
             space::require(shard, &config, partitions.saturating_sub(config.partitions)).await
         }
+        Command::CreateSpace(creation, _) => Box::pin(require_space(shard, creation)).await,
         Command::Alter { .. }
+        | Command::AlterSpace(..)
         | Command::Rewrap { .. }
         | Command::Delete { .. }
         | Command::Account(_) => Ok(()),
@@ -210,9 +247,9 @@ fn require_release(shard: &Shard, name: &str) -> Result<(), ErrorReply> {
 }
 
 /// Refuses accounts or encryption while a node of the cluster knows neither.
-fn require_level(shard: &Shard, what: &str, code: ErrorCode) -> Result<(), ErrorReply> {
+fn require_level(shard: &Shard, least: u32, what: &str, code: ErrorCode) -> Result<(), ErrorReply> {
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
-    if level >= LEVEL_OF_ACCOUNTS {
+    if level >= least {
         return Ok(());
     }
     let text = format!("an older node of the cluster knows no {what}: upgrade it first");

@@ -370,11 +370,10 @@ impl Cluster {
     pub(crate) async fn change_logs(&self, request: &Request) -> Result<Applied, ErrorReply> {
         let turn = self.placing.take().await;
         let command = propose::command(&self.shard, request).await?;
+        let created =
+            command.creation(pyralog_log::ids::LogId::ZERO).map(|(entry, _)| entry.config);
         let part = match command {
-            catalog::Command::Create { config, .. }
-            | catalog::Command::CreateEncrypted { config, .. }
-                if can_have_replicas(&config) =>
-            {
+            _ if let Some(config) = created.filter(can_have_replicas) => {
                 let place = self.place_new(config.partitions)?.encode();
                 Part::Placed { creation: command, place }
             }

@@ -51,6 +51,7 @@ impl ServerConfig {
                 ),
             });
         }
+        self.redis.map_or(Ok(()), |redis| redis.validate(self))?;
         if let Some(kafka) = &self.kafka {
             kafka.validate(self)?;
         }

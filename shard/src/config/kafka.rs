@@ -44,11 +44,6 @@ impl KafkaConfig {
         }
     }
 
-    /// Whether other machines reach it, and are served only with accounts and TLS.
-    pub(crate) fn needs_both(&self, server: &ServerConfig) -> bool {
-        !self.listen.ip().is_loopback() && !server.insecure
-    }
-
     pub(super) fn validate(&self, server: &ServerConfig) -> Result<(), ConfigError> {
         let refuse = |key, value, problem: &str| {
             Err(ConfigError { key, value, problem: problem.to_owned() })

@@ -7,6 +7,7 @@ use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_log::partition::TreeStatus;
 use pyralog_log::partition_file::TierUse;
 use pyralog_log::tier::TierStats;
+use pyralog_wire::message::SpaceStats;
 
 use super::{COUNTERS, ClusterSnapshot, Counter, CountersSnapshot, Histograms, IdsSnapshot};
 
@@ -41,6 +42,8 @@ pub struct ShardSnapshot {
     pub catalog_version: u64,
     /// The partitions that the core owns, by log and partition.
     pub partitions: Vec<PartitionSnapshot>,
+    /// The partitions of key-value spaces that it leads, each with the name of its space.
+    pub spaces: Vec<(String, SpaceStats)>,
     /// Its ids.
     pub ids: IdsSnapshot,
     /// Its named counters.

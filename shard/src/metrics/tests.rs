@@ -27,7 +27,12 @@ fn node() -> NodeSnapshot {
         Some(ClusterSnapshot { nodes_reached: 2, nodes_missing: 1, ..Default::default() });
     let shards = vec![
         ShardSnapshot { ids, cluster, ..first.snapshot() },
-        ShardSnapshot { shard: 1, partitions: vec![partition], ..second.snapshot() },
+        ShardSnapshot {
+            shard: 1,
+            partitions: vec![partition],
+            spaces: vec![("s".into(), pyralog_wire::message::SpaceStats::default())],
+            ..second.snapshot()
+        },
     ];
     let lags = vec![GroupLag { group: "g".into(), log: "a".into(), records: 5 }];
     let node = NodeSnapshot { certificate_expires: Some(1), ..NodeSnapshot::default() };

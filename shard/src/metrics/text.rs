@@ -3,7 +3,9 @@
 //! `prometheus-client` writes the format; its registry is made anew for each scrape, around a snapshot, because our
 //! numbers live on the cores and not in shared atomics.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use prometheus_client::collector::Collector;
@@ -13,6 +15,7 @@ use prometheus_client::registry::{Registry, Unit};
 use pyralog_log::durability::Durability;
 use pyralog_log::partition_file::TierUse;
 use pyralog_log::tier::TierStats;
+use pyralog_wire::message::SpaceStats;
 use pyralog_wire::{ErrorCode, Kind};
 
 use super::{Counter, Histograms, NodeSnapshot, PartitionSnapshot, ShardSnapshot};
@@ -64,6 +67,7 @@ impl Collector for Scrape {
         encode_tier(&mut encoder, snapshot)?;
         encode_cluster(&mut encoder, snapshot)?;
         encode_groups(&mut encoder, snapshot)?;
+        encode_spaces(&mut encoder, snapshot)?;
         encode_partitions(&mut encoder, snapshot)
     }
 }
@@ -409,6 +413,38 @@ fn encode_groups(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> En
         metric
             .encode_family(&[("group", lag.group.as_str()), ("log", lag.log.as_str())])?
             .encode_gauge::<u64>(&lag.records)?;
+    }
+    Ok(())
+}
+
+/// Series per key-value space, of the partitions that this node leads.
+fn encode_spaces(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Encoded {
+    let mut spaces = BTreeMap::<&str, SpaceStats>::new();
+    for (space, stats) in snapshot.shards.iter().flat_map(|shard| &shard.spaces) {
+        spaces.entry(space).or_default().merge(stats);
+    }
+    let names = SpaceStats::default().named().into_iter().filter(|_| !spaces.is_empty());
+    for (place, ((name, _), help)) in names.zip(SpaceStats::MEANINGS).enumerate() {
+        let grows =
+            matches!(name, "commands" | "hits" | "misses" | "evicted_keys" | "expired_keys");
+        let is_time = name == "longest_step_us";
+        let name = format!("kv_{}", name.replace("_us", "_seconds"));
+        let (help, kind) = (
+            help.trim().trim_end_matches('.').trim_end_matches(", in microseconds"),
+            if grows { MetricType::Counter } else { MetricType::Gauge },
+        );
+        let mut metric = encoder.encode_descriptor(&name, help, None, kind)?;
+        for (space, stats) in &spaces {
+            let (labels, number) = ([("space", *space)], stats.named()[place].1);
+            let mut series = metric.encode_family(&labels)?;
+            if grows {
+                series.encode_counter::<NoLabelSet, u64, f64>(&number, None)?;
+            } else if is_time {
+                series.encode_gauge(&Duration::from_micros(number).as_secs_f64())?;
+            } else {
+                series.encode_gauge(&number)?;
+            }
+        }
     }
     Ok(())
 }

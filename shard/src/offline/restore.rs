@@ -23,7 +23,7 @@ use pyralog_seq::obelisk::Mode;
 use pyralog_seq::obelisk_file::{ObeliskFile, Options};
 use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_wire::LogConfig;
-use pyralog_wire::message::{CounterConfig, WrappedKey};
+use pyralog_wire::message::{CounterConfig, SpaceConfig, WrappedKey};
 
 use super::{Nobody, OfflineError, on_a_core, partition_folder};
 use crate::catalog::{Catalog, Command, LogEntry};
@@ -56,6 +56,8 @@ pub struct RestoreLog {
     pub entry: LogEntry,
     /// Its key, if it is encrypted. Restoring needs no master key.
     pub key: Option<WrappedKey>,
+    /// Its configuration as a key-value space, if it is one.
+    pub space: Option<SpaceConfig>,
     /// Its partitions with files.
     pub partitions: Vec<RestorePartition>,
 }
@@ -324,7 +326,8 @@ fn commands(logs: &[RestoreLog]) -> Result<Vec<Command>, String> {
             push(Command::Create { name, config, created: *created })?;
             push(Command::Delete { id: LogId::new(missing) })?;
         }
-        let create = Command::create(name.clone(), *config, *created, log.key.clone());
+        let create =
+            Command::create(name.clone(), *config, *created, log.key.clone()).of_space(log.space);
         push(create).map_err(|refusal| format!("log {name}: {refusal}"))?;
         next = LogId::new(id.get() + 1);
     }
@@ -418,7 +421,7 @@ mod tests {
         let (name, config) = (format!("log-{id}"), LogConfig::default());
         let created = Timestamp::new(1);
         let entry = LogEntry { id: LogId::new(id), name, config, created };
-        RestoreLog { entry, key: None, partitions: Vec::new() }
+        RestoreLog { entry, key: None, space: None, partitions: Vec::new() }
     }
 
     #[test]

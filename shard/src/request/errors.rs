@@ -65,6 +65,7 @@ pub(crate) fn refusal(refusal: &Refusal) -> ErrorReply {
         Refusal::Name(_) => ErrorCode::InvalidName,
         Refusal::Config(_)
         | Refusal::Fixed { .. }
+        | Refusal::Space(_)
         | Refusal::FewerPartitions { .. }
         | Refusal::KeysWouldPart { .. }
         | Refusal::KeysParted { .. } => ErrorCode::InvalidConfig,

@@ -53,7 +53,7 @@ pub(super) fn check(
 }
 
 /// Makes sure that this node leads the partition.
-pub(super) async fn confirm(pending: &PendingRequest, owned: &Owned) -> Result<(), ErrorReply> {
+pub(crate) async fn confirm(pending: &PendingRequest, owned: &Owned) -> Result<(), ErrorReply> {
     let directory = pending.shard().directory.as_ref();
     if !directory.is_some_and(|directory| directory.is_replicated(owned.log())) {
         return Ok(());

@@ -7,11 +7,14 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use pyralog_runtime::channel::{Event, Listener, OnceReceiver, OnceSender, oneshot};
+use pyralog_wire::message::Append;
 use pyralog_wire::server::ServerConfig as ProtocolConfig;
-use pyralog_wire::{ErrorCode, Request};
+use pyralog_wire::{ErrorCode, Kind, Request};
 
 use super::{Caller, Outcome, PendingRequest};
 use crate::access::Visitor;
+use crate::partitions::Owned;
+use crate::request;
 use crate::shard::{Phase, Shard};
 
 #[derive(Debug)]
@@ -39,20 +42,43 @@ pub(crate) async fn ask_for(
     shard: &Rc<Shard>,
     visitor: Option<Rc<Visitor>>,
     mut request: Request,
-    payload: Vec<u8>,
+    payload: impl AsRef<[u8]>,
 ) -> Asked {
     let (sender, receiver) = oneshot();
     let sender = RefCell::new(Some(sender));
     let asking = Rc::new(Asking { sender, gave_up: Event::new(), visitor });
     let caller = Rc::<Asking>::clone(&asking);
     let pending = PendingRequest::new(shard, caller, 0, request.kind());
-    let admitted = request.admit(payload.len(), &ProtocolConfig::default().limits);
+    let admitted = request.admit(payload.as_ref().len(), &ProtocolConfig::default().limits);
     match admitted {
         Err(error) => pending.refuse(error),
         Ok(()) if shard.phase() >= Phase::Quiet => pending.refuse(ErrorCode::ShuttingDown),
-        Ok(()) => super::enter(pending, request, &payload).await,
+        Ok(()) => super::enter(pending, request, payload.as_ref()).await,
     }
     Asked { receiver, asking }
+}
+
+/// Appends to a partition of this core, and to no other leader of it. `None` if it has no room now.
+pub(crate) fn append_here(
+    shard: &Rc<Shard>,
+    owned: &Owned,
+    append: Append,
+    batches: &[u8],
+) -> Option<Asked> {
+    let (sender, receiver) = oneshot();
+    let asking = Rc::new(Asking {
+        sender: RefCell::new(Some(sender)),
+        gave_up: Event::new(),
+        visitor: None,
+    });
+    let pending = PendingRequest::new(shard, Rc::<Asking>::clone(&asking), 0, Kind::Append);
+    match request::append::take(pending, owned, append, batches) {
+        Ok(()) => Some(Asked { receiver, asking }),
+        Err(refused) => {
+            refused.pending.refuse(super::busy(refused.reason));
+            None
+        }
+    }
 }
 
 impl Future for Asked {

@@ -217,6 +217,11 @@ impl PendingRequest {
         self.caller.visitor().filter(|_| !self.is_from_node)
     }
 
+    /// Whether its caller wants no answer any more.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.caller.is_leaving()
+    }
+
     pub(crate) fn has_made_batches(&self) -> bool {
         self.caller.has_made_batches()
     }

@@ -16,6 +16,7 @@ mod proofs;
 mod retention;
 mod sequencers;
 mod serving;
+mod spaces;
 mod support;
 mod tiered;
 mod verified;

@@ -63,6 +63,9 @@ const PATHS: [&str; 17] = [
     "PUT /mode/s",
 ];
 
+const NO_MEMORY: SpaceConfig =
+    SpaceConfig { memory_bytes: 0, evict: Eviction::Refuse, ttl_ms: 0, database: None };
+
 /// A request of each kind that clients have, about this log and this name. None does harm if the name has no log.
 fn requests(log: LogId, name: &str) -> Vec<Request> {
     let (name, names) = (|| name.to_owned(), || vec![name.to_owned()]);
@@ -113,6 +116,10 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         RewrapKey { name: name(), master: master() }.into(),
         DescribeKey { name: name() }.into(),
         DealIds { count: 1 }.into(),
+        CreateSpace::new(&name(), NO_MEMORY).into(),
+        AlterSpace { name: name(), config: NO_MEMORY }.into(),
+        ListSpaces {}.into(),
+        AskSpace { log, partition, client: 0, may_write: false, is_resp3: false }.into(),
         CreateCounter { name: name(), config: CounterConfig::default() }.into(),
         TakeNumbers { name: name(), count: 1 }.into(),
         DescribeCounter { name: name() }.into(),

@@ -79,7 +79,7 @@ impl LifeArgs {
 }
 
 /// Whole milliseconds from a text such as `7d`; `none` is zero, which is no bound.
-fn millis_or_none(text: &str) -> Result<u64, String> {
+pub(super) fn millis_or_none(text: &str) -> Result<u64, String> {
     if text == "none" { Ok(0) } else { super::log::millis(text) }
 }
 

@@ -31,7 +31,10 @@ pub(crate) struct ServeArgs {
     /// Address for clients of Kafka, or `off` [setting kafka.listen]
     #[arg(long, value_name = "IP:PORT|off")]
     pub(crate) kafka: Option<String>,
-    /// Serve other machines over HTTP and as clients of Kafka without accounts and TLS [setting server.insecure]
+    /// Address for clients of Redis, or `off` [setting redis.listen]
+    #[arg(long, value_name = "IP:PORT|off")]
+    pub(crate) redis: Option<String>,
+    /// Serve other machines over HTTP and as clients of Kafka or Redis without accounts and TLS [setting server.insecure]
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Executors, 0 for one per processor [setting server.shards]

@@ -20,8 +20,7 @@ use pyralog_log::proof::{Checkpoint, SignedCheckpoint};
 use pyralog_runtime::file::blocking;
 use pyralog_shard::catalog::{self, LogEntry};
 use pyralog_wire::LogStorage;
-use pyralog_wire::message::CounterMode;
-use pyralog_wire::message::WrappedKey;
+use pyralog_wire::message::{CounterMode, SpaceConfig, WrappedKey};
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{Failure, Status};
@@ -263,6 +262,14 @@ impl LogBackup {
         match catalog::decode(&bytes) {
             Ok(command) => command.creation(LogId::new(self.id)).ok_or_else(wrong),
             Err(error) => Err(format!("{}: {error}", wrong())),
+        }
+    }
+
+    /// Its configuration as a key-value space, if it is one.
+    pub(crate) fn space(&self) -> Option<SpaceConfig> {
+        match catalog::decode(&from_hex(&self.create)?) {
+            Ok(catalog::Command::CreateSpace(_, config)) => Some(config),
+            _ => None,
         }
     }
 }

@@ -75,7 +75,7 @@ impl Nodes {
         let errors = File::options().create(true).append(true).open(&log).map_err(cannot)?;
         // The nodes share the processors with each other and with the client.
         let mut process = pyralog(&["serve", "--json", "--listen", "127.0.0.1:0", "--http", "off"])
-            .args(["--kafka", "off", "--set", "cluster.listen=127.0.0.1:0"])
+            .args(["--kafka", "off", "--redis", "off", "--set", "cluster.listen=127.0.0.1:0"])
             .args(["--set", "server.pin=false"])
             .args(["--set", "server.spin=0s", "--shards", &self.shards, "--name", &node.name])
             .arg("--data-dir")

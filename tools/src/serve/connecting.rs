@@ -32,6 +32,14 @@ pub(super) fn lines(config: &ServerConfig, server: &Server) -> Vec<String> {
             with("-X ssl.ca.location="),
         )
     }));
+    lines.extend(addresses.redis.map(|redis| {
+        format!(
+            "  REDISCLI_AUTH=\"$PYRALOG_PASSWORD\" redis-cli -h {} -p {} --tls{} --user \"$PYRALOG_USER\"",
+            certificate.host(redis.ip(), config.advertised.as_ref()),
+            redis.port(),
+            with("--cacert "),
+        )
+    }));
     lines.extend(addresses.http.map(|http| {
         format!(
             "  curl{} -u \"$PYRALOG_USER:$PYRALOG_PASSWORD\" https://{}/logs",

@@ -135,3 +135,23 @@ fn a_partition_is_described_as_each_node_has_it() {
     let line = shown.lines().find(|line| line.starts_with("node-2")).unwrap();
     assert!(line.contains("no answer"), "{shown}");
 }
+
+#[test]
+fn a_space_has_its_keys_after_the_death_of_each_leader() {
+    let mut cluster = Cluster::three();
+    ask(&cluster.nodes[0], &["kv", "create", "s", "--durability", "synced", "--partitions", "6"])
+        .text();
+    let keys: Vec<_> = (0..12).map(|key| key.to_string()).collect();
+    for dead in [2, 1] {
+        let value = format!("before {dead} died\n");
+        for key in &keys {
+            // A write that a change of leader has cut short says so, and is repeated by its caller.
+            while ask(&cluster.nodes[dead], &["kv", "put", "s", key, value.trim()]).code != 0 {}
+        }
+        cluster.nodes.remove(dead).kill();
+        for key in &keys {
+            assert_eq!(ask(&cluster.nodes[0], &["kv", "get", "s", key]).text(), value);
+        }
+        cluster.nodes.insert(dead, cluster.serve(dead));
+    }
+}

@@ -16,6 +16,7 @@ mod http;
 mod inputs;
 mod inspect;
 mod installation;
+mod kv;
 mod levels;
 mod limits;
 mod logs;

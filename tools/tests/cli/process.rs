@@ -128,6 +128,9 @@ impl Served {
         if !flags.contains(&"--kafka") {
             arguments.extend(["--kafka", "off"]);
         }
+        if !flags.contains(&"--redis") {
+            arguments.extend(["--redis", "off"]);
+        }
         if !flags.contains(&"--memory-only") {
             arguments.extend(["--data-dir", directory]);
         }
@@ -226,7 +229,7 @@ pub(crate) fn serve_within(directory: &Path, limit: &str) -> Command {
     command.env_clear().args(["-c", &script, env!("CARGO_BIN_EXE_pyralog"), "serve", "--json"]);
     command.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--shards", "2"]);
     command
-        .args(["--kafka", "off", "--set", "server.pin=false", "--data-dir"])
+        .args(["--kafka", "off", "--redis", "off", "--set", "server.pin=false", "--data-dir"])
         .arg(directory)
         .stdin(Stdio::null());
     command

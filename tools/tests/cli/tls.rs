@@ -262,7 +262,8 @@ fn nodes_share_an_authority_and_settings_name_other_files() {
     let flags = ["--memory-only", "--set", &certificate, "--set"];
     let served = Served::start(second.path(), &[&flags[..], &[&key(&second)]].concat());
     served.run(&["status", "--ca", &first.file("ca.pem")]).text();
-    let serve = ["serve", "--listen", "127.0.0.1:0", "--http", "off", "--kafka", "off"];
+    let serve =
+        ["serve", "--listen", "127.0.0.1:0", "--http", "off", "--kafka", "off", "--redis", "off"];
     let refusal = run(&[&serve[..], &flags, &[&key(&first)]].concat()).failed(1);
     assert!(refusal.contains("this is not the key of"), "{refusal}");
     assert!(first.tls(&["init", "--host", "a.example:7400"]).failed(2).contains("without a port"));

@@ -8,7 +8,7 @@ use crate::tree::{File, root, sources};
 
 /// Which of our packages each of them may depend on (the second table of the design). Development
 /// dependencies are free: a test may look at anything.
-const ARROWS: [(&str, &[&str]); 15] = [
+const ARROWS: [(&str, &[&str]); 16] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -19,6 +19,7 @@ const ARROWS: [(&str, &[&str]); 15] = [
     ("pyralog-client", &["pyralog-wire", "pyralog-formats"]),
     ("pyralog-http", &["pyralog-wire", "pyralog-formats"]),
     ("pyralog-kafka", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-resp", &["pyralog-wire", "pyralog-formats"]),
     ("pyralog-replication", &["pyralog-runtime", "pyralog-log", "pyralog-seq"]),
     ("pyralog-text", &[]),
     // The second program. Nothing depends on it: it builds for longer than all others together.
@@ -33,6 +34,7 @@ const ARROWS: [(&str, &[&str]); 15] = [
             "pyralog-wire",
             "pyralog-http",
             "pyralog-kafka",
+            "pyralog-resp",
             "pyralog-replication",
         ],
     ),

@@ -150,6 +150,10 @@ macro_rules! tells {
     };
 }
 
+// Behind the macros, which it uses.
+mod spaces;
+pub use spaces::{KeyWatcher, Space};
+
 types! {
     #[derive(Clone)]
     Client;

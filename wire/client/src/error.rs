@@ -218,6 +218,11 @@ pub enum ClientError {
         /// What was expected.
         expected: &'static str,
     },
+    /// A key-value space has refused a command.
+    Command {
+        /// A code in capitals, such as `WRONGTYPE` or `OOM`, and a sentence.
+        text: String,
+    },
 }
 
 impl ClientError {
@@ -443,6 +448,7 @@ impl ClientError {
             Self::Unexpected { expected } => {
                 write!(f, "the server answered something else than {expected}")
             }
+            Self::Command { text } => f.write_str(text),
             other => other.fmt_proofs(f),
         }
     }

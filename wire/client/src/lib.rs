@@ -74,6 +74,7 @@ mod scrub;
 mod security;
 mod session_token;
 mod slot;
+mod spaces;
 mod stored;
 mod tls;
 mod tree;
@@ -102,6 +103,7 @@ pub use read_level::ReadLevel;
 pub use record::Record;
 pub use security::Security;
 pub use session_token::SessionToken;
+pub use spaces::{KeyChange, KeyPage, KeyWatcher, Space, Versioned};
 pub use stored::{Stored, StoredBatches, StoredReader};
 pub use tls::Tls;
 pub use tree::{TreeNodes, TreeState};
@@ -115,12 +117,14 @@ pub use pyralog_formats::scarab::{ScarabId, Slot, Tick};
 pub use pyralog_wire::message::{
     Account, AccountKind, ChangeAccount, ClusterDescription, ClusterGroup, ClusterJoined,
     ClusterMember, ClusterNode, CompactionInfo, CounterConfig, CounterInfo, CounterMode,
-    DamagedRange, EpochBegan, Gauge, LogDescription, LogReplicas, LogRoute, MemberChange,
-    MemberHealth, MemberState, NodeHealth, NodeStats, OffsetFound, PartitionDescription,
-    PartitionInfo, PartitionReplicas, PartitionUsage, Quota, ReplicaDescription, ReplicaStatus,
-    Scrubbed, ShardAddress, ShardStats, StoreInfo, TreeInfo, WrappedKey,
+    CreateSpace, DamagedRange, EpochBegan, Eviction, Gauge, LogDescription, LogReplicas, LogRoute,
+    MemberChange, MemberHealth, MemberState, NodeHealth, NodeStats, OffsetFound,
+    PartitionDescription, PartitionInfo, PartitionReplicas, PartitionUsage, Quota,
+    ReplicaDescription, ReplicaStatus, Scrubbed, ShardAddress, ShardStats, SpaceConfig, SpaceInfo,
+    SpaceStats, StoreInfo, TreeInfo, WrappedKey,
 };
 pub use pyralog_wire::name::{AUDIT_LOG, VIEWS_LOG, is_internal};
+pub use pyralog_wire::resp::Reply;
 pub use pyralog_wire::rights::{Grant, Permission, Rights, Scope};
 pub use pyralog_wire::scram::Verifier;
 pub use pyralog_wire::{

@@ -199,6 +199,12 @@ declare_limits! {
 
     /// Numbers that a counter's handle takes at once, at most: what a request may.
     pub const COUNTER_LEASE_MAX: u32 = NUMBERS_PER_REQUEST_MAX, "numbers";
+
+    /// Commands in one request to a space: what a core carries out at a time.
+    pub const SPACE_REQUEST_COMMANDS: usize = 128, "commands";
+
+    /// Bytes after which such a request takes no more commands.
+    pub const SPACE_REQUEST_BYTES: usize = 1 << 20, "bytes";
 }
 
 const _: () = assert!(HEDGE_DELAY_MIN.as_millis() < HEDGE_DELAY_MAX.as_millis());

@@ -75,7 +75,8 @@ fn is_json(value: &[u8]) -> bool {
     serde_json::from_slice::<IgnoredAny>(value).is_ok() && std::str::from_utf8(value).is_ok()
 }
 
-fn bytes_field(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) {
+/// Appends a field with these bytes: as text, or under its name and `_base64`.
+pub fn bytes_field(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) {
     out.push(b'"');
     out.extend_from_slice(name.as_bytes());
     match bytes.map(|bytes| (bytes, std::str::from_utf8(bytes))) {

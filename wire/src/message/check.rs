@@ -72,6 +72,8 @@ impl Request {
             | Self::FindReplicas(_)
             | Self::FindFile(_)
             | Self::AskCoordinator(_)
+            | Self::AskSpace(_)
+            | Self::ListSpaces(_)
             | Self::TruncateLog(_)
             | Self::GetCheckpoint(_)
             | Self::ProveRecord(_)
@@ -106,6 +108,11 @@ impl Request {
                 name::check_new(&create.name)?;
                 master_name(&create.master)
             }
+            Self::CreateSpace(create) => {
+                name::check(&create.name)?;
+                create.master.as_deref().map_or(Ok(()), master_name)
+            }
+            Self::AlterSpace(alter) => Ok(name::check_changeable(&alter.name)?),
             Self::RewrapKey(rewrap) => {
                 name::check_existing(&rewrap.name)?;
                 master_name(&rewrap.master)

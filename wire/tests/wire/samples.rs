@@ -10,6 +10,7 @@ use quickcheck::{Arbitrary, Gen};
 
 mod accounts;
 mod cluster;
+mod spaces;
 
 /// 2025-01-01T00:00:00Z.
 pub(crate) const TIME: Timestamp = Timestamp::new(1_735_689_600_000_000);
@@ -130,6 +131,7 @@ pub(crate) fn requests() -> Vec<(&'static str, Request, u32)> {
     .chain(of_version_2())
     .chain(cluster::requests())
     .chain(accounts::requests())
+    .chain(spaces::requests())
     .collect()
 }
 
@@ -236,6 +238,7 @@ pub(crate) fn responses() -> Vec<(&'static str, Response, u32)> {
     .into_iter()
     .chain(cluster::responses())
     .chain(accounts::responses())
+    .chain(spaces::responses())
     .collect()
 }
 

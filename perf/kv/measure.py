@@ -1,0 +1,183 @@
+"""The measurements of `run`. Keys have 16 bytes and values 100."""
+
+import itertools
+import json
+import os
+import random
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import redis
+
+PROGRAM, PEER, ROUNDS, VALUE = sys.argv[1], os.environ.get("PEER", "redis-server"), 3, "v" * 100
+LEVELS = {
+    "memory": ["no"],
+    "written": ["yes", "--appendfsync", "everysec"],
+    "synced": ["yes", "--appendfsync", "always"],
+}
+
+
+@dataclass
+class Server:
+    pid: int
+    port: int
+    client: Any
+
+    def cpu_us(self) -> float:
+        """With its children: Redis forks to rewrite its file."""
+        ticks = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()[11:15]
+        return sum(map(int, ticks)) * 1e6 / os.sysconf("SC_CLK_TCK")
+
+    def resident(self) -> int:
+        return int(Path(f"/proc/{self.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+    def fill(self, count: int, **expiry: int) -> None:
+        for first in range(0, count, 500):
+            with self.client.pipeline(transaction=False) as many:
+                for key in range(first, first + 500):
+                    many.set(f"{key:016}", VALUE, **expiry)
+                many.execute()
+
+
+@contextmanager
+def start(is_ours: bool, level: str = "memory", evict: str = "lru", memory: int = 2**32) -> Iterator[Server]:
+    """`memory` is what keys may take, beside what the empty server does."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    with tempfile.TemporaryDirectory() as home:
+        ours = [PROGRAM, "serve", "--json", "--data-dir", home, "--shards", "1", "--log-level", "error"]
+        ours += ["--listen", "127.0.0.1:0", "--http", "off", "--kafka", "off", "--redis", f"127.0.0.1:{port}"]
+        ours += ["--set", "server.spin=0s"]
+        theirs = [PEER, "--bind", "127.0.0.1", "--port", str(port), "--dir", home, "--logfile", "log", "--save", ""]
+        theirs += ["--appendonly", *LEVELS[level], "--maxmemory-policy", f"allkeys-{evict}"]
+        with subprocess.Popen(
+            ["taskset", "-c", "0", *(ours if is_ours else theirs)], stdout=subprocess.PIPE
+        ) as process:
+            try:
+                client: Any = redis.Redis(port=port, protocol=2)
+                if is_ours and process.stdout:
+                    create = [PROGRAM, "kv", "create", "s", "--server", json.loads(process.stdout.readline())["listen"]]
+                    create += ["--database", "0", "--durability", level, "--evict", evict, "--memory", f"{memory}B"]
+                    subprocess.run(create, check=True, stdout=subprocess.DEVNULL)
+                while not is_ours and process.poll() is None:
+                    with suppress(redis.ConnectionError):
+                        client.config_set("maxmemory", memory + client.info()["used_memory"])
+                        break
+                yield Server(process.pid, port, client)
+            finally:
+                process.kill()
+
+
+def compare(what: str, units: list[str], measure: Callable[[bool], list[float]], rounds: int = ROUNDS) -> None:
+    """Both in turn. Prints the medians."""
+    results = [(measure(True), measure(False)) for _ in range(rounds)]
+    for place, unit in enumerate(units):
+        ours, theirs = (statistics.median(result[side][place] for result in results) for side in (0, 1))
+        print(f"{what:<32} {unit:<16} {ours:>11,.2f} {theirs:>11,.2f} {ours / theirs:>6.2f}", flush=True)
+
+
+def load(level: str, command: str, depth: int, count: int) -> None:
+    def measure(is_ours: bool) -> list[float]:
+        with start(is_ours, level) as server:
+            run = ["redis-benchmark", "-p", str(server.port), "-c", "50", "-d", "100", "-r", "100000", "--csv"]
+            subprocess.run([*run, "-t", "set", "-P", "64", "-n", "400000"], check=True, capture_output=True)
+            before = server.cpu_us()
+            told = subprocess.check_output([*run, "-t", command, "-P", str(depth), "-n", str(count)], text=True)
+            return [float(told.splitlines()[-1].split('"')[3]), (server.cpu_us() - before) / count]
+
+    compare(f"{level}, {command.upper()}, {depth} at a time", ["a second", "us of CPU each"], measure)
+
+
+def rates() -> None:
+    for (depth, count), command in itertools.product([(1, 150_000), (16, 1_500_000)], ["set", "get"]):
+        load("memory", command, depth, count)
+
+
+def durable() -> None:
+    for level, (depth, count) in itertools.product(["written", "synced"], [(1, 100_000), (16, 800_000)]):
+        load(level, "set", depth, count)
+
+
+def latency() -> None:
+    def measure(is_ours: bool) -> list[float]:
+        with start(is_ours) as server:
+            run = ["memtier_benchmark", "-s", "127.0.0.1", "-p", str(server.port), "-t", "1", "-c", "50", "-d", "100"]
+            run += ["--rate-limiting", "300", "--test-time", "6", "--key-maximum", "100000", "--hide-histogram"]
+            told = subprocess.check_output(run, text=True, stderr=subprocess.DEVNULL)
+            totals = next(line for line in told.splitlines() if line.startswith("Totals")).split()
+            return [float(totals[5]), float(totals[6])]
+
+    compare("15,000 a second", ["p50, ms", "p99, ms"], measure)
+
+
+def memory() -> None:
+    def measure(is_ours: bool) -> list[float]:
+        with start(is_ours) as server:
+            server.fill(500)
+            before = server.resident()
+            server.fill(1_000_000)
+            return [(server.resident() - before) / 1e6]
+
+    compare("a million keys", ["resident B each"], measure, rounds=1)
+
+
+def hits() -> None:
+    """A trace on a million keys, with a cache of 16 MiB that is filled where it misses. Its second half counts."""
+    chance, keys = random.Random(1), 1_000_000
+    zipf = chance.choices(range(keys), [rank**-0.9 for rank in range(1, keys + 1)], k=2_000_000)
+    traces = {
+        "Zipf": zipf,
+        "Zipf and scans": [keys + at if at % 400_000 >= 300_000 else key for at, key in enumerate(zipf)],
+        "shifting Zipf": [key + at // 400_000 * 20_000 for at, key in enumerate(zipf)],
+    }
+    for (name, trace), evict in itertools.product(traces.items(), ["lru", "lfu"]):
+
+        def measure(is_ours: bool, trace: list[int] = trace, evict: str = evict) -> list[float]:
+            with start(is_ours, evict=evict, memory=16 << 20) as server:
+                missed = 0
+                for first in range(0, len(trace), 200):
+                    names = [f"{key:016}" for key in trace[first : first + 200]]
+                    absent = [name for name, value in zip(names, server.client.mget(names), strict=True) if not value]
+                    missed += len(absent) if first >= len(trace) // 2 else 0
+                    if absent:
+                        server.client.mset(dict.fromkeys(absent, VALUE))
+                return [100 - 200 * missed / len(trace)]
+
+        compare(f"{name}, {evict}", ["% hits"], measure, rounds=1)
+
+
+def steps() -> None:
+    """The longest that a million keys hold our core, as the server counts it."""
+    with start(True) as server:
+        client = server.client
+
+        def longest(what: str, work: Callable[[], object]) -> None:
+            client.config_resetstat()
+            work()
+            print(f"{what:<32} longest step, us {client.info()['longest_step_us']:>11,}", flush=True)
+
+        def until_empty() -> bool:
+            while client.info()["used_memory"] > 2**20:
+                time.sleep(0.1)
+            return True
+
+        longest("writing", lambda: server.fill(1_000_000, exat=int(time.time()) + 60))
+        longest("scanning", lambda: sum(1 for _ in client.scan_iter(count=10**6)))
+        longest("expiring in one second", until_empty)
+        server.fill(1_000_000)
+        longest("flushing", lambda: client.flushdb() and until_empty())
+
+
+print(f"{'':<49} {'pyralog':>11} {Path(PEER).name[:11]:>11}  ratio")
+for part in (rates, durable, latency, memory, hits, steps):
+    if part.__name__ in sys.argv[2:] or (not sys.argv[2:] and part != latency):
+        part()

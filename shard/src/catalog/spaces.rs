@@ -1,0 +1,75 @@
+//! The logs that are key-value spaces.
+
+use pyralog_log::ids::LogId;
+use pyralog_wire::message::{SpaceConfig, SpaceInfo};
+
+use super::{Catalog, Command, LogEntry, Refusal};
+
+/// Spaces that there may be: one answer lists all.
+const SPACES_MAX: usize = 1024;
+
+impl Command {
+    /// This creation of a log, as that of a space if there is a configuration.
+    #[must_use]
+    pub fn of_space(self, config: Option<SpaceConfig>) -> Self {
+        match config {
+            Some(config) => Self::CreateSpace(Box::new(self), config),
+            None => self,
+        }
+    }
+}
+
+impl Catalog {
+    /// The configuration of a log as a space, if it is one.
+    #[must_use]
+    pub fn space(&self, id: LogId) -> Option<&SpaceConfig> {
+        self.spaces.get(&id)
+    }
+
+    /// All spaces, oldest first.
+    pub fn spaces(&self) -> impl Iterator<Item = SpaceInfo> {
+        self.spaces.iter().map(|(log, config)| {
+            let LogEntry { name, config: of_log, .. } = &self.logs[log];
+            let (partitions, durability) = (of_log.partitions, of_log.durability);
+            SpaceInfo { name: name.clone(), log: *log, partitions, durability, config: *config }
+        })
+    }
+
+    pub(super) fn check_new_space(
+        &self,
+        creation: &Command,
+        config: &SpaceConfig,
+    ) -> Result<(), Refusal> {
+        let is_log = matches!(creation, Command::Create { .. } | Command::CreateEncrypted { .. });
+        let entry = creation
+            .creation(LogId::new(self.next_id))
+            .filter(|_| is_log && self.spaces.len() < SPACES_MAX);
+        let (entry, _) = entry.ok_or_else(|| {
+            Refusal::Space(format!("there are {SPACES_MAX} spaces already: delete some first"))
+        })?;
+        self.check(creation)?;
+        self.check_space(&entry, config, true)
+    }
+
+    pub(super) fn check_space(
+        &self,
+        entry: &LogEntry,
+        config: &SpaceConfig,
+        is_new: bool,
+    ) -> Result<(), Refusal> {
+        if !is_new && self.space(entry.id).is_none() {
+            return Err(Refusal::Space(format!("{} is a log, and no space", entry.name)));
+        }
+        config.check(entry.config.partitions).map_err(Refusal::Config)?;
+        let has_number = |other: &SpaceInfo| {
+            config.database.is_some() && other.config.database == config.database
+        };
+        match self.spaces().find(|other| other.log != entry.id && has_number(other)) {
+            Some(other) => Err(Refusal::Space(format!(
+                "the space {} has this database: give it another",
+                other.name
+            ))),
+            None => Ok(()),
+        }
+    }
+}

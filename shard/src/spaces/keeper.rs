@@ -1,0 +1,235 @@
+//! What keeps a table and its log the same: loading, appending, and the work that is due without a command.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::{try_join, try_join_all};
+use pyralog_log::batch::{Decoder, Items, RecordView};
+use pyralog_log::ids::Offset;
+use pyralog_resp::Foreign;
+use pyralog_resp::limits::STEP_KEYS_MAX;
+use pyralog_runtime::{time, yield_if_needed, yield_now};
+use pyralog_wire::message::{Acks, Append, Fetch, FetchFrom, FetchKey, ReadLevel, TruncateLog};
+use pyralog_wire::resp::{FLUSH_KEY, record_key};
+use pyralog_wire::{ErrorCode, ErrorReply, Response};
+
+use super::Table;
+use crate::connection::unless;
+use crate::service::asking::{append_here, ask};
+use crate::service::{CoreReply, PendingRequest};
+use crate::shard::{Phase, Shard};
+
+/// Between two steps of a table that has nothing to do.
+const IDLE: Duration = Duration::from_millis(50);
+/// Records that are read at a time.
+const LOAD_BYTES: u32 = 1 << 20;
+/// Before a table that could not be loaded is tried again.
+const LOAD_PAUSE: Duration = Duration::from_secs(1);
+
+type Kept<T = ()> = Result<T, ErrorReply>;
+
+pub(super) fn superseded() -> ErrorReply {
+    let text = "the space was deleted or has another leader; the command may have been carried out";
+    ErrorReply::new(ErrorCode::DeadlineExceeded, text)
+}
+
+fn foreign(error: impl std::fmt::Display) -> ErrorReply {
+    ErrorReply::new(ErrorCode::StorageFailed, format!("the space cannot be loaded: {error}"))
+}
+
+/// Runs until the table is dropped.
+pub(super) async fn run(shard: Rc<Shard>, table: Rc<Table>) {
+    let tidying = async {
+        if let Err(error) = Box::pin(load(&shard, &table)).await {
+            tracing::warn!(space = table.owned.name(), %error, "cannot load a partition");
+            time::sleep(LOAD_PAUSE).await;
+            return Err(error);
+        }
+        tidy(&shard, &table).await
+    };
+    if let Err(error) = try_join(Box::pin(tidying), Box::pin(append(&shard, &table))).await {
+        table.drop_for(&shard, error);
+    }
+}
+
+fn check(shard: &Shard, table: &Table) -> Kept {
+    if table.is_current(shard) {
+        Ok(())
+    } else {
+        Err(table.end.borrow().clone().unwrap_or_else(superseded))
+    }
+}
+
+/// Appends one batch at a time, so that none is in the log without those before it. What comes meanwhile is the next one.
+async fn append(shard: &Rc<Shard>, table: &Table) -> Kept {
+    let append = Append {
+        log: table.owned.log(),
+        partition: table.owned.number(),
+        durability: None,
+        acks: Acks::Quorum,
+    };
+    loop {
+        let news = table.changed.listen();
+        check(shard, table)?;
+        let changes = table.owner.borrow_mut().changes();
+        let Some(changes) = changes else {
+            news.await;
+            // Other connections have commands for the same batch.
+            yield_now().await;
+            continue;
+        };
+        let appended = loop {
+            let relief = shard.relief();
+            check(shard, table)?;
+            match append_here(shard, &table.owned, append, &changes.batch) {
+                Some(asked) => break asked.await,
+                None => drop(time::timeout(IDLE, relief).await),
+            }
+        };
+        if let Err(error) = appended {
+            tracing::warn!(space = table.owned.name(), %error, "changes were not appended: the partition is loaded again");
+            let text = format!("{}; the command may have been carried out", error.message);
+            return Err(ErrorReply::new(ErrorCode::StorageFailed, text));
+        }
+        table.keep(changes.version);
+        table.is_flushed.update(|is_flushed| is_flushed || changes.has_flush);
+    }
+}
+
+async fn tidy(shard: &Rc<Shard>, table: &Table) -> Kept {
+    loop {
+        check(shard, table)?;
+        if shard.phase() >= Phase::Draining && table.held.borrow().is_empty() {
+            return Err(ErrorCode::ShuttingDown.into());
+        }
+        if table.is_flushed.take() {
+            Box::pin(drop_flushed(shard, table)).await.ok(); // the next flush or load tries again
+        }
+        let has_gone =
+            |ticket| table.pending.borrow().get(&ticket).is_none_or(PendingRequest::is_leaving);
+        match table.step(shard, |owner| owner.tidy(has_gone)) {
+            Some(0) => yield_now().await,
+            next => drop(
+                unless(
+                    table.due.listen(),
+                    time::sleep(next.map_or(IDLE, Duration::from_millis).min(IDLE)),
+                )
+                .await,
+            ),
+        }
+    }
+}
+
+/// Shows the newest record with a key, or that there is none.
+async fn newest<R>(
+    shard: &Rc<Shard>,
+    table: &Table,
+    key: &[u8],
+    show: impl FnOnce(Option<&RecordView<'_>>) -> R,
+) -> Kept<R> {
+    let fetch = FetchKey {
+        log: table.owned.log(),
+        partition: table.owned.number(),
+        key: key.to_vec(),
+        level: ReadLevel::default(),
+    };
+    let CoreReply { response, payload, .. } = ask(shard, fetch.into(), Vec::new()).await.await?;
+    let (Response::FetchKey(fetched), Some(piece)) = (response, payload.pieces().next()) else {
+        return Ok(show(None));
+    };
+    let Some(batch) = Items::new(piece).batches().next() else { return Ok(show(None)) };
+    let (batch, mut decoder) = (batch.map_err(foreign)?, Decoder::new());
+    let record = decoder.rows(&batch).map_err(foreign)?.at(fetched.offset);
+    Ok(show(record.as_ref()))
+}
+
+/// Removes the records before the last flush. Returns the offset of that, if there was one.
+async fn drop_flushed(shard: &Rc<Shard>, table: &Table) -> Kept<Option<Offset>> {
+    let flushed = newest(shard, table, FLUSH_KEY, |record| record.map(|it| it.offset)).await?;
+    if let Some(before) = flushed {
+        let truncate =
+            TruncateLog { log: table.owned.log(), partition: table.owned.number(), before };
+        ask(shard, truncate.into(), Vec::new()).await.await.ok(); // they only take space
+    }
+    Ok(flushed)
+}
+
+async fn load(shard: &Rc<Shard>, table: &Table) -> Kept {
+    if !table.owner.borrow().is_loading() {
+        return Ok(());
+    }
+    let (log, partition, stored) =
+        (table.owned.log(), table.owned.number(), table.owned.partition()?);
+    // What an earlier table has appended may not be final yet.
+    let end = stored.watermarks().end;
+    while stored.committed() < end {
+        check(shard, table)?;
+        time::sleep(IDLE).await;
+    }
+    let flushed = drop_flushed(shard, table).await?;
+    let start = flushed.map_or(stored.watermarks().low, |offset| Offset::new(offset.get() + 1));
+    table.start.set(Some(start));
+    table.loaded.notify_all();
+    let (mut next, mut decoder) = (start, Decoder::new());
+    while next < end {
+        check(shard, table)?;
+        let (from, level) = (FetchFrom::Offset(next), ReadLevel::default());
+        let fetch =
+            Fetch { log, partition, from, bytes_min: 0, bytes_max: LOAD_BYTES, wait_ms: 0, level };
+        let CoreReply { response, payload, .. } =
+            ask(shard, fetch.into(), Vec::new()).await.await?;
+        let Response::Fetch(fetched) = response else { return Err(ErrorCode::Internal.into()) };
+        for batch in payload.pieces().flat_map(|piece| Items::new(piece).batches()) {
+            let batch = batch.map_err(foreign)?;
+            if batch.header().flags != pyralog_log::batch::Flags::NONE {
+                continue; // A hole that a failover has left.
+            }
+            let records = decoder
+                .rows(&batch)
+                .map_err(foreign)?
+                .iter()
+                .filter(|it| (next..end).contains(&it.offset));
+            for (count, record) in records.enumerate() {
+                table.owner.borrow_mut().replay(&record).map_err(foreign)?;
+                if count % STEP_KEYS_MAX == 0 {
+                    yield_if_needed().await;
+                }
+            }
+        }
+        next = fetched.next_offset;
+    }
+    while table.step(shard, pyralog_resp::Owner::finish_loading).map_err(foreign)? {
+        yield_if_needed().await;
+    }
+    table.loaded.notify_all();
+    Ok(())
+}
+
+/// Resolves when a table that loads can carry these commands out.
+pub(super) async fn until_settled(shard: &Rc<Shard>, table: &Table, commands: &[u8]) -> Kept {
+    let mut has_looked = false;
+    loop {
+        let loaded = table.loaded.listen();
+        check(shard, table)?;
+        let keys =
+            table.owner.borrow().is_loading().then(|| table.owner.borrow().unsettled(commands));
+        match (keys, table.start.get()) {
+            (None, _) => return Ok(()),
+            (Some(Some(keys)), Some(_)) if keys.is_empty() => return Ok(()),
+            (Some(Some(keys)), Some(start)) if !has_looked => {
+                let settle = async |key: &[u8]| {
+                    let take = |record: Option<&RecordView<'_>>| -> Result<(), Foreign> {
+                        table
+                            .owner
+                            .borrow_mut()
+                            .settle_key(key, record.filter(|it| it.offset >= start))
+                    };
+                    newest(shard, table, &record_key(key), take).await?.map_err(foreign)
+                };
+                try_join_all(keys.into_iter().map(settle)).await?;
+                has_looked = true;
+            }
+            _ => loaded.await,
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Key-value spaces, through the native client and through Redis' protocol.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use pyralog_client::blocking::{Client, Space};
+use pyralog_client::{
+    ClientConfig, ClientError, ConsumerConfig, CreateSpace, Durability, ErrorCode, KeyChange,
+    Reply, SpaceConfig, Stop,
+};
+use pyralog_shard::{RedisConfig, Server, ServerConfig};
+use pyralog_wire::resp::write_command;
+
+use crate::accounts::{PASSWORD, close};
+use crate::support::{Peer, append, assert_refused, batch, durable_config, memory_config, start};
+
+const HOUR: Duration = Duration::from_hours(1);
+
+fn serve(config: ServerConfig) -> (Server, Client) {
+    let listen = SocketAddr::from(([127, 0, 0, 1], 0));
+    let redis = Some(RedisConfig { listen, is_optional: false, has_core_ports: false });
+    let server = start(ServerConfig { redis, ..config });
+    let config =
+        ClientConfig { request_timeout: Duration::from_mins(10), ..ClientConfig::default() };
+    let client = Client::connect([server.addresses().listen.to_string()], config).unwrap();
+    (server, client)
+}
+
+/// With three partitions, as the database 0.
+fn create(client: &Client, name: &str, durability: Durability) -> Space {
+    let config = SpaceConfig { database: Some(0), ..SpaceConfig::default() };
+    client
+        .create_space(CreateSpace { partitions: 3, durability, ..CreateSpace::new(name, config) })
+        .unwrap();
+    client.space(name).unwrap()
+}
+
+/// A client of Redis.
+struct Redis(TcpStream, Vec<u8>);
+
+impl Redis {
+    fn connect(server: &Server) -> Self {
+        Self(TcpStream::connect(server.addresses().redis.unwrap()).unwrap(), Vec::new())
+    }
+
+    fn send(&mut self, line: &str) {
+        let mut command = Vec::new();
+        write_command(&mut command, &line.split(' ').collect::<Vec<_>>());
+        self.0.write_all(&command).unwrap();
+    }
+
+    /// The next reply, as short as it can be written; `closed` at the end of the connection.
+    fn receive(&mut self) -> String {
+        fn shown(reply: &Reply) -> String {
+            match reply {
+                Reply::Null => "null".to_owned(),
+                Reply::Status(text) | Reply::Error(text) => text.clone(),
+                Reply::Integer(number) => number.to_string(),
+                Reply::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+                Reply::List(all) => {
+                    format!("[{}]", all.iter().map(shown).collect::<Vec<_>>().join(" "))
+                }
+            }
+        }
+        loop {
+            let mut rest = &self.1[..];
+            if let Some(reply) = Reply::read(&mut rest) {
+                self.1 = rest.to_vec();
+                return shown(&reply);
+            }
+            let mut more = vec![0; 1 << 16];
+            match self.0.read(&mut more) {
+                Ok(count @ 1..) => self.1.extend(&more[..count]),
+                _ => return "closed".to_owned(),
+            }
+        }
+    }
+
+    fn ask(&mut self, line: &str) -> String {
+        self.send(line);
+        self.receive()
+    }
+
+    /// Each line is a command, ` -> `, and how its reply begins.
+    #[track_caller]
+    fn expect(&mut self, lines: &str) {
+        for (command, expected) in lines.lines().filter_map(|line| line.trim().split_once(" -> ")) {
+            let reply = self.ask(command);
+            assert!(reply.starts_with(expected), "{command}: {reply}");
+        }
+    }
+}
+
+#[test]
+fn the_native_client_has_its_keys_after_a_restart() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, client) = serve(durable_config(2, data.path()));
+    let space = create(&client, "s", Durability::Synced);
+    let keys: Vec<_> = (0..1000).map(|key| format!("k*{key}").into_bytes()).collect();
+    let keys: Vec<_> = keys.iter().map(Vec::as_slice).collect();
+    space.put_many(&keys.iter().map(|key| (*key, *key)).collect::<Vec<_>>(), Some(HOUR)).unwrap();
+    let first = space.put_if(b"kx", 0, b"1", None).unwrap().unwrap();
+    assert_eq!(space.put_if(b"kx", 0, b"2", None).unwrap(), None);
+    assert_eq!(space.add(b"kx", 41).unwrap(), 42);
+    assert_eq!(space.put_if(b"kx", first, b"2", None).unwrap(), None);
+    assert!(space.delete(keys[0]).unwrap() && !space.expire(keys[0], HOUR).unwrap());
+    assert_eq!(space.run(&[&[b"rpush", b"list", b"a", b"b"]]).unwrap(), [Reply::Integer(2)]);
+    assert!(
+        matches!(space.get(b"list"), Err(ClientError::Command { text }) if text.starts_with("WRONGTYPE"))
+    );
+    let before = space.get_versioned(b"kx").unwrap();
+    server.shutdown().unwrap();
+
+    let (_server, client) = serve(durable_config(3, data.path()));
+    let space = client.space("s").unwrap();
+    let values = space.get_many(&keys).unwrap();
+    assert!(values[0].is_none() && values[1..].iter().flatten().eq(&keys[1..]));
+    assert!(space.time_to_live(keys[1]).unwrap().is_some_and(|left| left <= HOUR));
+    let after = space.get_versioned(b"kx").unwrap();
+    assert!(after.value == before.value && after.version > before.version);
+    assert!(space.put_if(b"kx", after.version, b"0", None).unwrap().is_some());
+    let (mut found, mut next) = (0, Some(0));
+    while let Some(cursor) = next {
+        let page = space.scan(b"k*", cursor).unwrap();
+        (found, next) = (found + page.keys.len(), page.next);
+    }
+    assert_eq!((found, space.stats().unwrap().keys), (999, 1001));
+}
+
+#[test]
+fn a_near_cache_answers_alone_until_the_log_tells_of_a_change() {
+    let data = tempfile::tempdir().unwrap();
+    for (config, level) in [
+        (memory_config(2), Durability::Memory),
+        (durable_config(2, data.path()), Durability::Written),
+    ] {
+        let (_server, client) = serve(config);
+        let far = create(&client, "s", level);
+        far.put(b"k", b"1", None).unwrap();
+        let (near, mut watcher) =
+            (far.with_near_cache(1 << 20, HOUR).unwrap(), far.watch().unwrap());
+        (0..100).for_each(|_| assert_eq!(near.get(b"k").unwrap().unwrap(), b"1"));
+        assert_eq!(far.stats().unwrap().hits, 1);
+        near.put(b"k", b"2", None).unwrap();
+        assert_eq!(near.get(b"k").unwrap().unwrap(), b"2");
+        assert_eq!(watcher.changes().unwrap(), [KeyChange::Set(b"k".to_vec())]);
+        far.delete(b"k").unwrap();
+        while near.get(b"k").unwrap().is_some() {}
+        assert_eq!(watcher.changes().unwrap(), [KeyChange::Removed(b"k".to_vec())]);
+    }
+}
+
+#[test]
+fn a_plain_client_of_redis_reaches_all_partitions() {
+    let (server, client) = serve(memory_config(2));
+    create(&client, "s", Durability::Memory);
+    Redis::connect(&server).expect(
+        "mset a 1 b 2 c 3 {a}2 4 -> OK
+         mget c nothing a b -> [3 null 1 2]
+         dbsize -> 4
+         keys *2 -> [{a}2]
+         rename a b -> CROSSSLOT
+         multi -> OK
+         incr a -> QUEUED
+         get {a}2 -> QUEUED
+         exec -> [2 4]
+         eval return(redis.call('get','b')) 1 a -> CROSSSLOT
+         del a b nothing -> 2
+         geoadd k 1 2 m -> ERR unknown command 'geoadd', which Pyralog does not support
+         stats -> ERR unknown command 'stats'
+         select 1 -> OK
+         set c other -> OK
+         select s -> OK
+         get c -> 3
+         select 16 -> ERR DB index is out of range",
+    );
+    assert_eq!(client.space("default-1").unwrap().get(b"c").unwrap().unwrap(), b"other");
+}
+
+#[test]
+fn an_element_goes_to_a_client_that_waits_and_not_to_one_that_has_gone() {
+    let (server, client) = serve(memory_config(2));
+    let space = create(&client, "s", Durability::Memory);
+    let [mut gone, mut waiting, mut pushing] = [(); 3].map(|()| Redis::connect(&server));
+    let until_blocked = |count| while space.stats().unwrap().blocked_clients != count {};
+    gone.send("blpop jobs 0");
+    until_blocked(1);
+    waiting.send("blpop jobs 0");
+    until_blocked(2);
+    drop(gone);
+    until_blocked(1);
+    pushing.expect("rpush jobs a b -> 2\nlrange jobs 0 -1 -> [b]");
+    assert_eq!(waiting.receive(), "[jobs a]");
+}
+
+#[test]
+fn clients_that_do_not_read_or_break_the_protocol_hold_only_themselves_up() {
+    let (server, _client) = serve(memory_config(1));
+    let [mut deaf, mut subscriber, mut other, mut broken, mut page] =
+        [(); 5].map(|()| Redis::connect(&server));
+    let large = "v".repeat(500_000);
+    other.expect(&format!("set large {large} -> OK"));
+    subscriber.expect("subscribe news -> [subscribe news 1]");
+    (0..200).for_each(|_| deaf.send("get large"));
+    while other.ask(&format!("publish news {large}")) == "1" {}
+    while subscriber.receive() != "closed" {}
+    (0..200).for_each(|_| assert_eq!(deaf.receive().len(), large.len()));
+
+    broken.0.write_all(b"PING\r\n*1\r\n$99999999999\r\n").unwrap();
+    assert_eq!(broken.receive(), "PONG");
+    assert!(broken.receive().starts_with("ERR Protocol error: invalid bulk length"));
+    assert_eq!(broken.receive(), "closed");
+    page.0.write_all(b"POST / HTTP/1.1\r\n\r\nFLUSHALL\r\n").unwrap();
+    while page.receive() != "closed" {}
+    other.expect(
+        "eval while(true)do(pcall)(function()while(true)do;end;end)end 0 -> ERR
+         eval return(string.rep('x',2^30)) 0 -> ERR
+         eval return(('a'):rep(99999):find('a*a*a*b')) 0 -> ERR user_script:1: pattern too complex
+         eval return({('k:12'):match('(%a+):(%d+)',-4)}) 0 -> [k 12]
+         eval return(os.execute('true')) 0 -> ERR
+         exists large -> 1",
+    );
+}
+
+#[test]
+fn a_client_of_redis_may_do_what_its_grants_on_the_log_say() {
+    let (server, client) = serve(memory_config(2));
+    create(&client, "s", Durability::Memory).put(b"k", b"v", None).unwrap();
+    client.create_space(CreateSpace::new("secret", SpaceConfig::default())).unwrap();
+    let mut bob = Redis::connect(&server);
+    bob.expect("get k -> v");
+    close(&server, &["read:log:s"]);
+    bob.expect("get k -> NOAUTH\nauth bob wrong -> WRONGPASS");
+    let mut login = Vec::new();
+    write_command(&mut login, &["auth", "bob", PASSWORD]);
+    bob.0.write_all(&login).unwrap();
+    assert_eq!(bob.receive(), "OK");
+    bob.expect(
+        "get k -> v
+         set k w -> NOPERM
+         publish news x -> NOPERM
+         flushall -> NOPERM
+         config set notify-keyspace-events KA -> NOPERM
+         eval return(redis.call('del','k')) 1 k -> NOPERM
+         select secret -> ERR DB index is out of range
+         select 1 -> OK
+         get k -> NOPERM",
+    );
+}
+
+#[test]
+fn entries_of_a_stream_are_records_of_a_log_that_only_the_server_writes() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, client) = serve(durable_config(2, data.path()));
+    Redis::connect(&server).expect("xadd orders 1-1 item tea price 3 -> 1-1");
+    let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
+    let fetched = client.consumer("default", config).unwrap().next().unwrap().unwrap();
+    let entry =
+        fetched.records().find(|record| record.headers.first("stream") == Some(Some(b"orders")));
+    assert_eq!(entry.unwrap().value.unwrap(), br#"{"item":"tea","price":"3"}"#);
+    let log = client.list_spaces().unwrap()[0].log;
+    assert_refused(
+        Peer::connect(&server).ask(append(log, 0, None), &batch(&[b"x"])),
+        ErrorCode::Denied,
+    );
+    assert_eq!(
+        client.add_partitions("default", 2).unwrap_err().code(),
+        Some(ErrorCode::InvalidConfig)
+    );
+    Redis::connect(&server).expect("flushdb -> OK\nxadd orders * item milk -> 1");
+    while client.describe_log("default").unwrap().partitions[0].low.get() == 0 {}
+    client.delete_log("default").unwrap();
+    Redis::connect(&server).expect("xlen orders -> 0");
+}

@@ -1,0 +1,218 @@
+//! Publish and subscribe. The first partition of a space has its channels, and a mailbox for each subscriber.
+//!
+//! A subscriber's connection asks for its mail with a command that waits. So messages reach other cores and nodes as any reply does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pyralog_wire::message::SpaceAnswered;
+use pyralog_wire::resp::write_command;
+
+use crate::commands::{Command, Done, Keys, Way, reads, writes};
+use crate::limits::{MAILBOX_BYTES_MAX, MAILBOX_TIME_MAX};
+use crate::owner::{Answer, Call, Ticket};
+use crate::reply::Out;
+use crate::words::{Refusal, Words, lower, matches};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    writes("publish", 3, Keys::None, |call, words| publish(call, words, false)),
+    writes("spublish", 3, Keys::None, |call, words| publish(call, words, true)),
+    reads("pubsub", -2, Keys::None, describe),
+    reads("join", -3, Keys::None, |call, words| subscribe(call, words, true)).goes(Way::Internal),
+    reads("leave", -2, Keys::None, |call, words| subscribe(call, words, false)).goes(Way::Internal),
+    reads("listen", 1, Keys::None, listen).goes(Way::Internal),
+];
+
+/// What is subscribed to: channels, patterns, and the channels that a cluster of Redis would spread.
+pub(crate) const KINDS: [&str; 3] = ["", "p", "s"];
+const LOST: Refusal =
+    Refusal::of("ERR the subscriber has fallen too far behind, or its space was loaded again");
+
+#[derive(Default)]
+struct Mailbox {
+    mail: Out,
+    names: BTreeSet<(usize, Box<[u8]>)>,
+    listener: Option<(Ticket, SpaceAnswered)>,
+    /// When it last had one, in milliseconds.
+    heard: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Channels {
+    is_first: bool,
+    /// The clients of each name, by kind.
+    subscribers: [BTreeMap<Box<[u8]>, BTreeSet<u64>>; 3],
+    mailboxes: BTreeMap<u64, Mailbox>,
+    /// Clients whose listeners are to be answered.
+    due: BTreeSet<u64>,
+    ended: Vec<Answer>,
+    pub(crate) outbox: Vec<u8>,
+}
+
+impl Mailbox {
+    /// Answers its listener: with the mail, as one string.
+    fn answer(&mut self) -> Option<Answer> {
+        let (ticket, answered) = self.listener.take()?;
+        let mut out = Out::default();
+        out.bulk(std::mem::take(&mut self.mail.bytes));
+        Some(Answer { ticket, answered, replies: out.bytes, version: 0 })
+    }
+}
+
+impl Channels {
+    pub(crate) fn new(is_first: bool) -> Self {
+        Self { is_first, ..Self::default() }
+    }
+
+    /// Returns how many subscribers get it, as far as this partition knows.
+    pub(crate) fn publish(&mut self, channel: &[u8], message: &[u8], is_spread: bool) -> usize {
+        if !self.is_first {
+            let name: &[u8] = if is_spread { b"spublish" } else { b"publish" };
+            write_command(&mut self.outbox, &[name, channel, message]);
+            return 0;
+        }
+        let kind = if is_spread { 2 } else { 0 };
+        let plain = self.subscribers[kind]
+            .get(channel)
+            .into_iter()
+            .flatten()
+            .map(|client| (kind, None, *client));
+        let patterns = self.subscribers[1]
+            .iter()
+            .filter(|(pattern, _)| !is_spread && matches(pattern, channel));
+        let patterns = patterns.flat_map(|(pattern, clients)| {
+            clients.iter().map(move |it| (1, Some(&**pattern), *it))
+        });
+        let (mut count, mut behind) = (0, Vec::new());
+        for (kind, pattern, client) in plain.chain(patterns) {
+            let mail = &mut self.mailboxes.get_mut(&client).expect("every subscriber has one").mail;
+            mail.push(3 + usize::from(pattern.is_some()));
+            mail.bulk(format!("{}message", KINDS[kind]));
+            pattern.into_iter().chain([channel, message]).for_each(|part| mail.bulk(part));
+            behind.extend((mail.bytes.len() > MAILBOX_BYTES_MAX).then_some(client));
+            self.due.insert(client);
+            count += 1;
+        }
+        for client in behind {
+            self.remove(client);
+        }
+        count
+    }
+
+    fn unsubscribe(&mut self, client: u64, kind: usize, name: &[u8]) {
+        let Some(clients) = self.subscribers[kind].get_mut(name) else { return };
+        clients.remove(&client);
+        if clients.is_empty() {
+            self.subscribers[kind].remove(name);
+        }
+    }
+
+    /// Forgets a subscriber. Its next question is refused.
+    pub(crate) fn remove(&mut self, client: u64) {
+        let Some(mut mailbox) = self.mailboxes.remove(&client) else { return };
+        mailbox.mail.bytes.clear();
+        self.ended.extend(mailbox.answer());
+        for (kind, name) in mailbox.names {
+            self.unsubscribe(client, kind, &name);
+        }
+    }
+
+    /// A request waits for the mail of a client that has a mailbox. Returns the answer to one that did before.
+    pub(crate) fn listen(
+        &mut self,
+        client: u64,
+        ticket: Ticket,
+        answered: SpaceAnswered,
+    ) -> Option<Answer> {
+        let mailbox = self.mailboxes.get_mut(&client)?;
+        let earlier = mailbox.answer();
+        mailbox.listener = Some((ticket, answered));
+        self.due.extend((!mailbox.mail.bytes.is_empty()).then_some(client));
+        earlier
+    }
+
+    pub(crate) fn deliver(&mut self, answers: &mut Vec<Answer>) {
+        answers.append(&mut self.ended);
+        while let Some(client) = self.due.pop_first() {
+            answers.extend(self.mailboxes.get_mut(&client).and_then(Mailbox::answer));
+        }
+    }
+
+    pub(crate) fn tidy(&mut self, now: u64, has_gone: impl Fn(Ticket) -> bool) {
+        let mut gone = Vec::new();
+        for (client, mailbox) in &mut self.mailboxes {
+            match mailbox.listener {
+                Some((ticket, _)) if !has_gone(ticket) => mailbox.heard = now,
+                None if Duration::from_millis(now.saturating_sub(mailbox.heard))
+                    < MAILBOX_TIME_MAX => {}
+                _ => gone.push(*client),
+            }
+        }
+        for client in gone {
+            self.remove(client);
+        }
+    }
+}
+
+fn publish(call: &mut Call<'_>, words: Words<'_>, is_spread: bool) -> Done {
+    crate::words::check_value(words[1].len() + words[2].len())?;
+    call.out.integer(call.channels.publish(words[1], words[2], is_spread));
+    Ok(())
+}
+
+/// `JOIN kind name…` and `LEAVE kind name…`. They end the wait for mail, and reply the mail that came before them and was not sent.
+fn subscribe(call: &mut Call<'_>, words: Words<'_>, joins: bool) -> Done {
+    let (client, channels) = (call.asked.client, &mut *call.channels);
+    let kind =
+        KINDS.iter().position(|kind| kind.as_bytes() == words[1]).ok_or(crate::words::SYNTAX)?;
+    let mailbox = channels.mailboxes.entry(client).or_default();
+    (mailbox.mail.is_resp3, mailbox.heard) = (call.out.is_resp3, call.table.now());
+    call.answers.extend(mailbox.answer());
+    call.out.bulk(std::mem::take(&mut mailbox.mail.bytes));
+    for name in &words[2..] {
+        if joins {
+            mailbox.names.insert((kind, Box::from(*name)));
+            channels.subscribers[kind].entry(Box::from(*name)).or_default().insert(client);
+        } else {
+            mailbox.names.remove(&(kind, Box::from(*name)));
+        }
+    }
+    if mailbox.names.is_empty() {
+        channels.mailboxes.remove(&client);
+    }
+    for name in words[2..].iter().filter(|_| !joins) {
+        channels.unsubscribe(client, kind, name);
+    }
+    Ok(())
+}
+
+fn listen(call: &mut Call<'_>, _: Words<'_>) -> Done {
+    call.channels.mailboxes.get(&call.asked.client).ok_or(LOST)?;
+    call.wait(&[], None, 0);
+    call.out.bulk("");
+    Ok(())
+}
+
+fn describe(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (name, subscribers, out) = (lower(words[1]), &call.channels.subscribers, &mut *call.out);
+    let (of_kind, name) = name
+        .strip_prefix(b"shard")
+        .map_or((&subscribers[0], &*name), |rest| (&subscribers[2], rest));
+    match (name, &words[2..]) {
+        (b"numpat", []) => out.integer(subscribers[1].len()),
+        (b"channels", pattern @ ([] | [_])) => {
+            let found =
+                of_kind.keys().filter(|name| pattern.iter().all(|pattern| matches(pattern, name)));
+            out.bulks(found.collect::<Vec<_>>().into_iter());
+        }
+        (b"numsub", names) => {
+            out.list(2 * names.len());
+            for name in names {
+                out.bulk(name);
+                out.integer(of_kind.get(*name).map_or(0, BTreeSet::len));
+            }
+        }
+        _ => return Err(Refusal::subcommand(words)),
+    }
+    Ok(())
+}

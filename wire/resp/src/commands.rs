@@ -1,0 +1,271 @@
+//! The table of commands: what each is called, where its keys stand, and who carries it out.
+//!
+//! A partition carries a command out on its [`Table`], all at once. Those about a connection are in [`crate::session`].
+
+#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+
+mod hashes;
+pub(crate) mod keys;
+mod lists;
+pub(crate) mod server;
+mod sets;
+mod sorted;
+mod streams;
+mod strings;
+
+use std::sync::LazyLock;
+
+use hashbrown::HashMap;
+use pyralog_wire::resp::{self, partition_of};
+
+use crate::owner::Call;
+use crate::session;
+use crate::words::{Refusal, Words, check_names, shown};
+
+/// How a command ends that has written its reply.
+pub(crate) type Done = Result<(), Refusal>;
+
+pub(crate) type Run = fn(&mut Call<'_>, Words<'_>) -> Done;
+
+pub(crate) struct Command {
+    /// In lower case.
+    pub(crate) name: &'static str,
+    /// Its words, with its name; if negative, at least so many.
+    pub(crate) arity: i8,
+    pub(crate) effect: Effect,
+    pub(crate) keys: Keys,
+    pub(crate) way: Way,
+    /// `None` if only a connection can.
+    pub(crate) run: Option<Run>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Effect {
+    Reads,
+    /// It changes something, and is carried out also in a space that is full.
+    Writes,
+    Grows,
+}
+
+/// Which words are keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keys {
+    None,
+    /// The first, the last (from the end if negative), and the step.
+    At(u8, i8, u8),
+    /// The word here says how many follow.
+    Counted(u8),
+    /// The same behind a first one.
+    FirstAndCounted,
+    /// Half of those behind `STREAMS`.
+    Streams,
+    /// The first, and the one behind `STORE`.
+    Stored,
+}
+
+pub(crate) const FIRST: Keys = Keys::At(1, 1, 1);
+pub(crate) const TWO: Keys = Keys::At(1, 2, 1);
+pub(crate) const ALL: Keys = Keys::At(1, -1, 1);
+
+/// How a connection gets a command carried out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// By the partition of its keys; without keys, by the first.
+    Plain,
+    /// The same, and it may wait there.
+    Blocking,
+    /// By the partition of each key, one key at a time.
+    Split(Merge),
+    /// By every partition.
+    Everywhere(Merge),
+    /// By the connection, unless it is part of a transaction or script.
+    Session,
+    /// Only the server sends it.
+    Internal,
+}
+
+/// How the replies of several partitions become one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Merge {
+    Sum,
+    /// Lists of one element each.
+    Join,
+    /// Any that is not null.
+    Any,
+}
+
+pub(crate) const fn reads(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command {
+    Command { name, arity, effect: Effect::Reads, keys, way: Way::Plain, run: Some(run) }
+}
+
+pub(crate) const fn writes(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command {
+    Command { effect: Effect::Writes, ..reads(name, arity, keys, run) }
+}
+
+pub(crate) const fn grows(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command {
+    Command { effect: Effect::Grows, ..reads(name, arity, keys, run) }
+}
+
+/// Commands of Redis that there are not, and what to use.
+const MISSING: [(&str, &str); 6] = [
+    (
+        "save bgsave bgrewriteaof lastsave dump restore migrate",
+        "a space is kept in its log, and `pyralog backup` copies that",
+    ),
+    (
+        "replicaof slaveof sync psync replconf failover wait waitaof",
+        "`pyralog log alter --replicas` replicates a space",
+    ),
+    ("move swapdb", "each database is a space of its own"),
+    ("fcall fcall_ro", "EVAL runs scripts"),
+    (
+        "debug monitor slowlog latency shutdown module lolwut",
+        "see `pyralog kv stats` and the metrics",
+    ),
+    (
+        "bitfield bitfield_ro bitop bitpos pfadd pfcount pfmerge geoadd geodist geohash geopos georadius georadiusbymember geosearch \
+         geosearchstore hexpire hpexpire hexpireat hpexpireat httl hpttl hpersist hgetex hsetex hgetdel",
+        "docs/KV.md lists what it has",
+    ),
+];
+
+/// Every command.
+pub(crate) fn all() -> impl Iterator<Item = &'static Command> {
+    let tables = [
+        strings::COMMANDS,
+        keys::COMMANDS,
+        hashes::COMMANDS,
+        lists::COMMANDS,
+        sets::COMMANDS,
+        sorted::COMMANDS,
+        streams::COMMANDS,
+        server::COMMANDS,
+        crate::channels::COMMANDS,
+        crate::scripts::COMMANDS,
+        session::COMMANDS,
+    ];
+    tables.into_iter().flatten()
+}
+
+pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
+    // No name is longer than such a number.
+    fn number(name: &[u8]) -> u128 {
+        name.iter().fold(0, |number, byte| number << 8 | u128::from(byte.to_ascii_lowercase()))
+    }
+    static BY_NAME: LazyLock<HashMap<u128, &Command>> =
+        LazyLock::new(|| all().map(|command| (number(command.name.as_bytes()), command)).collect());
+    let found = BY_NAME.get(&number(name.get(..16).unwrap_or(name)));
+    found.copied().filter(|command| command.name.len() == name.len())
+}
+
+/// The command that these words are, if they are as many as it takes.
+pub(crate) fn find(words: Words<'_>, is_from_server: bool) -> Result<&'static Command, Refusal> {
+    let found = named(words[0]).filter(|command| is_from_server || command.way != Way::Internal);
+    let command = found.ok_or_else(|| unknown(words))?;
+    let least = usize::from(command.arity.unsigned_abs());
+    if words.len() < least || command.arity > 0 && words.len() > least {
+        return Err(Refusal::arity(command.name));
+    }
+    Ok(command)
+}
+
+fn unknown(words: Words<'_>) -> Refusal {
+    let (name, is_it) =
+        (shown(words[0]), |name: &str| name.as_bytes().eq_ignore_ascii_case(words[0]));
+    if let Some((_, advice)) = MISSING.iter().find(|(names, _)| names.split(' ').any(is_it)) {
+        return Refusal::because(format_args!(
+            "unknown command '{name}', which Pyralog does not support: {advice}"
+        ));
+    }
+    let first: Vec<_> =
+        words[1..].iter().take(3).map(|word| format!("'{}' ", shown(word))).collect();
+    Refusal::because(format_args!(
+        "unknown command '{name}', with args beginning with: {}",
+        first.concat()
+    ))
+}
+
+impl Command {
+    pub(crate) const fn goes(self, way: Way) -> Self {
+        Self { way, ..self }
+    }
+
+    /// The keys among its words. Where they make no sense it has none, and says so when it is carried out.
+    pub(crate) fn keys<'s, 'w>(
+        &self,
+        words: &'s [&'w [u8]],
+    ) -> impl Iterator<Item = &'s &'w [u8]> + use<'s, 'w> {
+        let counted = |at: usize| {
+            let count = resp::integer(words[at]).and_then(|count| usize::try_from(count).ok());
+            count.and_then(|count| words[at + 1..].get(..count)).unwrap_or_default()
+        };
+        let behind = |name: &[u8], from: usize| {
+            let at = words.iter().skip(from).position(|word| word.eq_ignore_ascii_case(name));
+            at.map_or(&[][..], |at| &words[from + at + 1..])
+        };
+        let (first, rest, step): (&[_], &[_], u8) = match self.keys {
+            Keys::None => (&[], &[], 1),
+            Keys::At(first, last, step) => {
+                let end = usize::try_from(last)
+                    .unwrap_or_else(|_| words.len() - usize::from(last.unsigned_abs()));
+                (&[], words.get(usize::from(first)..=end).unwrap_or_default(), step)
+            }
+            Keys::Counted(at) => (&[], counted(at.into()), 1),
+            Keys::FirstAndCounted => (&words[1..2], counted(2), 1),
+            Keys::Streams => {
+                // A group or consumer may be called so too.
+                let rest =
+                    behind(b"streams", if words[1].eq_ignore_ascii_case(b"group") { 4 } else { 1 });
+                (&[], &rest[..rest.len() / 2], 1)
+            }
+            Keys::Stored => (&words[1..2], behind(b"store", 2).get(..1).unwrap_or_default(), 1),
+        };
+        first.iter().chain(rest.iter().step_by(step.into()))
+    }
+
+    /// Which of so many partitions has all its keys; `None` if it has no keys.
+    pub(crate) fn partition(
+        &self,
+        words: Words<'_>,
+        partitions: u32,
+    ) -> Result<Option<u32>, Refusal> {
+        let mut found = None;
+        for key in self.keys(words) {
+            check_names([key])?;
+            let partition = partition_of(key, partitions);
+            if *found.get_or_insert(partition) != partition {
+                return Err(SPREAD);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Whether it is about all keys of a space.
+    pub(crate) fn is_about_all(&self) -> bool {
+        matches!(self.way, Way::Everywhere(_)) || matches!(self.name, "keys" | "scan")
+    }
+}
+
+pub(crate) const SPREAD: Refusal = Refusal::of(
+    "CROSSSLOT Keys in request don't hash to the same slot: give them the same {tag}, or use a space with one partition",
+);
+
+/// The milliseconds that a command may wait, from seconds; 0 for ever.
+fn timeout(word: &[u8]) -> Result<u64, Refusal> {
+    let seconds = crate::words::float(word)
+        .ok_or(Refusal::of("ERR timeout is not a float or out of range"))?;
+    if seconds < 0.0 {
+        return Err(Refusal::of("ERR timeout is negative"));
+    }
+    let time = std::time::Duration::try_from_secs_f64(seconds).ok();
+    let ms = time.and_then(|time| i64::try_from(time.as_nanos().div_ceil(1_000_000)).ok());
+    ms.filter(|ms| *ms < i64::MAX / 2)
+        .map(i64::unsigned_abs)
+        .ok_or(Refusal::of("ERR timeout is out of range"))
+}
+
+/// How many of these values one reply takes. What is popped must reach its client.
+fn fitting<'v>(values: impl Iterator<Item = &'v [u8]>) -> usize {
+    let mut room = crate::limits::REPLY_BYTES_MAX - 2 * crate::limits::KEY_BYTES_MAX;
+    values.map_while(|value| room.checked_sub(value.len() + 64).map(|left| room = left)).count()
+}

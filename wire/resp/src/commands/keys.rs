@@ -1,0 +1,395 @@
+//! What can be done with keys of any type: deleting, renaming, expiry, scans.
+
+use std::ops::Range;
+
+use super::{ALL, Command, Done, FIRST, Keys, Merge, TWO, Way, grows, reads, writes};
+use crate::limits::STEP_KEYS_MAX;
+use crate::owner::Call;
+use crate::table::{HASH_BITS, Lists, ORDERED_MAX, Sets, SortedSets};
+use crate::words::{
+    NO_KEY, Options, Refusal, SYNTAX, Words, float, integer, lower, matches, refuse, shown, size,
+};
+
+const SUMMED: Way = Way::Split(Merge::Sum);
+const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
+
+pub(super) const COMMANDS: &[Command] = &[
+    writes("del", -2, ALL, delete).goes(SUMMED),
+    writes("unlink", -2, ALL, delete).goes(SUMMED),
+    reads("exists", -2, ALL, exists).goes(SUMMED),
+    reads("touch", -2, ALL, exists).goes(SUMMED),
+    reads("type", 2, FIRST, kind),
+    writes("rename", 3, TWO, |call, words| rename(call, words, true)),
+    writes("renamenx", 3, TWO, |call, words| rename(call, words, false)),
+    grows("copy", -3, TWO, copy),
+    writes("expire", -3, FIRST, |call, words| expire(call, words, Unit::Seconds)),
+    writes("pexpire", -3, FIRST, |call, words| expire(call, words, Unit::Milliseconds)),
+    writes("expireat", -3, FIRST, |call, words| expire(call, words, Unit::Second)),
+    writes("pexpireat", -3, FIRST, |call, words| expire(call, words, Unit::Millisecond)),
+    writes("persist", 2, FIRST, persist),
+    reads("ttl", 2, FIRST, |call, words| time_left(call, words, Unit::Seconds)),
+    reads("pttl", 2, FIRST, |call, words| time_left(call, words, Unit::Milliseconds)),
+    reads("expiretime", 2, FIRST, |call, words| time_left(call, words, Unit::Second)),
+    reads("pexpiretime", 2, FIRST, |call, words| time_left(call, words, Unit::Millisecond)),
+    reads("scan", -2, Keys::None, scan),
+    reads("keys", 2, Keys::None, all_keys).goes(Way::Session),
+    reads("randomkey", 1, Keys::None, any_key).goes(Way::Everywhere(Merge::Any)),
+    reads("dbsize", 1, Keys::None, count).goes(Way::Everywhere(Merge::Sum)),
+    writes("flushdb", -1, Keys::None, flush).goes(Way::Everywhere(Merge::Any)),
+    writes("flushall", -1, Keys::None, flush).goes(Way::Everywhere(Merge::Any)),
+    reads("memory", -2, Keys::At(2, 2, 1), memory),
+    grows("sort", -2, Keys::Stored, sort),
+];
+
+/// What a number of time means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unit {
+    Seconds,
+    Milliseconds,
+    /// Since 1970.
+    Second,
+    Millisecond,
+}
+
+impl Unit {
+    /// Its milliseconds, and the millisecond that it counts from.
+    fn scale(self, call: &Call<'_>) -> (i64, i64) {
+        let is_relative = matches!(self, Self::Seconds | Self::Milliseconds);
+        let ms = if matches!(self, Self::Seconds | Self::Second) { 1000 } else { 1 };
+        (ms, if is_relative { call.table.now().cast_signed() } else { 0 })
+    }
+}
+
+/// The millisecond since 1970 that a time of a command stands for.
+pub(super) fn deadline(
+    call: &Call<'_>,
+    time: i64,
+    unit: Unit,
+    command: &[u8],
+) -> Result<i64, Refusal> {
+    let (ms, from) = unit.scale(call);
+    let deadline = time.checked_mul(ms).and_then(|time| time.checked_add(from));
+    deadline.ok_or_else(|| {
+        Refusal::because(format_args!(
+            "invalid expire time in '{}' command",
+            shown(&lower(command))
+        ))
+    })
+}
+
+impl Call<'_> {
+    /// Returns whether there was such a key.
+    pub(super) fn delete(&mut self, key: &[u8]) -> bool {
+        let was_there = self.table.remove(key);
+        if was_there {
+            self.tell(b'g', "del", key);
+        }
+        was_there
+    }
+
+    /// Returns whether the key would have expired.
+    pub(super) fn persist(&mut self, key: &[u8]) -> bool {
+        let expires = self.table.about(key).is_some_and(|it| it.expiry.is_some());
+        if expires {
+            self.table.expire(key, 0);
+            self.tell(b'g', "persist", key);
+        }
+        expires
+    }
+
+    pub(super) fn expire(&mut self, key: &[u8], deadline: i64) {
+        if deadline <= self.table.now().cast_signed() {
+            self.delete(key);
+        } else if self.table.expire(key, deadline.unsigned_abs()) {
+            self.tell(b'g', "expire", key);
+        }
+    }
+
+    /// That of a key; 0 without it.
+    pub(crate) fn version(&mut self, key: &[u8]) -> u64 {
+        self.table.about(key).map_or(0, |about| about.version)
+    }
+
+    /// Gives a key the result of a command, which `fill` stores: so many elements.
+    pub(super) fn replace(
+        &mut self,
+        key: &[u8],
+        len: usize,
+        fill: impl FnOnce(&mut Self) -> Done,
+    ) -> Done {
+        if len == 0 {
+            self.delete(key);
+        } else {
+            self.table.remove(key);
+            fill(self)?;
+        }
+        self.out.integer(len);
+        Ok(())
+    }
+}
+
+fn delete(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let count = words[1..].iter().filter(|key| call.delete(key)).count();
+    call.out.integer(count);
+    Ok(())
+}
+
+fn exists(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    call.out.integer(words[1..].iter().filter(|key| call.table.has(key)).count());
+    Ok(())
+}
+
+fn kind(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    call.out.status(call.table.about(words[1]).map_or("none", |about| about.kind));
+    Ok(())
+}
+
+fn rename(call: &mut Call<'_>, words: Words<'_>, replaces: bool) -> Done {
+    let (from, to) = (words[1], words[2]);
+    if !call.table.has(from) {
+        return Err(NO_KEY);
+    }
+    let moves = from != to && (replaces || !call.table.has(to));
+    if moves {
+        call.table.copy(from, to, true);
+        call.tell(b'g', "rename_from", from);
+        call.tell(b'g', "rename_to", to);
+    }
+    if replaces {
+        call.out.ok();
+    } else {
+        call.out.integer(moves);
+    }
+    Ok(())
+}
+
+fn copy(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (from, to, mut options, mut replaces) = (words[1], words[2], Options(&words[3..]), false);
+    while let Some(name) = options.name() {
+        match &*name {
+            b"replace" => replaces = true,
+            b"db" if Some(integer(options.value()?)?) == call.config.database.map(i64::from) => {}
+            b"db" => {
+                return refuse(
+                    "Copying to another database is not supported: each is a space of its own",
+                );
+            }
+            _ => return Err(SYNTAX),
+        }
+    }
+    if from == to {
+        return refuse("source and destination objects are the same");
+    }
+    let bytes = call.table.about(from).map_or(0, |about| about.bytes);
+    call.make_room(bytes)?;
+    let is_copied = (replaces || !call.table.has(to)) && call.table.copy(from, to, false);
+    if is_copied {
+        call.tell(b'g', "copy_to", to);
+    }
+    call.out.integer(is_copied);
+    Ok(())
+}
+
+fn expire(call: &mut Call<'_>, words: Words<'_>, unit: Unit) -> Done {
+    let mut flags = [false; 4];
+    for word in &words[3..] {
+        let known =
+            ["nx", "xx", "gt", "lt"].iter().position(|name| name.as_bytes() == &*lower(word));
+        flags[known.ok_or_else(|| {
+            Refusal::because(format_args!("Unsupported option {}", shown(word)))
+        })?] = true;
+    }
+    let [if_none, if_any, if_later, if_sooner] = flags;
+    if if_none && (if_any || if_later || if_sooner) {
+        return refuse("NX and XX, GT or LT options at the same time are not compatible");
+    }
+    if if_later && if_sooner {
+        return refuse("GT and LT options at the same time are not compatible");
+    }
+    let new = deadline(call, integer(words[2])?, unit, words[0])?;
+    let is_set =
+        call.table.about(words[1]).is_some_and(|about| match about.expiry.map(u64::cast_signed) {
+            None => !if_any && !if_later,
+            Some(old) => !if_none && (!if_later || new > old) && (!if_sooner || new < old),
+        });
+    if is_set {
+        call.expire(words[1], new);
+    }
+    call.out.integer(is_set);
+    Ok(())
+}
+
+fn persist(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let has_changed = call.persist(words[1]);
+    call.out.integer(has_changed);
+    Ok(())
+}
+
+fn time_left(call: &mut Call<'_>, words: Words<'_>, unit: Unit) -> Done {
+    let (ms, from) = unit.scale(call);
+    let left = |expiry: u64| (expiry.cast_signed() - from + ms / 2) / ms;
+    call.out.integer(call.table.about(words[1]).map_or(-2, |about| about.expiry.map_or(-1, left)));
+    Ok(())
+}
+
+/// What any scan is told.
+pub(crate) struct Scan<'w> {
+    pub(crate) cursor: u64,
+    count: usize,
+    pattern: Option<&'w [u8]>,
+    kind: Option<&'static str>,
+    /// Whether values or scores are left out.
+    pub(super) is_bare: bool,
+}
+
+impl<'w> Scan<'w> {
+    /// Reads the words from the cursor on. `own` is the option that only this scan has.
+    pub(crate) fn read(words: Words<'w>, own: &[u8]) -> Result<Self, Refusal> {
+        let cursor = str::from_utf8(words[0]).ok().and_then(|cursor| cursor.parse().ok());
+        let cursor = cursor.ok_or(Refusal::of("ERR invalid cursor"))?;
+        let mut scan = Self { cursor, count: 10, pattern: None, kind: None, is_bare: false };
+        let mut options = Options(&words[1..]);
+        while let Some(name) = options.name() {
+            match &*name {
+                b"match" => scan.pattern = Some(options.value()?),
+                b"count" => {
+                    let count = Some(integer(options.value()?)?).filter(|count| *count > 0);
+                    scan.count = size(count.ok_or(SYNTAX)?).min(4 * STEP_KEYS_MAX);
+                }
+                name if name != own => return Err(SYNTAX),
+                b"type" => {
+                    let name = options.value()?;
+                    let kind = TYPES.into_iter().find(|kind| kind.as_bytes() == &*lower(name));
+                    scan.kind = Some(kind.ok_or_else(|| {
+                        Refusal::because(format_args!("unknown type name '{}'", shown(name)))
+                    })?);
+                }
+                _ => scan.is_bare = true,
+            }
+        }
+        Ok(scan)
+    }
+
+    pub(super) fn wants(&self, name: &[u8]) -> bool {
+        self.pattern.is_none_or(|pattern| matches(pattern, name))
+    }
+
+    /// The numbers of the elements that this step goes through, of so many. Their start is the next cursor.
+    pub(super) fn step(&self, len: usize) -> Range<usize> {
+        let end = usize::try_from(self.cursor)
+            .ok()
+            .filter(|cursor| *cursor > 0)
+            .map_or(len, |it| it.min(len));
+        if len <= ORDERED_MAX { 0..end } else { end.saturating_sub(self.count)..end }
+    }
+}
+
+/// The cursor is the number of the partition, and a hash.
+fn scan(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let scan = Scan::read(&words[1..], b"type")?;
+    let (mut keys, next) = call.table.scan(scan.cursor % (1 << HASH_BITS), scan.count);
+    keys.retain(|(key, kind)| scan.kind.is_none_or(|wanted| wanted == *kind) && scan.wants(key));
+    let (own, following) =
+        (call.place.partition, (call.place.partition + 1) % call.place.partitions);
+    call.out.list(2);
+    call.out.shown(
+        next.map_or(u64::from(following) << HASH_BITS, |next| u64::from(own) << HASH_BITS | next),
+    );
+    call.out.bulks(keys.iter().map(|(key, _)| key));
+    Ok(())
+}
+
+/// In a transaction or script. A connection scans instead, step by step.
+fn all_keys(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (mut keys, _) = call.table.scan(0, crate::limits::KEYS_MAX);
+    keys.retain(|(key, _)| matches(words[1], key));
+    call.out.bulks(keys.iter().map(|(key, _)| key));
+    Ok(())
+}
+
+fn any_key(call: &mut Call<'_>, _: Words<'_>) -> Done {
+    call.out.optional(call.table.any_key());
+    Ok(())
+}
+
+fn count(call: &mut Call<'_>, _: Words<'_>) -> Done {
+    call.out.integer(call.table.len());
+    Ok(())
+}
+
+fn flush(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let mut options = Options(&words[1..]);
+    if !options.take("sync") {
+        options.take("async");
+    }
+    options.end()?;
+    call.flush();
+    call.out.ok();
+    Ok(())
+}
+
+fn memory(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (b"usage", Some(key)) = (&*lower(words[1]), words.get(2)) else {
+        return Err(Refusal::subcommand(words));
+    };
+    call.out.optional_integer(call.table.about(key).map(|about| about.bytes));
+    Ok(())
+}
+
+fn sort(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (key, mut options) = (words[1], Options(&words[2..]));
+    let (mut falls, mut by_name, mut to, mut limit) = (false, false, None, (0, -1));
+    while let Some(name) = options.name() {
+        match &*name {
+            b"asc" | b"desc" => falls = &*name == b"desc",
+            b"alpha" => by_name = true,
+            b"store" if to.is_none() => to = Some(options.value()?),
+            b"limit" => limit = (integer(options.value()?)?, integer(options.value()?)?),
+            b"by" | b"get" => {
+                return refuse("SORT with BY or GET is not supported: sort in a script");
+            }
+            _ => return Err(SYNTAX),
+        }
+    }
+    let table = &mut *call.table;
+    let elements: Vec<&[u8]> = match table.about(key).map(|about| about.kind) {
+        Some("set") => table
+            .view::<Sets>(key)?
+            .into_iter()
+            .flat_map(|it| it.iter().map(|(member, _)| member))
+            .collect(),
+        Some("zset") => table
+            .view::<SortedSets>(key)?
+            .into_iter()
+            .flat_map(|it| it.range(0..it.len()).map(|(member, _)| member))
+            .collect(),
+        _ => table.view::<Lists>(key)?.into_iter().flat_map(crate::table::List::iter).collect(),
+    };
+    let weighed =
+        elements.into_iter().map(|it| Some((if by_name { 0.0 } else { float(it)? }, it.to_vec())));
+    let mut sorted: Vec<_> = weighed
+        .collect::<Option<_>>()
+        .ok_or(Refusal::of("ERR One or more scores can't be converted into double"))?;
+    sorted
+        .sort_by(|first, second| first.0.total_cmp(&second.0).then_with(|| first.1.cmp(&second.1)));
+    if falls {
+        sorted.reverse();
+    }
+    let kept = sorted
+        .iter()
+        .skip(size(limit.0.max(0)))
+        .take(usize::try_from(limit.1).unwrap_or(usize::MAX));
+    let kept = kept.map(|(_, element)| element);
+    let Some(to) = to else {
+        call.out.bulks(kept);
+        return Ok(());
+    };
+    call.make_room(kept.clone().map(Vec::len).sum())?;
+    call.replace(to, kept.len(), |call| {
+        call.table.change::<Lists, _>(to, |list, log| {
+            kept.for_each(|it| list.insert(log, list.len(), it));
+        })?;
+        call.tell(b'l', "sortstore", to);
+        Ok(())
+    })
+}

@@ -1,0 +1,224 @@
+//! Commands that are about no key: settings, numbers, and the end of a transaction.
+
+use std::collections::BTreeMap;
+
+use pyralog_wire::message::Eviction;
+
+use super::{Command, Done, Effect, Keys, Merge, Way, reads};
+use crate::owner::Call;
+use crate::reply::Out;
+use crate::request;
+use crate::words::{Refusal, Words, at_least, integer, lower, matches, refuse, shown};
+
+pub(super) const COMMANDS: &[Command] = &[
+    reads("ping", -1, Keys::None, |call, words| ping(call.out, words)).goes(Way::Session),
+    reads("echo", 2, Keys::None, |call, words| ping(call.out, words)).goes(Way::Session),
+    reads("unwatch", 1, Keys::None, |call, _| ping(call.out, &[]).map(drop)).goes(Way::Session),
+    reads("time", 1, Keys::None, time),
+    reads("config", -2, Keys::None, config).goes(Way::Everywhere(Merge::Any)),
+    reads("stats", 1, Keys::None, stats).goes(Way::Internal),
+    reads("version", 2, super::FIRST, version).goes(Way::Internal),
+    reads("commit", -2, Keys::None, commit).goes(Way::Internal),
+    reads("unblock", -2, Keys::None, unblock).goes(Way::Internal),
+];
+
+/// New pages that the keys of a transaction may open.
+const PAGES_BYTES: usize = 64 << 10;
+
+/// Letters of the events that `A` stands for.
+const USUAL_EVENTS: &str = "g$lshzxetd";
+
+/// How Redis is to lay its values out. Programs set these and read them back; nothing comes of them.
+const TUNINGS: [&str; 5] = [
+    "*-max-ziplist-*",
+    "*-max-listpack-*",
+    "set-max-intset-entries",
+    "list-compress-depth",
+    "lazyfree-*",
+];
+
+/// What `CONFIG SET` has said, until the partition is loaded again.
+pub(crate) struct Settings {
+    /// The letters of the events that are published.
+    pub(crate) events: Vec<u8>,
+    /// How many entries go at a time from a stream that is trimmed with `~`.
+    pub(crate) stream_run: usize,
+    tunings: BTreeMap<String, String>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { events: Vec::new(), stream_run: 100, tunings: BTreeMap::new() }
+    }
+}
+
+/// What Redis calls it.
+pub(crate) fn policy(evict: Eviction) -> &'static str {
+    ["noeviction", "allkeys-lru", "allkeys-lfu", "volatile-ttl"][evict as usize]
+}
+
+/// Without words, `OK`.
+pub(crate) fn ping(out: &mut Out, words: Words<'_>) -> Done {
+    match words {
+        [] => out.ok(),
+        [_] => out.status("PONG"),
+        [_, text] => out.bulk(text),
+        _ => return Err(Refusal::arity("ping")),
+    }
+    Ok(())
+}
+
+fn time(call: &mut Call<'_>, _: Words<'_>) -> Done {
+    let now = call.table.now();
+    call.out.bulks([now / 1000, now % 1000 * 1000].iter().map(u64::to_string));
+    Ok(())
+}
+
+fn config(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    match (&*lower(words[1]), words[2..].as_chunks()) {
+        (b"get", _) if words.len() > 2 => {
+            let Settings { events, stream_run, tunings } = &*call.settings;
+            let mut all = tunings.clone();
+            let events = String::from_utf8_lossy(events).replace(USUAL_EVENTS, "A");
+            let own = [
+                ("maxmemory", call.config.memory_bytes.to_string()),
+                ("maxmemory-policy", policy(call.config.evict).to_owned()),
+                (
+                    "appendonly",
+                    if call.table.journal.keeps == crate::table::Keeps::Everything {
+                        "yes"
+                    } else {
+                        "no"
+                    }
+                    .to_owned(),
+                ),
+                ("save", String::new()),
+                ("databases", crate::limits::DATABASES_MADE_MAX.to_string()),
+                ("notify-keyspace-events", events),
+                ("stream-node-max-entries", stream_run.to_string()),
+            ];
+            all.extend(own.map(|(name, value)| (name.to_owned(), value)));
+            all.retain(|name, _| {
+                words[2..]
+                    .iter()
+                    .any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
+            });
+            // One that was never set has no value here.
+            for name in words[2..].iter().filter(|name| is_tuning(name)) {
+                all.entry(shown(name).into_owned()).or_insert_with(|| "0".to_owned());
+            }
+            call.out.map(all.len());
+            for (name, value) in all {
+                call.out.field(&name).bulk(value);
+            }
+            return Ok(());
+        }
+        _ if !call.asked.may_write => {
+            return Err(Refusal::of("NOPERM this changes something, and the caller may only read"));
+        }
+        (b"set", (pairs @ [_, ..], [])) => {
+            pairs.iter().try_for_each(|[name, value]| set(call.settings, name, value))?;
+        }
+        (b"resetstat", ([], [])) => call.table.stats = pyralog_wire::message::SpaceStats::default(),
+        _ => return Err(Refusal::subcommand(words)),
+    }
+    call.out.ok();
+    Ok(())
+}
+
+fn is_tuning(name: &[u8]) -> bool {
+    name.len() <= 32
+        && !name.contains(&b'*')
+        && TUNINGS.iter().any(|pattern| matches(pattern.as_bytes(), name))
+}
+
+fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> Done {
+    match &*lower(name) {
+        b"notify-keyspace-events" => {
+            let (wanted, known) =
+                (shown(value).replace('A', USUAL_EVENTS), format!("{USUAL_EVENTS}nKEm"));
+            if !wanted.chars().all(|letter| known.contains(letter)) {
+                return refuse(format_args!("Invalid event class character. Use 'A{known}'."));
+            }
+            settings.events =
+                known.bytes().filter(|letter| wanted.as_bytes().contains(letter)).collect();
+        }
+        // There are no snapshots to turn off.
+        b"save" if value.is_empty() => {}
+        b"stream-node-max-entries" => {
+            settings.stream_run = at_least(value, 0, "argument must be a number")?.max(1);
+        }
+        _ if is_tuning(name) && settings.tunings.len() < 64 => {
+            settings.tunings.insert(shown(name).into_owned(), shown(value).into_owned());
+        }
+        _ => {
+            return refuse(format_args!(
+                "CONFIG SET does not support '{}': see `pyralog kv alter` and `pyralog config`",
+                shown(name)
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn stats(call: &mut Call<'_>, _: Words<'_>) -> Done {
+    let mut stats = call.table.stats();
+    stats.blocked_clients = call.waiters.len() as u64;
+    let named = stats.named();
+    call.out.list(named.len());
+    for (_, number) in named {
+        call.out.integer(number);
+    }
+    Ok(())
+}
+
+fn version(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let version = call.version(words[1]);
+    call.out.integer(version);
+    Ok(())
+}
+
+/// `COMMIT commands [key version]…`: carries out all the commands, unless one of the keys has another version.
+fn commit(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    for [key, version] in words[2..].as_chunks().0 {
+        if call.version(key).cast_signed() != integer(version)? {
+            call.out.null_list();
+            return Ok(());
+        }
+    }
+    let (mut inner, mut bytes) = (Vec::new(), 0);
+    let all = request::read_all(words[1], &mut inner, usize::MAX);
+    for (of, _) in &all {
+        if super::find(&inner[of.clone()], false)?.effect == Effect::Grows {
+            bytes += inner[of.clone()].iter().map(|word| word.len() + 256).sum::<usize>();
+        }
+    }
+    // All or nothing, also in a space that is nearly full.
+    if bytes > 0
+        && call.config.evict == Eviction::Refuse
+        && let Err(Refusal(full)) = call.make_room(bytes + PAGES_BYTES)
+    {
+        return Err(Refusal(format!("EXECABORT Transaction discarded because of: {full}").into()));
+    }
+    call.out.list(all.len());
+    for (of, _) in all {
+        call.run(&inner[of], true);
+    }
+    call.wait = None;
+    Ok(())
+}
+
+/// `UNBLOCK client [ERROR | GONE]`: ends the wait of a client, and with `GONE` its subscriptions.
+fn unblock(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (client, how) = (integer(words[1])?.unsigned_abs(), words.get(2).map(|word| lower(word)));
+    let answer = call.waiters.end(client, |out| match how.as_deref() {
+        Some(b"error") => out.error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+        _ => out.null_list(),
+    });
+    if how.as_deref() == Some(b"gone") && client == call.asked.client {
+        call.channels.remove(client);
+    }
+    call.out.integer(answer.is_some());
+    call.answers.extend(answer);
+    Ok(())
+}

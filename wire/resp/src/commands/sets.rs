@@ -1,0 +1,182 @@
+//! Sets.
+
+use indexmap::IndexSet;
+
+use super::hashes::{any, count, has, remove, sample, scan};
+use super::{ALL, Command, Done, FIRST, Keys, TWO, fitting, grows, reads, writes};
+use crate::owner::Call;
+use crate::table::{Fields, Sets, Table};
+use crate::words::{NEGATIVE, Options, Refusal, Words, at_least, check_names, refuse};
+
+pub(super) const COMMANDS: &[Command] = &[
+    grows("sadd", -3, FIRST, add),
+    writes("srem", -3, FIRST, |call, words| remove::<Sets>(call, words, (b's', "srem"))),
+    reads("scard", 2, FIRST, count::<Sets>),
+    reads("sismember", 3, FIRST, has::<Sets>),
+    reads("smismember", -3, FIRST, has_some),
+    reads("smembers", 2, FIRST, |call, words| show(call, words, Combine::Common)),
+    reads("srandmember", -2, FIRST, |call, words| any::<Sets>(call, words, "")),
+    reads("sscan", -3, FIRST, |call, words| scan::<Sets>(call, words, b"")),
+    writes("spop", -2, FIRST, pop),
+    writes("smove", 4, TWO, carry),
+    reads("sinter", -2, ALL, |call, words| show(call, words, Combine::Common)),
+    reads("sunion", -2, ALL, |call, words| show(call, words, Combine::All)),
+    reads("sdiff", -2, ALL, |call, words| show(call, words, Combine::Rest)),
+    grows("sinterstore", -3, ALL, |call, words| store(call, words, Combine::Common, "sinterstore")),
+    grows("sunionstore", -3, ALL, |call, words| store(call, words, Combine::All, "sunionstore")),
+    grows("sdiffstore", -3, ALL, |call, words| store(call, words, Combine::Rest, "sdiffstore")),
+    reads("sintercard", -3, Keys::Counted(1), count_common),
+];
+
+/// Which members of several sets count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Combine {
+    Common,
+    All,
+    /// Those that only the first has.
+    Rest,
+}
+
+/// Returns how many are new.
+fn insert(
+    call: &mut Call<'_>,
+    key: &[u8],
+    members: &[impl AsRef<[u8]>],
+    event: &str,
+) -> Result<usize, Refusal> {
+    let added = call.table.change::<Sets, _>(key, |set, log| {
+        members.iter().map(AsRef::as_ref).filter(|it| !set.has(it) && set.set(log, it, &[])).count()
+    })?;
+    if added > 0 {
+        call.tell(b's', event, key);
+    }
+    Ok(added)
+}
+
+fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    check_names(&words[2..])?;
+    let added = insert(call, words[1], &words[2..], "sadd")?;
+    call.out.integer(added);
+    Ok(())
+}
+
+fn has_some(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let set = call.table.view::<Sets>(words[1])?;
+    call.out.list(words.len() - 2);
+    for member in &words[2..] {
+        call.out.integer(set.is_some_and(|set| set.has(member)));
+    }
+    Ok(())
+}
+
+fn pop(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    Options(words.get(3..).unwrap_or_default()).end()?;
+    let count = words.get(2).map(|word| at_least(word, 0, NEGATIVE)).transpose()?;
+    let mut random = call.table.random.fork();
+    let popped = call.table.change::<Sets, _>(words[1], |set, log| {
+        let numbers =
+            sample(&mut random, set.len(), count.map_or(1, |it| it.try_into().unwrap_or(i64::MAX)));
+        let members = numbers.iter().map(|number| set.nth(*number).0);
+        let members: Vec<_> = members.clone().take(fitting(members)).map(<[u8]>::to_vec).collect();
+        for member in &members {
+            set.remove(log, member);
+        }
+        members
+    })?;
+    if !popped.is_empty() {
+        call.tell(b's', "spop", words[1]);
+    }
+    if count.is_none() {
+        call.out.optional(popped.first());
+    } else {
+        call.out.set(popped.len());
+        for member in &popped {
+            call.out.bulk(member);
+        }
+    }
+    Ok(())
+}
+
+fn carry(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (from, to, member) = (words[1], words[2], words[3]);
+    let is_member = call.table.view::<Sets>(from)?.map(|set| set.has(member));
+    if is_member.is_some() {
+        call.table.view::<Sets>(to)?;
+    }
+    if is_member == Some(true) && from != to {
+        call.table.change::<Sets, _>(from, |set, log| set.remove(log, member))?;
+        call.tell(b's', "srem", from);
+        insert(call, to, &[member], "sadd")?;
+    }
+    call.out.integer(is_member == Some(true));
+    Ok(())
+}
+
+/// At most so many members of the sets with these keys.
+fn combined<'t>(
+    table: &'t mut Table,
+    keys: Words<'_>,
+    how: Combine,
+    most: usize,
+) -> Result<Vec<&'t [u8]>, Refusal> {
+    let handles =
+        keys.iter().map(|key| table.handle::<Sets>(key)).collect::<Result<Vec<_>, _>>()?;
+    let table = &*table;
+    let mut sets: Vec<_> =
+        handles.iter().map(|handle| handle.as_ref().map(|it| table.at(it))).collect();
+    let members =
+        |set: Option<&'t Fields>| set.into_iter().flat_map(Fields::iter).map(|(member, _)| member);
+    if how == Combine::All {
+        return Ok(sets
+            .into_iter()
+            .flat_map(members)
+            .collect::<IndexSet<_>>()
+            .into_iter()
+            .collect());
+    }
+    if how == Combine::Common {
+        sets.sort_by_key(|set| set.map_or(0, Fields::len));
+    }
+    let stays = |member: &&[u8]| {
+        sets[1..].iter().all(|set| set.is_some_and(|it| it.has(member)) == (how == Combine::Common))
+    };
+    Ok(members(sets[0]).filter(stays).take(most).collect())
+}
+
+fn show(call: &mut Call<'_>, words: Words<'_>, how: Combine) -> Done {
+    let members = combined(call.table, &words[1..], how, usize::MAX)?;
+    call.out.set(members.len());
+    for member in &members {
+        call.out.bulk(member);
+    }
+    Ok(())
+}
+
+fn store(call: &mut Call<'_>, words: Words<'_>, how: Combine, event: &str) -> Done {
+    let members: Vec<_> = combined(call.table, &words[2..], how, usize::MAX)?
+        .into_iter()
+        .map(<[u8]>::to_vec)
+        .collect();
+    call.make_room(members.iter().map(Vec::len).sum())?;
+    call.replace(words[1], members.len(), |call| insert(call, words[1], &members, event).map(drop))
+}
+
+fn count_common(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let count = at_least(words[1], 1, "numkeys should be greater than 0")?;
+    let Some((keys, rest)) = words[2..].split_at_checked(count) else {
+        return refuse("Number of keys can't be greater than number of args");
+    };
+    let most = limit(Options(rest))?;
+    call.out.integer(combined(call.table, keys, Combine::Common, most)?.len());
+    Ok(())
+}
+
+/// How far common members are counted.
+pub(super) fn limit(mut options: Options<'_>) -> Result<usize, Refusal> {
+    let mut most = 0;
+    while options.take("limit") {
+        most = at_least(options.value()?, 0, "LIMIT can't be negative")?;
+    }
+    options.end()?;
+    Ok(if most == 0 { usize::MAX } else { most })
+}

@@ -1,0 +1,180 @@
+//! Unions, intersections and differences of sorted sets. The members of a plain set have the score 1.
+
+use indexmap::IndexMap;
+
+use super::{owned, replace, reply};
+use crate::commands::Done;
+use crate::commands::sets::{Combine, limit};
+use crate::owner::Call;
+use crate::table::{Fields, Sets, Sorted, SortedSets, Table, Type as _};
+use crate::words::{Options, Refusal, SYNTAX, Words, float, integer, lower, refuse, shown};
+
+#[derive(Clone, Copy)]
+enum Source<'t> {
+    Missing,
+    Set(&'t Fields),
+    Sorted(&'t Sorted),
+}
+
+/// What a command says beside its keys.
+struct Recipe {
+    weights: Vec<f64>,
+    join: fn(f64, f64) -> f64,
+    with_scores: bool,
+}
+
+impl<'t> Source<'t> {
+    fn len(self) -> usize {
+        match self {
+            Self::Missing => 0,
+            Self::Set(set) => set.len(),
+            Self::Sorted(set) => set.len(),
+        }
+    }
+
+    fn score(self, member: &[u8]) -> Option<f64> {
+        match self {
+            Self::Missing => None,
+            Self::Set(set) => set.has(member).then_some(1.0),
+            Self::Sorted(set) => set.score(member),
+        }
+    }
+
+    fn members(self) -> impl Iterator<Item = (&'t [u8], f64)> {
+        (0..self.len()).filter_map(move |number| match self {
+            Self::Missing => None,
+            Self::Set(set) => Some((set.nth(number).0, 1.0)),
+            Self::Sorted(set) => Some(set.nth(number)),
+        })
+    }
+}
+
+/// The sets that the words name from their number on, and the words behind them.
+fn sources<'t, 'w>(
+    table: &'t mut Table,
+    name: &[u8],
+    words: Words<'w>,
+) -> Result<(Vec<Source<'t>>, Options<'w>), Refusal> {
+    let Ok(count @ 1..) = usize::try_from(integer(words[0])?) else {
+        return refuse(format_args!(
+            "at least 1 input key is needed for '{}' command",
+            shown(&lower(name))
+        ));
+    };
+    let (keys, rest) = words[1..].split_at_checked(count).ok_or(SYNTAX)?;
+    let mut handles = Vec::new();
+    for key in keys {
+        let is_plain = table.about(key).is_some_and(|about| about.kind == Sets::NAME);
+        handles.push(if is_plain {
+            (table.handle::<Sets>(key)?, None)
+        } else {
+            (None, table.handle::<SortedSets>(key)?)
+        });
+    }
+    let table = &*table;
+    let sources = handles.iter().map(|handles| match handles {
+        (Some(set), _) => Source::Set(table.at(set)),
+        (_, Some(set)) => Source::Sorted(table.at(set)),
+        _ => Source::Missing,
+    });
+    Ok((sources.collect(), Options(rest)))
+}
+
+fn or_zero(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+impl Recipe {
+    fn read(mut options: Options<'_>, sources: usize, how: Combine) -> Result<Self, Refusal> {
+        let mut recipe =
+            Self { weights: vec![1.0; sources], join: |a, b| or_zero(a + b), with_scores: false };
+        while let Some(name) = options.name() {
+            match &*name {
+                b"withscores" => recipe.with_scores = true,
+                b"weights" if how != Combine::Rest && options.0.len() >= sources => {
+                    for weight in &mut recipe.weights {
+                        *weight = float(options.value()?)
+                            .ok_or(Refusal::of("ERR weight value is not a float"))?;
+                    }
+                }
+                b"aggregate" if how != Combine::Rest => match &*lower(options.value()?) {
+                    b"sum" => {}
+                    b"min" => recipe.join = f64::min,
+                    b"max" => recipe.join = f64::max,
+                    _ => return Err(SYNTAX),
+                },
+                _ => return Err(SYNTAX),
+            }
+        }
+        Ok(recipe)
+    }
+
+    /// The members that count, in their order.
+    fn apply<'t>(&self, sources: &[Source<'t>], how: Combine) -> Vec<(&'t [u8], f64)> {
+        let weighed = || sources.iter().zip(&self.weights);
+        let mut members: Vec<_> = match how {
+            Combine::Rest => {
+                let is_alone = |(member, _): &(&[u8], f64)| {
+                    sources[1..].iter().all(|it| it.score(member).is_none())
+                };
+                sources[0].members().filter(is_alone).collect()
+            }
+            Combine::Common => {
+                let score = |member| {
+                    let scores = weighed()
+                        .map(|(source, weight)| Some(or_zero(source.score(member)? * weight)));
+                    scores.reduce(|sum, score| Some((self.join)(sum?, score?)))?
+                };
+                smallest(sources)
+                    .members()
+                    .filter_map(|(member, _)| Some((member, score(member)?)))
+                    .collect()
+            }
+            Combine::All => {
+                let mut all = IndexMap::new();
+                for (source, weight) in weighed() {
+                    for (member, score) in
+                        source.members().map(|(it, score)| (it, or_zero(score * weight)))
+                    {
+                        all.entry(member)
+                            .and_modify(|sum| *sum = (self.join)(*sum, score))
+                            .or_insert(score);
+                    }
+                }
+                all.into_iter().collect()
+            }
+        };
+        members.sort_by(|first, second| {
+            (first.1 + 0.0).total_cmp(&(second.1 + 0.0)).then(first.0.cmp(second.0))
+        });
+        members
+    }
+}
+
+fn smallest<'t>(sources: &[Source<'t>]) -> Source<'t> {
+    sources.iter().copied().min_by_key(|source| source.len()).unwrap_or(Source::Missing)
+}
+
+pub(super) fn show(call: &mut Call<'_>, words: Words<'_>, how: Combine) -> Done {
+    let (sources, options) = sources(call.table, words[0], &words[1..])?;
+    let recipe = Recipe::read(options, sources.len(), how)?;
+    reply(call.out, &recipe.apply(&sources, how), recipe.with_scores);
+    Ok(())
+}
+
+pub(super) fn store(call: &mut Call<'_>, words: Words<'_>, how: Combine, event: &str) -> Done {
+    let (sources, options) = sources(call.table, words[0], &words[2..])?;
+    let recipe = Some(Recipe::read(options, sources.len(), how)?)
+        .filter(|it| !it.with_scores)
+        .ok_or(SYNTAX)?;
+    let members = owned(recipe.apply(&sources, how));
+    replace(call, words[1], &members, event)
+}
+
+pub(super) fn count(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (sources, options) = sources(call.table, words[0], &words[1..])?;
+    let is_common =
+        |(member, _): &(&[u8], f64)| sources.iter().all(|source| source.score(member).is_some());
+    call.out.integer(smallest(&sources).members().filter(is_common).take(limit(options)?).count());
+    Ok(())
+}

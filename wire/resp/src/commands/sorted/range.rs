@@ -1,0 +1,153 @@
+//! Runs of a sorted set: by rank, by score, or by name.
+
+use std::ops::Range;
+
+use super::{owned, replace, reply, take};
+use crate::commands::Done;
+use crate::owner::Call;
+use crate::table::{Sorted, SortedSets, Table};
+use crate::words::{Options, Refusal, SYNTAX, Words, float, integer, refuse, size, span};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum By {
+    Rank,
+    Score,
+    Name,
+}
+
+/// A place between members: before those that are equal to it, or behind them.
+enum Cut<'w> {
+    Score(f64, bool),
+    Name(&'w [u8], bool),
+    End,
+}
+
+enum Bounds<'w> {
+    Ranks(i64, i64),
+    Cuts(Cut<'w>, Cut<'w>),
+}
+
+impl<'w> Cut<'w> {
+    fn read(word: &'w [u8], by: By, is_upper: bool) -> Result<Self, Refusal> {
+        Ok(match (by, word) {
+            (By::Name, b"-") => Self::Name(b"", false),
+            (By::Name, b"+") => Self::End,
+            (By::Name, [b'[', name @ ..]) => Self::Name(name, is_upper),
+            (By::Name, [b'(', name @ ..]) => Self::Name(name, !is_upper),
+            (By::Name, _) => return refuse("min or max not valid string range item"),
+            _ => {
+                let open = word.strip_prefix(b"(");
+                let score = float(open.unwrap_or(word))
+                    .ok_or(Refusal::of("ERR min or max is not a float"))?;
+                Self::Score(score, is_upper == open.is_none())
+            }
+        })
+    }
+
+    fn rank(&self, set: &Sorted) -> usize {
+        match *self {
+            Self::Score(cut, is_behind) => {
+                set.count(|score, _| if is_behind { score <= cut } else { score < cut })
+            }
+            Self::Name(cut, is_behind) => {
+                set.count(|_, name| if is_behind { name <= cut } else { name < cut })
+            }
+            Self::End => set.len(),
+        }
+    }
+}
+
+impl<'w> Bounds<'w> {
+    fn read(lower: &'w [u8], upper: &'w [u8], by: By) -> Result<Self, Refusal> {
+        Ok(match by {
+            By::Rank => Self::Ranks(integer(lower)?, integer(upper)?),
+            _ => Self::Cuts(Cut::read(lower, by, false)?, Cut::read(upper, by, true)?),
+        })
+    }
+
+    fn ranks(&self, set: &Sorted) -> Range<usize> {
+        match self {
+            Self::Ranks(first, last) => span(*first, *last, set.len()),
+            Self::Cuts(lower, upper) => {
+                let end = upper.rank(set);
+                lower.rank(set).min(end)..end
+            }
+        }
+    }
+}
+
+/// Members with their scores, and whether those are wanted.
+type Chosen<'t> = (Vec<(&'t [u8], f64)>, bool);
+
+/// What the words from the key on ask for. `fixed` is what the name of the command says: by what, and whether from the top.
+fn choose<'t>(
+    table: &'t mut Table,
+    words: Words<'_>,
+    fixed: Option<(By, bool)>,
+    is_stored: bool,
+) -> Result<Chosen<'t>, Refusal> {
+    let (mut options, mut limit, mut with_scores) = (Options(&words[3..]), None, false);
+    let (mut by, mut from_top) = fixed.unwrap_or((By::Rank, false));
+    while let Some(name) = options.name() {
+        match &*name {
+            b"withscores" if !is_stored => with_scores = true,
+            b"limit" => limit = Some((integer(options.value()?)?, integer(options.value()?)?)),
+            b"rev" if fixed.is_none() => from_top = true,
+            b"byscore" if fixed.is_none() && by == By::Rank => by = By::Score,
+            b"bylex" if fixed.is_none() && by == By::Rank => by = By::Name,
+            _ => return Err(SYNTAX),
+        }
+    }
+    if limit.is_some() && by == By::Rank {
+        return refuse(
+            "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+        );
+    }
+    if with_scores && by == By::Name {
+        return refuse("syntax error, WITHSCORES not supported in combination with BYLEX");
+    }
+    let (lower, upper) =
+        if from_top && by != By::Rank { (words[2], words[1]) } else { (words[1], words[2]) };
+    let bounds = Bounds::read(lower, upper, by)?;
+    let Some(set) = table.view::<SortedSets>(words[0])? else {
+        return Ok((Vec::new(), with_scores));
+    };
+    let mut ranks = bounds.ranks(set);
+    if from_top && by == By::Rank {
+        ranks = set.len() - ranks.end..set.len() - ranks.start;
+    }
+    let (skipped, count) = limit.unwrap_or((0, -1));
+    let skipped = if skipped < 0 { ranks.len() } else { size(skipped).min(ranks.len()) };
+    let count = usize::try_from(count).unwrap_or(usize::MAX).min(ranks.len() - skipped);
+    let members = if from_top {
+        set.range(ranks.end - skipped - count..ranks.end - skipped).rev().collect()
+    } else {
+        set.range(ranks.start + skipped..ranks.start + skipped + count).collect()
+    };
+    Ok((members, with_scores))
+}
+
+pub(super) fn show(call: &mut Call<'_>, words: Words<'_>, fixed: Option<(By, bool)>) -> Done {
+    let (members, with_scores) = choose(call.table, &words[1..], fixed, false)?;
+    reply(call.out, &members, with_scores);
+    Ok(())
+}
+
+pub(super) fn store(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let members = owned(choose(call.table, &words[2..], None, true)?.0);
+    replace(call, words[1], &members, "zrangestore")
+}
+
+pub(super) fn count(call: &mut Call<'_>, words: Words<'_>, by: By) -> Done {
+    let bounds = Bounds::read(words[2], words[3], by)?;
+    call.out
+        .integer(call.table.view::<SortedSets>(words[1])?.map_or(0, |set| bounds.ranks(set).len()));
+    Ok(())
+}
+
+pub(super) fn remove(call: &mut Call<'_>, words: Words<'_>, by: By, event: &str) -> Done {
+    let bounds = Bounds::read(words[2], words[3], by)?;
+    let removed = take(call, words[1], event, |set| bounds.ranks(set))?;
+    call.out.integer(removed.len());
+    Ok(())
+}

@@ -1,0 +1,455 @@
+//! Streams: adding, trimming and reading entries.
+
+mod describe;
+mod groups;
+
+use std::ops::RangeInclusive;
+
+use pyralog_wire::resp::write_command;
+
+use super::{Command, Done, FIRST, Keys, Way, grows, reads, writes};
+use crate::owner::Call;
+use crate::reply::Out;
+use crate::table::stream::{Counts, Id, Stream};
+use crate::table::{Elements, Streams, Type as _};
+use crate::words::{NO_KEY, Options, Refusal, SYNTAX, Words, check_value, integer, refuse, size};
+
+const BEHIND_SUBCOMMAND: Keys = Keys::At(2, 2, 1);
+const NO_ID: Refusal = Refusal::of("ERR Invalid stream ID specified as stream command argument");
+
+pub(super) const COMMANDS: &[Command] = &[
+    grows("xadd", -5, FIRST, add),
+    reads("xlen", 2, FIRST, length),
+    reads("xrange", -4, FIRST, |call, words| range(call, words, false)),
+    reads("xrevrange", -4, FIRST, |call, words| range(call, words, true)),
+    writes("xdel", -3, FIRST, delete),
+    writes("xtrim", -4, FIRST, trim),
+    writes("xsetid", -3, FIRST, set_last),
+    reads("xread", -4, Keys::Streams, read).goes(Way::Blocking),
+    writes("xreadgroup", -7, Keys::Streams, groups::read).goes(Way::Blocking),
+    writes("xgroup", -2, BEHIND_SUBCOMMAND, groups::manage),
+    writes("xack", -4, FIRST, groups::acknowledge),
+    writes("xclaim", -6, FIRST, groups::claim),
+    writes("xautoclaim", -6, FIRST, groups::claim_idle),
+    reads("xpending", -3, FIRST, describe::pending),
+    reads("xinfo", -2, BEHIND_SUBCOMMAND, describe::info),
+];
+
+fn number(text: &str) -> Result<u64, Refusal> {
+    text.parse().ok().filter(|_| !text.starts_with('+')).ok_or(NO_ID)
+}
+
+/// An id; `missing` is its number if it has only milliseconds.
+fn id_or(word: &[u8], missing: u64) -> Result<Id, Refusal> {
+    let text = str::from_utf8(word).or(Err(NO_ID))?;
+    match text.split_once('-') {
+        Some((ms, rest)) => Ok(Id::new(number(ms)?, number(rest)?)),
+        None => Ok(Id::new(number(text)?, missing)),
+    }
+}
+
+fn id(word: &[u8]) -> Result<Id, Refusal> {
+    id_or(word, 0)
+}
+
+/// The first or last id of a range: also `-`, `+`, and one behind `(` that is left out.
+fn bound(word: &[u8], is_last: bool) -> Result<Id, Refusal> {
+    let missing = if is_last { u64::MAX } else { 0 };
+    let open = match word {
+        b"-" => return Ok(Id(0)),
+        b"+" => return Ok(Id::MAX),
+        [b'(', open @ ..] => id_or(open, missing)?.0,
+        _ => return id_or(word, missing),
+    };
+    let (next, which) =
+        if is_last { (open.checked_sub(1), "end") } else { (open.checked_add(1), "start") };
+    next.map(Id)
+        .ok_or_else(|| Refusal::because(format_args!("invalid {which} ID for the interval")))
+}
+
+/// The ids from one to another; `None` if there are none, which a tree does not take.
+fn between(first: Id, last: Id) -> Option<RangeInclusive<Id>> {
+    (first <= last).then_some(first..=last)
+}
+
+/// The ids behind one.
+fn behind(id: Id) -> Option<RangeInclusive<Id>> {
+    id.0.checked_add(1).map(|next| Id(next)..=Id::MAX)
+}
+
+fn entries(
+    stream: &Stream,
+    ids: Option<RangeInclusive<Id>>,
+) -> impl DoubleEndedIterator<Item = (Id, Option<&[u8]>)> {
+    let found = ids.into_iter().flat_map(|ids| stream.entries().range(ids));
+    found.map(|(id, packed)| (*id, Some(&**packed)))
+}
+
+/// An entry that was deleted has no fields.
+fn reply_entry(out: &mut Out, (id, packed): (Id, Option<&[u8]>)) {
+    out.list(2);
+    out.shown(id);
+    match packed {
+        Some(packed) => out.raw(packed),
+        None => out.null_list(),
+    }
+}
+
+fn reply<'s>(out: &mut Out, entries: impl Iterator<Item = (Id, Option<&'s [u8]>)>) {
+    let entries: Vec<_> = entries.collect();
+    out.list(entries.len());
+    for entry in entries {
+        reply_entry(out, entry);
+    }
+}
+
+/// Which of the oldest entries go.
+#[derive(Default)]
+struct Trim {
+    len_max: Option<usize>,
+    id_min: Option<Id>,
+    /// With `~` they go in runs, so that most additions remove none.
+    is_rough: bool,
+    limit: Option<usize>,
+}
+
+impl Trim {
+    /// Takes the next option if it is about trimming.
+    fn take(&mut self, options: &mut Options<'_>) -> Result<bool, Refusal> {
+        let positive = |word, name| {
+            usize::try_from(integer(word)?)
+                .or_else(|_| refuse(format_args!("The {name} argument must be >= 0.")))
+        };
+        if options.take("limit") {
+            self.limit = Some(positive(options.value()?, "LIMIT")?);
+            return Ok(true);
+        }
+        let is_by_len = options.take("maxlen");
+        if !is_by_len && !options.take("minid") {
+            return Ok(false);
+        }
+        if self.is_wanted() {
+            return refuse(
+                "syntax error, MAXLEN and MINID options at the same time are not compatible",
+            );
+        }
+        self.is_rough = !options.take("=") && options.take("~");
+        if is_by_len {
+            self.len_max = Some(positive(options.value()?, "MAXLEN")?);
+        } else {
+            self.id_min = Some(id(options.value()?)?);
+        }
+        Ok(true)
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.len_max.is_some() || self.id_min.is_some()
+    }
+
+    fn check(&self) -> Done {
+        match self.limit {
+            Some(_) if !self.is_wanted() => {
+                refuse("syntax error, LIMIT cannot be used without specifying a trimming strategy")
+            }
+            Some(_) if !self.is_rough => {
+                refuse("syntax error, LIMIT cannot be used without the special ~ option")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns how many went.
+    fn apply(&self, stream: &mut Stream, log: &mut Elements<'_>, run: usize) -> usize {
+        let (ids, len) = (stream.entries().keys().copied(), stream.entries().len());
+        let most = match self.limit {
+            None if self.is_rough => run.saturating_mul(100),
+            None | Some(0) => usize::MAX,
+            Some(limit) => limit,
+        };
+        let mut count = match (self.len_max, self.id_min) {
+            (Some(len_max), _) => len.saturating_sub(len_max).min(most),
+            (_, id_min) => ids.clone().take(most).take_while(|id| Some(*id) < id_min).count(),
+        };
+        if self.is_rough && count < len {
+            count -= count % run;
+        }
+        for id in ids.take(count).collect::<Vec<_>>() {
+            stream.remove(log, id);
+        }
+        count
+    }
+}
+
+/// The id of a new entry that a word asks for.
+fn next_id(word: &[u8], last: Id, now: u64) -> Result<Id, Refusal> {
+    let following = last.0.checked_add(1).map(Id);
+    let id = match word {
+        b"*" => Id::new(now, 0).max(following.unwrap_or(last)),
+        [ms @ .., b'-', b'*'] if !ms.contains(&b'-') => {
+            let (first, end) = (id(ms)?, id_or(ms, u64::MAX)?);
+            first.max(following.unwrap_or(last).min(end))
+        }
+        _ => id(word)?,
+    };
+    match following {
+        _ if id == Id(0) => refuse("The ID specified in XADD must be greater than 0-0"),
+        None => refuse("The stream has exhausted the last possible ID, unable to add more items"),
+        _ if id <= last => {
+            refuse("The ID specified in XADD is equal or smaller than the target stream top item")
+        }
+        _ => Ok(id),
+    }
+}
+
+fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (key, mut options, mut trim, mut creates) =
+        (words[1], Options(&words[2..]), Trim::default(), true);
+    loop {
+        if options.take("nomkstream") {
+            creates = false;
+        } else if !trim.take(&mut options)? {
+            break;
+        }
+    }
+    trim.check()?;
+    let [wanted, fields @ ..] = options.0 else { return Err(Refusal::arity("xadd")) };
+    let (now, last) =
+        (call.table.now(), call.table.view::<Streams>(key)?.map(|it| it.counts().last));
+    let id = next_id(wanted, last.unwrap_or_default(), now)?;
+    if fields.is_empty() || fields.len() % 2 == 1 {
+        return Err(Refusal::arity("xadd"));
+    }
+    if last.is_none() && !creates {
+        call.out.null();
+        return Ok(());
+    }
+    let mut packed = Vec::new();
+    write_command(&mut packed, fields);
+    check_value(packed.len())?;
+    let run = call.settings.stream_run;
+    let trimmed = call.table.change::<Streams, _>(key, |stream, log| {
+        stream.add(log, id, fields, packed);
+        trim.apply(stream, log, run)
+    })?;
+    call.tell(b't', "xadd", key);
+    if trimmed > 0 {
+        call.tell(b't', "xtrim", key);
+    }
+    call.out.shown(id);
+    Ok(())
+}
+
+fn trim(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (mut options, mut trim, run) =
+        (Options(&words[2..]), Trim::default(), call.settings.stream_run);
+    while trim.take(&mut options)? {}
+    options.end()?;
+    trim.check()?;
+    let trimmed =
+        call.table.change::<Streams, _>(words[1], |stream, log| trim.apply(stream, log, run))?;
+    if trimmed > 0 {
+        call.tell(b't', "xtrim", words[1]);
+    }
+    call.out.integer(trimmed);
+    Ok(())
+}
+
+fn length(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    call.out.integer(call.table.view::<Streams>(words[1])?.map_or(0, |it| it.entries().len()));
+    Ok(())
+}
+
+fn range(call: &mut Call<'_>, words: Words<'_>, from_end: bool) -> Done {
+    let (first, last) = if from_end { (words[3], words[2]) } else { (words[2], words[3]) };
+    let (ids, mut options) =
+        (between(bound(first, false)?, bound(last, true)?), Options(&words[4..]));
+    let count =
+        if options.take("count") { size(integer(options.value()?)?.max(0)) } else { usize::MAX };
+    options.end()?;
+    match call.table.view::<Streams>(words[1])? {
+        None => call.out.list(0),
+        Some(_) if count == 0 => call.out.null_list(),
+        Some(stream) if from_end => reply(call.out, entries(stream, ids).rev().take(count)),
+        Some(stream) => reply(call.out, entries(stream, ids).take(count)),
+    }
+    Ok(())
+}
+
+fn ids(words: Words<'_>) -> Result<Vec<Id>, Refusal> {
+    words.iter().map(|word| id(word)).collect()
+}
+
+fn delete(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let mut ids = ids(&words[2..])?;
+    call.table.change::<Streams, _>(words[1], |stream, log| {
+        ids.retain(|id| stream.remove(log, *id));
+        let counts = stream.counts();
+        if let Some(last_deleted) = ids.iter().copied().max().filter(|id| *id > counts.last_deleted)
+        {
+            stream.set_counts(log, Counts { last_deleted, ..counts });
+        }
+    })?;
+    if !ids.is_empty() {
+        call.tell(b't', "xdel", words[1]);
+    }
+    call.out.integer(ids.len());
+    Ok(())
+}
+
+fn set_last(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let smaller =
+        |than: &str| refuse(format_args!("The ID specified in XSETID is smaller than {than}"));
+    let (last, mut options, mut added, mut deleted) =
+        (id(words[2])?, Options(&words[3..]), None, None);
+    while let Some(name) = options.name() {
+        match &*name {
+            b"entriesadded" => {
+                added = Some(
+                    u64::try_from(integer(options.value()?)?)
+                        .or(refuse("entries_added must be positive"))?,
+                );
+            }
+            b"maxdeletedid" => deleted = Some(id(options.value()?)?).filter(|id| *id > Id(0)),
+            _ => return Err(SYNTAX),
+        }
+    }
+    if Some(last) < deleted {
+        return smaller("the provided max_deleted_entry_id");
+    }
+    let stream = call.table.view::<Streams>(words[1])?.ok_or(NO_KEY)?;
+    let old = stream.counts();
+    if last < old.last_deleted {
+        return smaller("current max_deleted_entry_id");
+    }
+    if Some(&last) < stream.entries().keys().next_back() {
+        return smaller("the target stream top item");
+    }
+    if added.is_some_and(|added| added < stream.entries().len() as u64) {
+        return refuse(
+            "The entries_added specified in XSETID is smaller than the target stream length",
+        );
+    }
+    let counts = Counts {
+        last,
+        last_deleted: deleted.unwrap_or(old.last_deleted),
+        added: added.unwrap_or(old.added),
+    };
+    call.table.change::<Streams, _>(words[1], |stream, log| stream.set_counts(log, counts))?;
+    call.tell(b't', "xsetid", words[1]);
+    call.out.ok();
+    Ok(())
+}
+
+/// What a command says that reads several streams.
+struct Reading<'w> {
+    count: usize,
+    wait_ms: Option<u64>,
+    /// The group and the consumer.
+    member: Option<(&'w [u8], &'w [u8])>,
+    needs_acknowledgement: bool,
+    keys: Words<'w>,
+    ids: Words<'w>,
+}
+
+impl<'w> Reading<'w> {
+    fn read(words: Words<'w>, is_in_group: bool) -> Result<Self, Refusal> {
+        let (mut options, mut count, mut wait_ms) = (Options(&words[1..]), usize::MAX, None);
+        let (mut member, mut needs_acknowledgement) = (None, true);
+        loop {
+            match &*options.name().ok_or(SYNTAX)? {
+                b"streams" if !options.0.is_empty() => break,
+                b"count" => {
+                    count = usize::try_from(integer(options.value()?)?)
+                        .ok()
+                        .filter(|it| *it > 0)
+                        .unwrap_or(usize::MAX);
+                }
+                b"block" => {
+                    let ms = integer(options.value()?)
+                        .or(refuse("timeout is not an integer or out of range"))?;
+                    wait_ms = Some(u64::try_from(ms).or(refuse("timeout is negative"))?);
+                }
+                b"group" if is_in_group => member = Some((options.value()?, options.value()?)),
+                b"noack" if is_in_group => needs_acknowledgement = false,
+                b"group" | b"noack" => {
+                    return refuse(
+                        "The GROUP and NOACK options are only supported by XREADGROUP. You called XREAD instead.",
+                    );
+                }
+                _ => return Err(SYNTAX),
+            }
+        }
+        let (keys, ids) = options.0.split_at(options.0.len() / 2);
+        if keys.len() != ids.len() {
+            let (name, newest) = if is_in_group { ("xreadgroup", '>') } else { ("xread", '$') };
+            return refuse(format_args!(
+                "Unbalanced '{name}' list of streams: for each stream key an ID or '{newest}' must be specified."
+            ));
+        }
+        Ok(Self { count, wait_ms, member, needs_acknowledgement, keys, ids })
+    }
+}
+
+/// What is read of several streams: the entries of each that has some.
+struct Found(Out, usize);
+
+impl Found {
+    fn add<'s>(&mut self, key: &[u8], entries: impl Iterator<Item = (Id, Option<&'s [u8]>)>) {
+        if !self.0.is_resp3 {
+            self.0.list(2);
+        }
+        self.0.bulk(key);
+        reply(&mut self.0, entries);
+        self.1 += 1;
+    }
+
+    fn reply(&self, out: &mut Out) {
+        match self.1 {
+            0 => out.null_list(),
+            streams if out.is_resp3 => out.map(streams),
+            streams => out.list(streams),
+        }
+        out.raw(&self.0.bytes);
+    }
+}
+
+fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let Reading { count, wait_ms, keys, ids, .. } = Reading::read(words, false)?;
+    let (mut found, mut seen) = (Found(Out::new(call.out.is_resp3), 0), Vec::new());
+    for (key, word) in keys.iter().zip(ids) {
+        let stream = call.table.view::<Streams>(key)?;
+        let last = stream.map_or(Id(0), |stream| stream.counts().last);
+        let after = match *word {
+            b"$" => last,
+            b"+" => stream
+                .and_then(|it| it.entries().keys().next_back())
+                .map_or(last, |newest| Id(newest.0 - 1)),
+            b">" => {
+                return refuse(
+                    "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+                );
+            }
+            word => id(word)?,
+        };
+        let mut new = stream
+            .into_iter()
+            .flat_map(|stream| entries(stream, behind(after)))
+            .take(count)
+            .peekable();
+        if new.peek().is_some() {
+            found.add(key, new);
+        }
+        seen.push(after.to_string());
+    }
+    if let (0, Some(ms)) = (found.1, wait_ms) {
+        call.wait(keys, Some(Streams::NAME), ms);
+        // `$` is what was last when it began to wait.
+        let fixed = words[..words.len() - ids.len()]
+            .iter()
+            .copied()
+            .chain(seen.iter().map(String::as_bytes));
+        call.wait_as(&fixed.collect::<Vec<_>>());
+    }
+    found.reply(call.out);
+    Ok(())
+}

@@ -1,0 +1,403 @@
+//! Groups that share the entries of a stream out among their consumers.
+
+use std::rc::Rc;
+
+use super::{Found, Reading, behind, bound, entries, id, ids, reply};
+use crate::commands::{Done, fitting};
+use crate::limits::KEY_BYTES_MAX;
+use crate::owner::Call;
+use crate::reply::Out;
+use crate::table::stream::{Group, Id, Pending, Stream};
+use crate::table::{Streams, Table};
+use crate::words::{Options, Refusal, SYNTAX, Words, at_least, integer, lower, refuse, shown};
+
+/// A group and one of its consumers.
+type Member<'w> = (&'w [u8], &'w [u8]);
+
+/// The stream of a key and a group of it. `more` ends the error.
+pub(super) fn find<'t>(
+    table: &'t mut Table,
+    key: &[u8],
+    group: &[u8],
+    more: &str,
+) -> Result<(&'t Stream, &'t Group), Refusal> {
+    let found =
+        table.view::<Streams>(key)?.and_then(|stream| Some((stream, stream.groups().get(group)?)));
+    found.ok_or_else(|| {
+        Refusal(
+            format!(
+                "NOGROUP No such key '{}' or consumer group '{}'{more}",
+                shown(key),
+                shown(group)
+            )
+            .into(),
+        )
+    })
+}
+
+pub(super) fn no_group(key: &[u8], group: &[u8]) -> Refusal {
+    Refusal(
+        format!("NOGROUP No such consumer group '{}' for key name '{}'", shown(group), shown(key))
+            .into(),
+    )
+}
+
+fn check((group, consumer): Member<'_>) -> Done {
+    if group.len() + consumer.len() > KEY_BYTES_MAX {
+        return refuse(format_args!(
+            "the names of a group and a consumer may have {KEY_BYTES_MAX} bytes together"
+        ));
+    }
+    Ok(())
+}
+
+/// Whether entries from this id on may have been deleted.
+fn has_gaps(stream: &Stream, from: Id) -> bool {
+    let deleted = stream.counts().last_deleted;
+    stream.entries().keys().next().is_some_and(|first| deleted >= from.max(*first))
+}
+
+/// How many entries were added up to an id, if that can be told without counting.
+fn added_up_to(stream: &Stream, id: Id) -> Option<u64> {
+    let counts = stream.counts();
+    let first = stream.entries().keys().next().copied();
+    if counts.added == 0 || id == counts.last || first.is_none() && id < counts.last {
+        return Some(counts.added);
+    }
+    let first = first.filter(|first| id <= *first && counts.last_deleted < *first)?;
+    Some(counts.added.saturating_sub(stream.entries().len() as u64) + u64::from(id == first))
+}
+
+/// How many entries a group has yet to get, if that is known.
+pub(super) fn lag(stream: &Stream, group: &Group) -> Option<u64> {
+    let is_behind_all = stream.entries().keys().next().is_none_or(|first| group.last < *first);
+    let counted = group.read.filter(|_| !is_behind_all && !has_gaps(stream, group.last));
+    let read = counted.or_else(|| added_up_to(stream, group.last));
+    read.map(|read| stream.counts().added.saturating_sub(read))
+}
+
+/// Notes that a consumer has asked, and makes it if it is new. Returns whether it is.
+fn meet(
+    call: &mut Call<'_>,
+    key: &[u8],
+    member: Member<'_>,
+    has_got: bool,
+) -> Result<bool, Refusal> {
+    check(member)?;
+    let now = call.table.now();
+    let is_new = call
+        .table
+        .change::<Streams, _>(key, |stream, log| stream.meet(log, member, now, has_got))?;
+    if is_new {
+        call.tell(b't', "xgroup-createconsumer", key);
+    }
+    Ok(is_new)
+}
+
+pub(super) fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let name = lower(words[1]);
+    let (key, group, rest) = match (&*name, words) {
+        (b"create" | b"setid", [_, _, key, group, rest @ ..]) if !rest.is_empty() => {
+            (key, group, rest)
+        }
+        (b"destroy", [_, _, key, group]) => (key, group, &[][..]),
+        (b"createconsumer" | b"delconsumer", [_, _, key, group, _]) => (key, group, &words[4..]),
+        _ => return Err(Refusal::subcommand(words)),
+    };
+    let stream = call.table.view::<Streams>(key)?;
+    let creates_stream =
+        &*name == b"create" && rest.iter().any(|word| *lower(word) == *b"mkstream");
+    if stream.is_none() && !creates_stream {
+        return refuse(
+            "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.",
+        );
+    }
+    match (&*name, stream.is_some_and(|stream| stream.groups().contains_key(*group))) {
+        (b"create", true) => {
+            return Err(Refusal::of("BUSYGROUP Consumer Group name already exists"));
+        }
+        (b"create", false) => position(call, (key, group), rest, "xgroup-create")?,
+        (b"destroy", was_there) => {
+            if call
+                .table
+                .change::<Streams, _>(key, |stream, log| stream.remove_group(log, group))?
+            {
+                call.tell(b't', "xgroup-destroy", key);
+            }
+            call.out.integer(was_there);
+        }
+        (_, false) => return Err(no_group(key, group)),
+        (b"setid", _) => position(call, (key, group), rest, "xgroup-setid")?,
+        (b"createconsumer", _) => {
+            let is_new = meet(call, key, (group, rest[0]), false)?;
+            call.out.integer(is_new);
+        }
+        _ => {
+            let pending = call.table.change::<Streams, _>(key, |stream, log| {
+                stream.remove_consumer(log, (group, rest[0]))
+            })?;
+            if pending.is_some() {
+                call.tell(b't', "xgroup-delconsumer", key);
+            }
+            call.out.integer(pending.unwrap_or(0));
+        }
+    }
+    Ok(())
+}
+
+/// Has a group go on behind the id that the words begin with.
+fn position(
+    call: &mut Call<'_>,
+    (key, group): (&[u8], &[u8]),
+    words: Words<'_>,
+    event: &str,
+) -> Done {
+    let (mut options, mut read) = (Options(&words[1..]), None);
+    while let Some(name) = options.name() {
+        match &*name {
+            b"mkstream" => {}
+            b"entriesread" => match integer(options.value()?)? {
+                ..-1 => return refuse("value for ENTRIESREAD must be positive or -1"),
+                count => read = u64::try_from(count).ok(),
+            },
+            _ => return Err(SYNTAX),
+        }
+    }
+    let last = (words[0] != b"$").then(|| bound(words[0], false)).transpose()?;
+    check((group, &[]))?;
+    call.make_room(group.len())?;
+    call.table.change::<Streams, _>(key, |stream, log| {
+        let counts = stream.counts();
+        stream.set_counts(log, counts); // Of a stream that is new.
+        stream.position(log, group, last.unwrap_or(counts.last), read);
+    })?;
+    call.tell(b't', event, key);
+    call.out.ok();
+    Ok(())
+}
+
+pub(super) fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let reading = Reading::read(words, true)?;
+    let member = reading.member.ok_or(Refusal::of("ERR Missing GROUP option for XREADGROUP"))?;
+    let mut histories = Vec::new();
+    for (key, word) in reading.keys.iter().zip(reading.ids) {
+        find(call.table, key, member.0, " in XREADGROUP with GROUP option")?;
+        histories.push(match *word {
+            b">" => None,
+            b"$" | b"+" => {
+                return refuse(format_args!(
+                    "The {} ID is meaningless in the context of XREADGROUP: use > for new entries",
+                    shown(word)
+                ));
+            }
+            word => Some(id(word)?),
+        });
+    }
+    let mut found = Found(Out::new(call.out.is_resp3), 0);
+    for (key, history) in reading.keys.iter().zip(histories) {
+        meet(call, key, member, false)?;
+        let (stream, group) = find(call.table, key, member.0, "")?;
+        let chosen: Vec<_> = match history {
+            None => entries(stream, behind(group.last)).take(reading.count).collect(),
+            Some(after) => {
+                let own = behind(after)
+                    .into_iter()
+                    .flat_map(|ids| group.consumers[member.1].pending.range(ids));
+                own.take(reading.count)
+                    .map(|id| (*id, stream.entries().get(id).map(|it| &**it)))
+                    .collect()
+            }
+        };
+        // What is handed out must fit into the reply, behind what it has.
+        let parts = chosen.iter().map(|(_, packed)| packed.unwrap_or_default());
+        let chosen =
+            &chosen[..fitting([&found.0.bytes[..]].into_iter().chain(parts)).saturating_sub(1)];
+        if history.is_some() || !chosen.is_empty() {
+            found.add(key, chosen.iter().copied());
+        }
+        let ids: Vec<_> =
+            chosen.iter().filter(|(_, packed)| packed.is_some()).map(|(id, _)| *id).collect();
+        deliver(
+            call,
+            (key, member),
+            &ids,
+            history.is_none().then_some(reading.needs_acknowledgement),
+        )?;
+    }
+    if let (0, Some(ms)) = (found.1, reading.wait_ms) {
+        call.wait(reading.keys, None, ms);
+    }
+    found.reply(call.out);
+    Ok(())
+}
+
+/// A consumer has got these entries: again, or for the first time and then as pending or not.
+fn deliver(
+    call: &mut Call<'_>,
+    (key, member): (&[u8], Member<'_>),
+    ids: &[Id],
+    are_pending: Option<bool>,
+) -> Done {
+    let Some(last) = ids.last() else { return Ok(()) };
+    let (time, consumer) = (call.table.now(), Rc::<[u8]>::from(member.1));
+    call.table.change::<Streams, _>(key, |stream, log| {
+        let Group { last: mut before, mut read, .. } = stream.groups()[member.0];
+        for id in ids {
+            let earlier =
+                stream.groups()[member.0].pending.get(id).filter(|_| are_pending.is_none());
+            let deliveries = earlier.map_or(1, |pending| pending.deliveries.saturating_add(1));
+            if are_pending != Some(false) {
+                stream.assign(
+                    log,
+                    member.0,
+                    *id,
+                    Pending { consumer: Rc::clone(&consumer), time, deliveries },
+                );
+            }
+            let counts_on =
+                Some(&before) >= stream.entries().keys().next() && !has_gaps(stream, before);
+            read = read
+                .filter(|_| counts_on)
+                .map(|read| read.saturating_add(1))
+                .or_else(|| added_up_to(stream, *id));
+            before = *id;
+        }
+        if are_pending.is_some() {
+            stream.position(log, member.0, *last, read);
+            stream.meet(log, member, time, true);
+        }
+    })?;
+    Ok(())
+}
+
+pub(super) fn acknowledge(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let ids = ids(&words[3..])?;
+    call.out.integer(call.table.change::<Streams, _>(words[1], |stream, log| {
+        ids.into_iter().filter(|id| stream.acknowledge(log, words[2], *id)).count()
+    })?);
+    Ok(())
+}
+
+/// How pending entries go to another consumer.
+struct Claim {
+    idle_min: u64,
+    time: u64,
+    deliveries: Option<u64>,
+    /// Whether also those go that are pending with nobody.
+    is_forced: bool,
+    only_ids: bool,
+}
+
+impl Claim {
+    fn new(call: &mut Call<'_>, words: Words<'_>, name: &str) -> Result<Self, Refusal> {
+        let idle = integer(words[4])
+            .or_else(|_| refuse(format_args!("Invalid min-idle-time argument for {name}")))?;
+        let (idle_min, time) = (idle.max(0).unsigned_abs(), call.table.now());
+        Ok(Self { idle_min, time, deliveries: None, is_forced: false, only_ids: false })
+    }
+
+    /// Tries these ids until so many are claimed or found deleted. Returns both, and how many were tried.
+    fn apply(
+        &self,
+        call: &mut Call<'_>,
+        words: Words<'_>,
+        ids: &[Id],
+        most: usize,
+    ) -> Result<([Vec<Id>; 2], usize), Refusal> {
+        let (key, member) = (words[1], (words[2], words[3]));
+        meet(call, key, member, false)?;
+        let (now, consumer) = (call.table.now(), Rc::<[u8]>::from(member.1));
+        let (mut claimed, mut deleted, mut tried) = (Vec::new(), Vec::new(), 0);
+        call.table.change::<Streams, _>(key, |stream, log| {
+            for id in ids {
+                if claimed.len() + deleted.len() == most {
+                    break;
+                }
+                tried += 1;
+                if !stream.entries().contains_key(id) {
+                    deleted.extend(stream.acknowledge(log, member.0, *id).then_some(*id));
+                    continue;
+                }
+                let earlier = match stream.groups()[member.0].pending.get(id) {
+                    Some(pending) if now.saturating_sub(pending.time) >= self.idle_min => {
+                        pending.deliveries
+                    }
+                    None if self.is_forced => 1,
+                    _ => continue,
+                };
+                let deliveries =
+                    self.deliveries.unwrap_or(earlier.saturating_add(u64::from(!self.only_ids)));
+                stream.assign(
+                    log,
+                    member.0,
+                    *id,
+                    Pending { consumer: Rc::clone(&consumer), time: self.time, deliveries },
+                );
+                claimed.push(*id);
+            }
+            stream.meet(log, member, now, !claimed.is_empty());
+        })?;
+        Ok(([claimed, deleted], tried))
+    }
+
+    fn reply(&self, call: &mut Call<'_>, words: Words<'_>, claimed: &[Id]) -> Done {
+        let (stream, _) = find(call.table, words[1], words[2], "")?;
+        if self.only_ids {
+            call.out.bulks(claimed.iter().map(Id::to_string));
+        } else {
+            reply(call.out, claimed.iter().flat_map(|id| entries(stream, Some(*id..=*id))));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn claim(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let &Group { mut last, read, .. } = find(call.table, words[1], words[2], "")?.1;
+    let (mut claim, before, now) = (Claim::new(call, words, "XCLAIM")?, last, call.table.now());
+    let ids: Vec<_> = words[5..].iter().map_while(|word| id(word).ok()).collect();
+    let mut options = Options(&words[5 + ids.len()..]);
+    while let Some(name) = options.name() {
+        let mut number = || integer(options.value()?).map(|number| u64::try_from(number).ok());
+        match &*name {
+            b"force" => claim.is_forced = true,
+            b"justid" => claim.only_ids = true,
+            b"idle" => claim.time = now.saturating_sub(number()?.unwrap_or(0)),
+            b"time" => claim.time = number()?.unwrap_or(now).min(now),
+            b"retrycount" => claim.deliveries = number()?,
+            b"lastid" => last = last.max(id(options.value()?)?),
+            name => return refuse(format_args!("Unrecognized XCLAIM option '{}'", shown(name))),
+        }
+    }
+    let ([claimed, _], _) = claim.apply(call, words, &ids, usize::MAX)?;
+    if last > before {
+        call.table.change::<Streams, _>(words[1], |stream, log| {
+            stream.position(log, words[2], last, read);
+        })?;
+    }
+    claim.reply(call, words, &claimed)
+}
+
+pub(super) fn claim_idle(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    /// Pending entries that are looked at for each that is wanted.
+    const TRIES: usize = 10;
+    let (mut claim, first) = (Claim::new(call, words, "XAUTOCLAIM")?, bound(words[5], false)?);
+    let (mut options, mut count) = (Options(&words[6..]), 100);
+    while let Some(name) = options.name() {
+        match &*name {
+            b"justid" => claim.only_ids = true,
+            b"count" => count = at_least(options.value()?, 1, "COUNT must be > 0")?,
+            _ => return Err(SYNTAX),
+        }
+    }
+    let tries =
+        count.checked_mul(TRIES).ok_or(Refusal::of("ERR COUNT must be > 0, and not so large"))?;
+    let (_, group) = find(call.table, words[1], words[2], "")?;
+    let ids: Vec<_> = group.pending.range(first..).take(tries + 1).map(|(id, _)| *id).collect();
+    let ([claimed, deleted], next) =
+        claim.apply(call, words, &ids[..ids.len().min(tries)], count)?;
+    call.out.list(3);
+    call.out.shown(ids.get(next).copied().unwrap_or_default());
+    claim.reply(call, words, &claimed)?;
+    call.out.bulks(deleted.iter().map(Id::to_string));
+    Ok(())
+}

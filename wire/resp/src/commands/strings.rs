@@ -1,0 +1,409 @@
+//! Strings, counters and bits.
+
+use std::ops::Range;
+
+use super::keys::{Unit, deadline};
+use super::{ALL, Command, Done, FIRST, Keys, Merge, TWO, Way, grows, reads, writes};
+use crate::owner::Call;
+use crate::table::Expiry;
+use crate::words::{
+    NO_FLOAT, Options, Refusal, SYNTAX, Words, at_least, check_value, decimal_sum, float, integer,
+    refuse, size, span,
+};
+
+const PAIRS: Keys = Keys::At(1, -1, 2);
+/// Cells of the table by which two strings are compared: some milliseconds.
+const COMPARISON_MAX: usize = 1 << 22;
+
+pub(super) const COMMANDS: &[Command] = &[
+    reads("get", 2, FIRST, get),
+    grows("set", -3, FIRST, set),
+    grows("setnx", 3, FIRST, set_all_new),
+    grows("setex", 4, FIRST, |call, words| set_expiring(call, words, Unit::Seconds)),
+    grows("psetex", 4, FIRST, |call, words| set_expiring(call, words, Unit::Milliseconds)),
+    grows("getset", 3, FIRST, |call, words| set(call, &[words[0], words[1], words[2], b"get"])),
+    writes("getdel", 2, FIRST, get_and_delete),
+    writes("getex", -2, FIRST, get_and_expire),
+    reads("mget", -2, ALL, get_all).goes(Way::Split(Merge::Join)),
+    grows("mset", -3, PAIRS, set_all).goes(Way::Split(Merge::Any)),
+    grows("msetnx", -3, PAIRS, set_all_new),
+    reads("getver", 2, FIRST, get_version),
+    grows("setver", -4, FIRST, set_version),
+    reads("strlen", 2, FIRST, length),
+    grows("append", 3, FIRST, append),
+    reads("getrange", 4, FIRST, get_range),
+    reads("substr", 4, FIRST, get_range),
+    grows("setrange", 4, FIRST, set_range),
+    grows("incr", 2, FIRST, |call, words| add(call, words[1], 1)),
+    grows("decr", 2, FIRST, |call, words| add(call, words[1], -1)),
+    grows("incrby", 3, FIRST, |call, words| add(call, words[1], integer(words[2])?)),
+    grows("decrby", 3, FIRST, |call, words| {
+        let by = integer(words[2])?.checked_neg();
+        add(call, words[1], by.ok_or(Refusal::of("ERR decrement would overflow"))?)
+    }),
+    grows("incrbyfloat", 3, FIRST, add_float),
+    reads("getbit", 3, FIRST, get_bit),
+    grows("setbit", 4, FIRST, set_bit),
+    reads("bitcount", -2, FIRST, count_bits),
+    reads("lcs", -3, TWO, common_part),
+];
+
+fn get(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    call.out.optional(call.table.text(words[1])?);
+    Ok(())
+}
+
+fn store(call: &mut Call<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
+    call.table.set(key, value, expiry);
+    call.tell(b'$', "set", key);
+    if matches!(expiry, Expiry::At(_)) {
+        call.tell(b'g', "expire", key);
+    }
+}
+
+/// The time that follows an option such as `EX`, if this is one.
+fn expiry(
+    call: &Call<'_>,
+    name: &[u8],
+    options: &mut Options<'_>,
+    command: &[u8],
+) -> Result<Expiry, Refusal> {
+    let unit = match name {
+        b"ex" => Unit::Seconds,
+        b"px" => Unit::Milliseconds,
+        b"exat" => Unit::Second,
+        b"pxat" => Unit::Millisecond,
+        _ => return Err(SYNTAX),
+    };
+    let word = options.value()?;
+    // What is not above zero is refused as what overflows.
+    let time = Some(integer(word)?).filter(|time| *time > 0).unwrap_or(i64::MAX);
+    let unit = if time == i64::MAX { Unit::Seconds } else { unit };
+    Ok(Expiry::At(deadline(call, time, unit, command)?.unsigned_abs()))
+}
+
+fn set(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (key, mut options) = (words[1], Options(&words[3..]));
+    let (mut must_exist, mut gets, mut expires) = (None, false, Expiry::Usual);
+    while let Some(name) = options.name() {
+        match &*name {
+            b"nx" if must_exist != Some(true) => must_exist = Some(false),
+            b"xx" if must_exist != Some(false) => must_exist = Some(true),
+            b"get" => gets = true,
+            _ if expires != Expiry::Usual => return Err(SYNTAX),
+            b"keepttl" => expires = Expiry::Kept,
+            name => expires = expiry(call, name, &mut options, words[0])?,
+        }
+    }
+    if gets {
+        get(call, words)?;
+    }
+    let is_set = must_exist.is_none_or(|must| must == call.table.has(key));
+    match expires {
+        Expiry::At(time) if is_set && time < call.table.now() => drop(call.delete(key)),
+        _ if is_set => store(call, key, words[2], expires),
+        _ => {}
+    }
+    match (gets, is_set) {
+        (true, _) => {}
+        (false, true) => call.out.ok(),
+        (false, false) => call.out.null(),
+    }
+    Ok(())
+}
+
+fn set_expiring(call: &mut Call<'_>, words: Words<'_>, unit: Unit) -> Done {
+    let option: &[u8] = if unit == Unit::Seconds { b"ex" } else { b"px" };
+    set(call, &[words[0], words[1], words[3], option, words[2]])
+}
+
+fn get_and_delete(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    get(call, words)?;
+    call.delete(words[1]);
+    Ok(())
+}
+
+fn get_and_expire(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (key, mut options) = (words[1], Options(&words[2..]));
+    let expires = match options.name().as_deref() {
+        None => Expiry::Kept,
+        Some(b"persist") => Expiry::At(0),
+        Some(name) => expiry(call, name, &mut options, words[0])?,
+    };
+    options.end()?;
+    get(call, words)?;
+    match expires {
+        Expiry::At(0) => drop(call.persist(key)),
+        Expiry::At(time) if call.table.has(key) => call.expire(key, time.cast_signed()),
+        _ => {}
+    }
+    Ok(())
+}
+
+fn get_all(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    call.out.list(words.len() - 1);
+    for key in &words[1..] {
+        call.out.optional(call.table.text(key).unwrap_or(None));
+    }
+    Ok(())
+}
+
+/// The keys and values behind the name.
+fn pairs<'w>(words: Words<'w>, name: &str) -> Result<&'w [[&'w [u8]; 2]], Refusal> {
+    match words[1..].as_chunks() {
+        (pairs, []) => Ok(pairs),
+        _ => Err(Refusal::arity(name)),
+    }
+}
+
+fn set_all(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    for [key, value] in pairs(words, "mset")? {
+        store(call, key, value, Expiry::Usual);
+    }
+    call.out.ok();
+    Ok(())
+}
+
+fn set_all_new(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let pairs = pairs(words, "msetnx")?;
+    let are_new = !pairs.iter().any(|[key, _]| call.table.has(key));
+    for [key, value] in pairs.iter().filter(|_| are_new) {
+        store(call, key, value, Expiry::Usual);
+    }
+    call.out.integer(are_new);
+    Ok(())
+}
+
+/// `GETVER key`: the value and its version; null and 0 without the key.
+fn get_version(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    call.out.list(2);
+    get(call, words)?;
+    let version = call.version(words[1]);
+    call.out.integer(version);
+    Ok(())
+}
+
+/// `SETVER key version value [EX seconds | PX ms | …]`: sets a key that still has this version, and replies the new one; else null.
+fn set_version(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (key, version, mut options) = (words[1], integer(words[2])?, Options(&words[4..]));
+    let expires =
+        options.name().map(|name| expiry(call, &name, &mut options, words[0])).transpose()?;
+    options.end()?;
+    let is_set = call.version(key).cast_signed() == version;
+    if is_set {
+        store(call, key, words[3], expires.unwrap_or(Expiry::Usual));
+    }
+    let version = is_set.then(|| call.version(key));
+    call.out.optional_integer(version);
+    Ok(())
+}
+
+fn length(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    call.out.integer(call.table.text(words[1])?.unwrap_or_default().len());
+    Ok(())
+}
+
+/// The string of a key, at least so long.
+fn padded(call: &mut Call<'_>, key: &[u8], len: usize) -> Result<Vec<u8>, Refusal> {
+    let mut text = call.table.text(key)?.unwrap_or_default().to_vec();
+    check_value(len)?;
+    call.make_room(len.saturating_sub(text.len()))?;
+    text.resize(text.len().max(len), 0);
+    Ok(text)
+}
+
+fn change(call: &mut Call<'_>, event: &str, key: &[u8], value: &[u8]) {
+    call.table.set(key, value, Expiry::Kept);
+    call.tell(b'$', event, key);
+}
+
+fn append(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let text = [call.table.text(words[1])?.unwrap_or_default(), words[2]].concat();
+    check_value(text.len())?;
+    change(call, "append", words[1], &text);
+    call.out.integer(text.len());
+    Ok(())
+}
+
+/// Unlike in a list, an end before the beginning of a string is its first place.
+fn part(first: i64, last: i64, len: usize) -> Range<usize> {
+    let is_before = last < 0 && size(last) > len && (first >= 0 || first <= last);
+    span(first, if is_before { 0 } else { last }, len)
+}
+
+fn get_range(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (first, last) = (integer(words[2])?, integer(words[3])?);
+    let text = call.table.text(words[1])?.unwrap_or_default();
+    call.out.bulk(&text[part(first, last, text.len())]);
+    Ok(())
+}
+
+fn set_range(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let start = usize::try_from(integer(words[2])?).or(refuse("offset is out of range"))?;
+    if words[3].is_empty() {
+        return length(call, words);
+    }
+    let mut text = padded(call, words[1], start + words[3].len())?;
+    text[start..][..words[3].len()].copy_from_slice(words[3]);
+    change(call, "setrange", words[1], &text);
+    call.out.integer(text.len());
+    Ok(())
+}
+
+pub(super) const OVERFLOW: Refusal = Refusal::of("ERR increment or decrement would overflow");
+
+fn add(call: &mut Call<'_>, key: &[u8], by: i64) -> Done {
+    let sum = call.table.text(key)?.map_or(Ok(0), integer)?.checked_add(by).ok_or(OVERFLOW)?;
+    change(call, "incrby", key, sum.to_string().as_bytes());
+    call.out.integer(sum);
+    Ok(())
+}
+
+fn add_float(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let old = call.table.text(words[1])?.map_or(Some(0.0), float).ok_or(NO_FLOAT)?;
+    let sum = decimal_sum(old, float(words[2]).ok_or(NO_FLOAT)?)?;
+    change(call, "incrbyfloat", words[1], sum.as_bytes());
+    call.out.bulk(sum);
+    Ok(())
+}
+
+/// The byte that a bit is in, and its mask there.
+fn bit(word: &[u8]) -> Result<(usize, u8), Refusal> {
+    let problem = "bit offset is not an integer or out of range";
+    match at_least(word, 0, problem)? {
+        number @ ..0x1_0000_0000 => Ok((number / 8, 0x80 >> (number % 8))),
+        _ => refuse(problem),
+    }
+}
+
+fn get_bit(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (at, mask) = bit(words[2])?;
+    let byte = call.table.text(words[1])?.and_then(|text| text.get(at));
+    call.out.integer(byte.is_some_and(|byte| byte & mask > 0));
+    Ok(())
+}
+
+fn set_bit(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (at, mask) = bit(words[2])?;
+    let [value @ (b'0' | b'1')] = words[3] else {
+        return refuse("bit is not an integer or out of range");
+    };
+    let len = call.table.text(words[1])?.unwrap_or_default().len();
+    let mut text = padded(call, words[1], at + 1)?;
+    let was_set = text[at] & mask > 0;
+    if was_set != (*value == b'1') || at >= len {
+        text[at] = text[at] & !mask | if *value == b'1' { mask } else { 0 };
+        change(call, "setbit", words[1], &text);
+    }
+    call.out.integer(was_set);
+    Ok(())
+}
+
+fn count_bits(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let mut options = Options(&words[2..]);
+    let (first, last) = if options.0.is_empty() {
+        (0, -1)
+    } else {
+        (integer(options.value()?)?, integer(options.value()?)?)
+    };
+    let counts_bits = !options.take("byte") && options.take("bit");
+    options.end()?;
+    let text = call.table.text(words[1])?.unwrap_or_default();
+    call.out.integer(if counts_bits {
+        part(first, last, 8 * text.len())
+            .filter(|bit| text[bit / 8] & 0x80 >> (bit % 8) > 0)
+            .count()
+    } else {
+        text[part(first, last, text.len())].iter().map(|byte| byte.count_ones() as usize).sum()
+    });
+    Ok(())
+}
+
+/// `LCS`: the longest sequence that two strings have in common.
+fn common_part(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let (mut options, mut least) = (Options(&words[3..]), 0);
+    let (mut wants_len, mut wants_places, mut wants_lens) = (false, false, false);
+    while let Some(name) = options.name() {
+        match &*name {
+            b"len" => wants_len = true,
+            b"idx" => wants_places = true,
+            b"withmatchlen" => wants_lens = true,
+            b"minmatchlen" => least = size(integer(options.value()?)?.max(0)),
+            _ => return Err(SYNTAX),
+        }
+    }
+    let no_string = |_| Refusal::of("ERR The specified keys must contain string values");
+    let first = call.table.text(words[1]).map_err(no_string)?.unwrap_or_default().to_vec();
+    let runs =
+        common_runs(&first, call.table.text(words[2]).map_err(no_string)?.unwrap_or_default())?;
+    let (len, out) = (runs.iter().map(|(.., len)| len).sum::<usize>(), &mut *call.out);
+    match (wants_len, wants_places) {
+        (true, true) => {
+            return refuse("If you want both the length and indexes, please just use IDX.");
+        }
+        (true, false) => out.integer(len),
+        (false, false) => out.bulk(
+            runs.iter()
+                .rev()
+                .map(|(at, _, len)| &first[*at..][..*len])
+                .collect::<Vec<_>>()
+                .concat(),
+        ),
+        (false, true) => {
+            let long: Vec<_> = runs.into_iter().filter(|(.., len)| *len >= least).collect();
+            out.map(2);
+            out.field("matches").list(long.len());
+            for (here, there, len) in long {
+                out.list(2 + usize::from(wants_lens));
+                for start in [here, there] {
+                    out.list(2);
+                    out.integer(start);
+                    out.integer(start + len - 1);
+                }
+                if wants_lens {
+                    out.integer(len);
+                }
+            }
+            out.field("len").integer(len);
+        }
+    }
+    Ok(())
+}
+
+/// The runs of that sequence, the last first: where each begins in both strings, and its length.
+fn common_runs(first: &[u8], second: &[u8]) -> Result<Vec<(usize, usize, usize)>, Refusal> {
+    let width = second.len() + 1;
+    if (first.len() + 1) * width > COMPARISON_MAX {
+        return refuse(format_args!(
+            "the product of the lengths of the strings may be {COMPARISON_MAX}"
+        ));
+    }
+    let mut longest = vec![0_u16; (first.len() + 1) * width];
+    for (row, byte) in (1..).zip(first) {
+        for (at, other) in (row * width + 1..).zip(second) {
+            longest[at] = if byte == other {
+                longest[at - width - 1] + 1
+            } else {
+                longest[at - width].max(longest[at - 1])
+            };
+        }
+    }
+    let (mut here, mut there, mut runs) = (first.len(), second.len(), Vec::new());
+    while here > 0 && there > 0 {
+        let len = first[..here]
+            .iter()
+            .rev()
+            .zip(second[..there].iter().rev())
+            .take_while(|(a, b)| a == b)
+            .count();
+        if len > 0 {
+            (here, there) = (here - len, there - len);
+            runs.push((here, there, len));
+        } else if longest[(here - 1) * width + there] > longest[here * width + there - 1] {
+            here -= 1;
+        } else {
+            there -= 1;
+        }
+    }
+    Ok(runs)
+}

@@ -1,0 +1,205 @@
+//! What a client sends, cut into commands and their words.
+
+use std::ops::Range;
+
+use pyralog_wire::resp::{integer, write_command};
+
+use crate::limits::{COMMAND_BYTES_MAX, LINE_BYTES_MAX, STRANGER_WORD_BYTES_MAX, WORDS_MAX};
+
+/// Words of a command before a login, as in Redis.
+const STRANGER_WORDS_MAX: usize = 10;
+/// The shortest word: `$0` and two line ends.
+const WORD_BYTES_MIN: usize = 6;
+
+/// Why there is no command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Unread {
+    /// It has at least so many bytes.
+    Short(usize),
+    /// The connection is of no use any more, for this reason.
+    Broken(String),
+}
+
+/// Reads the command at the beginning of `input`, which is in the form that programs send. Returns its length. It may have no words.
+pub(crate) fn read<'i>(
+    input: &'i [u8],
+    words: &mut Vec<&'i [u8]>,
+    is_stranger: bool,
+) -> Result<usize, Unread> {
+    words.clear();
+    read_on(input, words, is_stranger)
+}
+
+/// Reads up to `most` commands, until one is not whole or has no words. Returns which words each has, and where it ends.
+pub(crate) fn read_all<'i>(
+    input: &'i [u8],
+    words: &mut Vec<&'i [u8]>,
+    most: usize,
+) -> Vec<(Range<usize>, usize)> {
+    let (mut all, mut at) = (Vec::with_capacity((input.len() / 32).clamp(1, most)), 0);
+    while at < input.len() && all.len() < most {
+        let first = words.len();
+        match read_on(&input[at..], words, false) {
+            Ok(len) if words.len() > first => at += len,
+            _ => break,
+        }
+        all.push((first..words.len(), at));
+    }
+    all
+}
+
+/// Reads a command behind other words.
+fn read_on<'i>(
+    input: &'i [u8],
+    words: &mut Vec<&'i [u8]>,
+    is_stranger: bool,
+) -> Result<usize, Unread> {
+    let broken = |problem: &str| Err(Unread::Broken(problem.to_owned()));
+    let (count, mut at) = length(input, 0, b'*')?;
+    let count = match count.map(|count| usize::try_from(count).unwrap_or(0)) {
+        Some(count) if is_stranger && count > STRANGER_WORDS_MAX => {
+            return broken("unauthenticated multibulk length");
+        }
+        Some(count @ ..=WORDS_MAX) => count,
+        _ => return broken("invalid multibulk length"),
+    };
+    for left in (0..count).rev() {
+        let short = |len: usize| Unread::Short(len + left * WORD_BYTES_MIN);
+        let (len, start) = length(input, at, b'$').map_err(|unread| match unread {
+            Unread::Short(len) => short(len),
+            broken @ Unread::Broken(_) => broken,
+        })?;
+        let Some(len) = len.and_then(|len| usize::try_from(len).ok()) else {
+            return broken("invalid bulk length");
+        };
+        if is_stranger && len > STRANGER_WORD_BYTES_MAX {
+            return broken("unauthenticated bulk length");
+        }
+        at = start.saturating_add(len).saturating_add(2);
+        if at.saturating_add(left * WORD_BYTES_MIN) > COMMAND_BYTES_MAX {
+            return broken(&format!(
+                "invalid bulk length: a command has at most {COMMAND_BYTES_MAX} bytes"
+            ));
+        }
+        if at > input.len() {
+            return Err(short(at));
+        }
+        words.push(&input[start..at - 2]);
+    }
+    Ok(at)
+}
+
+/// The number in the line at `at`, and where the next line begins.
+#[inline]
+fn length(input: &[u8], at: usize, kind: u8) -> Result<(Option<i64>, usize), Unread> {
+    let digit = |byte: u8| i64::from(byte - b'0');
+    let (number, len) = match input[at..] {
+        [first, ..] if first != kind => return any_length(input, at, kind),
+        [_, a @ b'0'..=b'9', b'\r', _, ..] => (digit(a), 4),
+        [_, a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', _, ..] => (10 * digit(a) + digit(b), 5),
+        [_, a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', _, ..] => {
+            (100 * digit(a) + 10 * digit(b) + digit(c), 6)
+        }
+        _ => return any_length(input, at, kind),
+    };
+    Ok((Some(number), at + len))
+}
+
+#[cold]
+fn any_length(input: &[u8], at: usize, kind: u8) -> Result<(Option<i64>, usize), Unread> {
+    let line = &input[at..];
+    if let Some(found) = line.first().filter(|found| **found != kind) {
+        let (kind, found) = (char::from(kind), found.escape_ascii());
+        return Err(Unread::Broken(format!("expected '{kind}', got '{found}'")));
+    }
+    // No number is longer.
+    match line.iter().take(24).position(|byte| *byte == b'\r') {
+        Some(end) if end + 2 <= line.len() => Ok((integer(&line[1..end]), at + end + 2)),
+        None if line.len() >= 24 => Ok((None, at)),
+        _ => Err(Unread::Short(input.len() + 1)),
+    }
+}
+
+/// Reads a command that a person has typed as a line. Returns it in the form that programs send, and the length of the line.
+pub(crate) fn read_typed(input: &[u8]) -> Result<(Vec<u8>, usize), Unread> {
+    let Some(end) = input.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
+        return Err(match input.len() {
+            len @ ..LINE_BYTES_MAX => Unread::Short(len + 1),
+            _ => Unread::Broken("too big inline request".to_owned()),
+        });
+    };
+    let (mut line, mut words) = (input[..end].trim_ascii(), Vec::new());
+    while !line.is_empty() {
+        let word = typed_word(&mut line);
+        words.push(word.ok_or_else(|| Unread::Broken("unbalanced quotes in request".to_owned()))?);
+        line = line.trim_ascii_start();
+    }
+    let mut command = Vec::new();
+    write_command(&mut command, &words);
+    Ok((command, end + 1))
+}
+
+/// Takes a word off a line. Its end may be in quotes, and have escapes there.
+fn typed_word(line: &mut &[u8]) -> Option<Vec<u8>> {
+    let (mut word, mut quote) = (Vec::new(), None);
+    loop {
+        let Some(&byte) = line.split_off_first() else { return quote.is_none().then_some(word) };
+        match (quote, byte) {
+            (None, b'"' | b'\'') => quote = Some(byte),
+            (None, _) if byte.is_ascii_whitespace() => return Some(word),
+            (Some(quote), _) if byte == quote => {
+                return line.first().is_none_or(u8::is_ascii_whitespace).then_some(word);
+            }
+            (Some(b'"'), b'\\') => word.push(escaped(line)?),
+            (Some(_), b'\\') if line.starts_with(b"'") => word.push(*line.split_off_first()?),
+            _ => word.push(byte),
+        }
+    }
+}
+
+fn escaped(line: &mut &[u8]) -> Option<u8> {
+    let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
+    if let [b'x', high, low, rest @ ..] = *line
+        && let (Some(high), Some(low)) = (digit(high), digit(low))
+    {
+        *line = rest;
+        return Some(high << 4 | low);
+    }
+    Some(match *line.split_off_first()? {
+        b'n' => b'\n',
+        b'r' => b'\r',
+        b't' => b'\t',
+        b'b' => 8,
+        b'a' => 7,
+        other => other,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_beginning_of_a_command_asks_for_more_than_it_has() {
+        let command = b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$4\r\na\r\nb\r\n";
+        let mut words = Vec::new();
+        for len in 0..command.len() {
+            let Err(Unread::Short(least)) = read(&command[..len], &mut words, false) else {
+                panic!("{len}")
+            };
+            assert!(len < least && least <= command.len(), "{len}: {least}");
+        }
+        assert_eq!(read(command, &mut words, false), Ok(command.len()));
+        assert_eq!(words, [&b"SET"[..], b"", b"a\r\nb"]);
+    }
+
+    #[test]
+    fn a_typed_line_may_have_quotes_and_escapes() {
+        let (command, len) = read_typed(b" set 'it\\'s' k\"\\x41\\n\"\r\nrest").unwrap();
+        assert_eq!(
+            (&command[..], len),
+            (&b"*3\r\n$3\r\nset\r\n$4\r\nit's\r\n$3\r\nkA\n\r\n"[..], 24)
+        );
+        assert!(matches!(read_typed(b"get \"a\"b\n"), Err(Unread::Broken(_))));
+    }
+}

@@ -1,0 +1,292 @@
+//! Scripts in Lua 5.1, which job queues and locks are made of. Each partition has an interpreter from its first script on.
+
+mod libraries;
+mod patterns;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::rc::Rc;
+use std::time::Duration;
+
+use mlua::{
+    Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, Variadic, VmState,
+};
+use pyralog_wire::message::{AskSpace, Eviction};
+use pyralog_wire::resp::{DEPTH_MAX, Reply};
+
+use crate::commands::{Command, Done, Keys, Merge, Way, reads};
+use crate::limits::{REPLY_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_MAX};
+
+use crate::owner::Call;
+use crate::reply::Out;
+use crate::words::{Refusal, Words, integer, lower, refuse};
+
+/// What a script calls is judged then.
+pub(crate) const COMMANDS: &[Command] = &[
+    reads("eval", -3, Keys::Counted(2), |call, words| run(call, words, false, true)),
+    reads("evalsha", -3, Keys::Counted(2), |call, words| run(call, words, true, true)),
+    reads("eval_ro", -3, Keys::Counted(2), |call, words| run(call, words, false, false)),
+    reads("evalsha_ro", -3, Keys::Counted(2), |call, words| run(call, words, true, false)),
+    reads("script", -2, Keys::None, manage).goes(Way::Everywhere(Merge::Any)),
+];
+
+/// What a script may add to a space that refuses when it is full, and be sure to end.
+const RESERVE_BYTES: usize = 1 << 20;
+
+const NESTED: Refusal = Refusal::of("ERR This command is not allowed from script");
+
+pub(crate) struct Scripts {
+    clock: fn() -> Duration,
+    interpreter: Option<Interpreter>,
+}
+
+struct Interpreter {
+    lua: Lua,
+    environment: Table,
+    runner: Function,
+    deadline: Rc<Cell<Duration>>,
+    /// By their SHA-1.
+    known: BTreeMap<String, Function>,
+}
+
+impl From<mlua::Error> for Refusal {
+    fn from(error: mlua::Error) -> Self {
+        let text = error.to_string();
+        Self::because(format_args!(
+            "Error running script: {:.1000}",
+            text.lines().next().unwrap_or_default()
+        ))
+    }
+}
+
+fn sha1(text: &[u8]) -> String {
+    let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, text);
+    digest.as_ref().iter().fold(String::new(), |mut hex, byte| {
+        write!(hex, "{byte:02x}").expect("a string takes all");
+        hex
+    })
+}
+
+impl Scripts {
+    pub(crate) fn new(clock: fn() -> Duration) -> Self {
+        Self { clock, interpreter: None }
+    }
+
+    /// Compiles a script unless it is known. Returns its SHA-1.
+    fn load(&mut self, text: &[u8]) -> Result<String, Refusal> {
+        if self.interpreter.is_none() {
+            self.interpreter = Some(Interpreter::new(self.clock)?);
+        }
+        let (Interpreter { lua, environment, known, .. }, name) =
+            (self.interpreter.as_mut().expect("it was just made"), sha1(text));
+        if !known.contains_key(&name) {
+            if text.starts_with(b"\x1B") {
+                return refuse("Error compiling script: it is no text");
+            }
+            if known.len() >= SCRIPTS_MAX || lua.used_memory() > SCRIPT_BYTES_MAX / 2 {
+                known.clear();
+                lua.gc_collect()?;
+            }
+            // A first line such as `#!lua` becomes a comment.
+            let text = if text.starts_with(b"#!") { [b"--", text].concat() } else { text.to_vec() };
+            let script = lua
+                .load(text)
+                .set_name("@user_script")
+                .set_environment(environment.clone())
+                .into_function();
+            known.insert(
+                name.clone(),
+                script.map_err(|error| {
+                    Refusal::because(format_args!("Error compiling script: {error}"))
+                })?,
+            );
+        }
+        Ok(name)
+    }
+
+    fn find(&self, name: &[u8]) -> Option<(&Interpreter, &Function)> {
+        let interpreter = self.interpreter.as_ref()?;
+        Some((
+            interpreter,
+            interpreter.known.get(&str::from_utf8(name).ok()?.to_ascii_lowercase())?,
+        ))
+    }
+}
+
+impl Interpreter {
+    fn new(clock: fn() -> Duration) -> mlua::Result<Self> {
+        let lua =
+            Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
+        let (native, deadline) = (libraries::all(&lua)?, Rc::new(Cell::new(Duration::MAX)));
+        let (asked, hooked) = (Rc::clone(&deadline), Rc::clone(&deadline));
+        native.set("is_late", lua.create_function(move |_, ()| Ok(clock() > asked.get()))?)?;
+        native
+            .set("sha1", lua.create_function(|_, text: LuaString| Ok(sha1(&text.as_bytes())))?)?;
+        let ends_soon =
+            |_: &Lua, (text, pattern, at, name): (LuaString, LuaString, usize, String)| {
+                let (is_repeated, may_be_anchored) =
+                    (name.starts_with('g'), name == "gsub" || !name.starts_with('g'));
+                Ok(patterns::ends_soon(
+                    &text.as_bytes(),
+                    &pattern.as_bytes(),
+                    at,
+                    is_repeated,
+                    may_be_anchored,
+                ))
+            };
+        native.set("ends_soon", lua.create_function(ends_soon)?)?;
+        let (environment, runner) =
+            lua.load(include_str!("scripts/sandbox.lua")).set_name("@sandbox").call(native)?;
+        lua.set_memory_limit(SCRIPT_BYTES_MAX)?;
+        lua.set_hook(HookTriggers::new().every_nth_instruction(1000), move |_, _| {
+            if clock() > hooked.get() {
+                Err(mlua::Error::runtime("too long"))
+            } else {
+                Ok(VmState::Continue)
+            }
+        })?;
+        Ok(Self { lua, environment, runner, deadline, known: BTreeMap::new() })
+    }
+}
+
+fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    let scripts = call.scripts.as_deref_mut().ok_or(NESTED)?;
+    match (&*lower(words[1]), &words[2..]) {
+        (b"load", [text]) => call.out.bulk(scripts.load(text)?),
+        (b"exists", names) => {
+            call.out.list(names.len());
+            for name in names {
+                call.out.integer(scripts.find(name).is_some());
+            }
+        }
+        (b"flush", [] | [_]) => {
+            scripts.interpreter = None;
+            call.out.ok();
+        }
+        (b"kill", []) => return Err(Refusal::of("NOTBUSY No scripts in execution right now.")),
+        _ => return Err(Refusal::subcommand(words)),
+    }
+    Ok(())
+}
+
+fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -> Done {
+    let count =
+        usize::try_from(integer(words[2])?).or(refuse("Number of keys can't be negative"))?;
+    let parts = words[3..].split_at_checked(count);
+    let (keys, arguments) =
+        parts.ok_or(Refusal::of("ERR Number of keys can't be greater than number of args"))?;
+    let Call {
+        table,
+        channels,
+        scripts,
+        settings,
+        config,
+        place,
+        asked,
+        waiters,
+        answers,
+        out,
+        ..
+    } = call;
+    let scripts = scripts.as_deref_mut().ok_or(NESTED)?;
+    let name = if is_named { words[1].to_vec() } else { scripts.load(words[1])?.into_bytes() };
+    let (interpreter, script) =
+        scripts.find(&name).ok_or(Refusal::of("NOSCRIPT No matching script. Please use EVAL."))?;
+    let Interpreter { lua, runner, deadline, .. } = interpreter;
+    let (mut replies, asked) =
+        (Out::default(), AskSpace { may_write: may_write && asked.may_write, ..*asked });
+    let reserve =
+        if config.evict == Eviction::Refuse { (table.budget / 16).min(RESERVE_BYTES) } else { 0 };
+    let mut inner = Call {
+        table,
+        out: &mut replies,
+        channels,
+        scripts: None,
+        settings,
+        config,
+        place: *place,
+        asked,
+        waiters,
+        answers,
+        wait: None,
+        reserve,
+    };
+    deadline.set((scripts.clock)() + SCRIPT_TIME_MAX);
+    let list = |words: Words<'_>| {
+        lua.create_sequence_from(words.iter().map(|word| mlua::BString::from(*word)))
+    };
+    let ended = lua.scope(|scope| {
+        let dispatch = scope
+            .create_function_mut(|lua, words: Variadic<Value>| dispatch(lua, &mut inner, &words))?;
+        runner.call::<(bool, Value)>((script, list(keys)?, list(arguments)?, dispatch))
+    });
+    let is_late = (scripts.clock)() > deadline.replace(Duration::MAX);
+    match ended {
+        Ok((true, value) | (false, value @ Value::Table(_))) => write(out, &value, DEPTH_MAX - 1),
+        _ if is_late => refuse(format_args!(
+            "the script was ended after {SCRIPT_TIME_MAX:?}; what it has changed stays changed"
+        )),
+        Ok((false, Value::Error(error))) => Err((*error).into()),
+        Ok((false, other)) => refuse(format_args!("{:.1000}", other.to_string()?)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// `redis.pcall`.
+fn dispatch(lua: &Lua, call: &mut Call<'_>, values: &[Value]) -> mlua::Result<Value> {
+    let words = values.iter().map(|value| match value {
+        Value::String(text) => Some(text.as_bytes().to_vec()),
+        Value::Integer(number) => Some(number.to_string().into_bytes()),
+        Value::Number(number) => Some(number.to_string().into_bytes()),
+        _ => None,
+    });
+    call.out.bytes.clear();
+    match words.collect::<Option<Vec<_>>>().filter(|words| !words.is_empty()) {
+        Some(words) => call.run(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), true),
+        None => call.out.error("ERR Lua redis lib command arguments must be strings or integers"),
+    }
+    to_lua(lua, Reply::read(&mut &call.out.bytes[..]).unwrap_or(Reply::Null))
+}
+
+fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
+    Ok(match reply {
+        Reply::Null => Value::Boolean(false),
+        Reply::Status(text) => Value::Table(lua.create_table_from([("ok", text)])?),
+        Reply::Error(text) => Value::Table(lua.create_table_from([("err", text)])?),
+        Reply::Integer(number) => Value::Integer(number),
+        Reply::Bytes(bytes) => Value::String(lua.create_string(bytes)?),
+        Reply::List(replies) => {
+            let list = lua.create_table()?;
+            for reply in replies {
+                list.raw_push(to_lua(lua, reply)?)?;
+            }
+            Value::Table(list)
+        }
+    })
+}
+
+fn write(out: &mut Out, value: &Value, depth: usize) -> Done {
+    match value {
+        _ if out.is_too_long() => {}
+        Value::Boolean(true) => out.integer(1),
+        Value::Integer(number) => out.integer(*number),
+        Value::Number(number) => out.integer(libraries::whole(*number)),
+        Value::String(text) => out.bulk(text.as_bytes()),
+        Value::Table(table) => match (table.raw_get("err")?, table.raw_get("ok")?) {
+            (Value::String(text), _) => out.error(&text.to_string_lossy()),
+            (_, Value::String(text)) => out.status(&text.to_string_lossy()),
+            _ => {
+                let depth =
+                    depth.checked_sub(1).ok_or(Refusal::of("ERR reached lua stack limit"))?;
+                let len = (1..=REPLY_BYTES_MAX)
+                    .take_while(|at| table.raw_get::<Value>(*at).is_ok_and(|it| !it.is_nil()))
+                    .count();
+                out.list(len);
+                (1..=len).try_for_each(|at| write(out, &table.raw_get(at)?, depth))?;
+            }
+        },
+        _ => out.null(),
+    }
+    Ok(())
+}

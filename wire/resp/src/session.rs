@@ -1,0 +1,569 @@
+//! One connection: which space it has chosen, its transaction, its subscriptions.
+//!
+//! Commands that came together are [gathered by partition](round), so a pipeline costs one request to each. A command about the
+//! connection itself waits for those before it.
+
+mod about;
+mod cluster;
+mod round;
+mod subscriber;
+mod transaction;
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use pyralog_wire::message::{AskSpace, Login, SpaceAnswered, SpaceInfo};
+use pyralog_wire::resp::{Reply, partition_of, partition_of_cursor, write_command};
+use pyralog_wire::rights::{Permission, Rights, Scope};
+use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, name};
+
+use crate::commands::keys::Scan;
+use crate::commands::{self, ALL, Command, Done, Effect, Keys, SPREAD, Way, server};
+use crate::limits::{DATABASES_MADE_MAX, PATIENCE, STEP_KEYS_MAX};
+use crate::reply::Out;
+use crate::request::{self, Unread};
+use crate::words::{Refusal, Words, integer, lower, refuse, shown};
+use round::Round;
+use subscriber::Subscriber;
+use transaction::Transaction;
+
+/// Replies that are sent before more are made.
+const OUTPUT_BYTES: usize = 256 << 10;
+/// Commands that are gathered at a time.
+const ROUND_COMMANDS_MAX: usize = 4096;
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+const fn own(name: &'static str, arity: i8) -> Command {
+    Command { name, arity, effect: Effect::Reads, keys: Keys::None, way: Way::Session, run: None }
+}
+
+pub(crate) const COMMANDS: &[Command] = &[
+    own("auth", -2),
+    own("hello", -1),
+    own("quit", -1),
+    own("reset", 1),
+    own("select", 2),
+    own("multi", 1),
+    own("exec", 1),
+    own("discard", 1),
+    Command { keys: ALL, ..own("watch", -2) },
+    own("subscribe", -2),
+    own("psubscribe", -2),
+    own("ssubscribe", -2),
+    own("unsubscribe", -1),
+    own("punsubscribe", -1),
+    own("sunsubscribe", -1),
+    own("client", -2),
+    own("info", -1),
+    own("command", -1),
+    own("cluster", -2),
+    own("acl", -2),
+    own("function", -2),
+    own("readonly", 1),
+    own("readwrite", 1),
+];
+
+/// The answer to a request, and its payload.
+pub type Answered = LocalBoxFuture<'static, Result<(Response, Vec<u8>), ErrorReply>>;
+
+/// The replies to some commands.
+type Replies = Result<(SpaceAnswered, Vec<u8>), Refusal>;
+
+/// The core of a connection, which carries out requests in the name of its client.
+pub trait Core {
+    /// Hands a request over when the answer is first asked for.
+    fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> Answered;
+
+    /// What the client may do now.
+    ///
+    /// # Errors
+    /// If it has to log in first.
+    fn rights(&self) -> Result<Rc<Rights>, ErrorReply>;
+
+    /// Whether the client has a permission on a space.
+    ///
+    /// # Errors
+    /// What it lacks. The audit log hears of that.
+    fn require(&self, permission: Permission, space: &str) -> Result<(), ErrorReply>;
+
+    /// The space with this name, or with the number that it is.
+    fn space(&self, selected: &str) -> Option<Rc<SpaceInfo>>;
+
+    /// Creates the space of a database in the server's name.
+    fn create(&self, name: &str, database: u16) -> Answered;
+
+    /// The address at which the client reaches the core that has a partition.
+    fn node_of(&self, space: &SpaceInfo, partition: u32) -> SocketAddr;
+
+    /// Whether each core has a port of its own.
+    fn is_cluster(&self) -> bool;
+
+    /// Resolves after this time.
+    fn sleep(&self, time: Duration) -> LocalBoxFuture<'static, ()>;
+}
+
+/// The state of a connection.
+pub struct Session {
+    core: Rc<dyn Core>,
+    /// Tells it from the clients of all cores and nodes.
+    id: u64,
+    name: Vec<u8>,
+    /// The number of a database, or the name of a space.
+    selected: String,
+    /// That space, and whether the client may write to it, as of the last input.
+    space: Option<(Rc<SpaceInfo>, bool)>,
+    out: Out,
+    round: Round,
+    transaction: Option<Transaction>,
+    /// Keys, each followed by the version that it had.
+    watched: Vec<Vec<u8>>,
+    subscriber: Subscriber,
+    /// The command that waits, and where.
+    blocked: Option<(AskSpace, LocalBoxFuture<'static, Replies>)>,
+    is_over: bool,
+}
+
+impl From<ErrorReply> for Refusal {
+    fn from(error: ErrorReply) -> Self {
+        let code = match error.code() {
+            Some(ErrorCode::LoginRequired) => return Self::of("NOAUTH Authentication required."),
+            Some(ErrorCode::Denied) => "NOPERM",
+            Some(ErrorCode::Busy | ErrorCode::NotOwner | ErrorCode::ShuttingDown) => "TRYAGAIN",
+            _ => "ERR",
+        };
+        Self(format!("{code} {}", error.message).into())
+    }
+}
+
+/// Has a partition carry commands out, and tries again while nothing takes them.
+fn send(
+    core: &Rc<dyn Core>,
+    asked: AskSpace,
+    commands: Rc<Vec<u8>>,
+) -> impl Future<Output = Replies> + use<> {
+    let core = Rc::clone(core);
+    async move {
+        let mut left = PATIENCE;
+        loop {
+            match core.ask(asked.into(), Rc::clone(&commands)).await {
+                Ok((Response::AskSpace(answered), replies)) => return Ok((answered, replies)),
+                Ok(_) => return Err(ErrorReply::from(ErrorCode::Internal).into()),
+                Err(error) if error.is(ErrorCode::Busy) && !left.is_zero() => {
+                    core.sleep(RETRY_PAUSE).await;
+                }
+                Err(error) => return Err(error.into()),
+            }
+            left = left.saturating_sub(RETRY_PAUSE);
+        }
+    }
+}
+
+fn command(words: &[impl AsRef<[u8]>]) -> Rc<Vec<u8>> {
+    let mut command = Vec::new();
+    write_command(&mut command, words);
+    command.into()
+}
+
+impl Session {
+    /// A new connection. `random` names it.
+    #[must_use]
+    pub fn new(core: Rc<dyn Core>, random: u64) -> Self {
+        let (name, space, out, round, transaction, watched, subscriber, blocked) =
+            Default::default();
+        let (id, selected) = (random >> 12 | 1, "0".to_owned());
+        Self {
+            core,
+            id,
+            name,
+            selected,
+            space,
+            out,
+            round,
+            transaction,
+            watched,
+            subscriber,
+            blocked,
+            is_over: false,
+        }
+    }
+
+    /// What is to be sent. The caller empties it.
+    pub fn output(&mut self) -> &mut Vec<u8> {
+        &mut self.out.bytes
+    }
+
+    /// Whether the connection is to be closed, once that is sent.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.is_over
+    }
+
+    /// Carries out the first commands of `input`. Returns their bytes, and how many must follow before it is worth calling again.
+    pub async fn take(&mut self, input: &[u8]) -> (usize, usize) {
+        let (mut rest, mut words, mut needed) = (input, Vec::new(), 0);
+        self.space = None;
+        if let Ok(rights) = self.core.rights() {
+            self.open(&rights);
+        }
+        if self.round.len() > 0 {
+            self.round.finish(&self.core, &mut self.out).await;
+        }
+        while self.round.len() < ROUND_COMMANDS_MAX && input.len() - rest.len() < OUTPUT_BYTES {
+            if self.is_over || self.blocked.is_some() {
+                needed = usize::MAX;
+                break;
+            }
+            let (is_stranger, typed, mut own) = (
+                self.space.is_none() && self.core.rights().is_err(),
+                rest.first().is_some_and(|it| *it != b'*'),
+                Vec::new(),
+            );
+            let line = typed.then(|| request::read_typed(rest));
+            let read = match &line {
+                None => request::read(rest, &mut words, is_stranger)
+                    .map(|len| (&rest[..len], &words[..], len)),
+                Some(Ok((command, len))) => request::read(command, &mut own, is_stranger)
+                    .map(|_| (&command[..], &own[..], *len)),
+                Some(Err(unread)) => Err(unread.clone()),
+            };
+            match read {
+                Ok((_, [], len)) => rest = &rest[len..],
+                Ok((bytes, words, len))
+                    if self.pass(bytes, words) || Box::pin(self.step(bytes, words)).await =>
+                {
+                    rest = &rest[len..];
+                }
+                Ok(_) => break,
+                Err(Unread::Short(len)) => {
+                    needed = len;
+                    break;
+                }
+                Err(Unread::Broken(problem)) => {
+                    self.round.here(self.out.is_resp3, |out| {
+                        out.error(&format!("ERR Protocol error: {problem}"));
+                    });
+                    self.is_over = true;
+                }
+            }
+        }
+        let is_done = self.round.finish(&self.core, &mut self.out).await;
+        (input.len() - rest.len(), if is_done { needed } else { 0 })
+    }
+
+    /// The short way of most commands: to the one partition of their keys. `false` if this one needs more.
+    fn pass(&mut self, bytes: &[u8], words: Words<'_>) -> bool {
+        let is_plain = |it: &&Command| it.way == Way::Plain && it.keys != Keys::None;
+        let Some(command) = commands::find(words, false).ok().filter(is_plain) else {
+            return false;
+        };
+        if self.transaction.is_some() || self.subscriber.is_active() {
+            return false;
+        }
+        let Some((space, may_write)) = &self.space else { return false };
+        let partition = match space.partitions {
+            _ if command.effect > Effect::Reads && !may_write => return false,
+            1 => Ok(None),
+            partitions => command.partition(words, partitions),
+        };
+        partition
+            .map(|partition| self.round.there(self.asked(partition.unwrap_or(0)), bytes))
+            .is_ok()
+    }
+
+    /// Takes the selected space, if it is there and the client may read it.
+    fn open(&mut self, rights: &Rights) {
+        let allows =
+            |permission, space: &SpaceInfo| rights.allow(permission, Scope::Log, &space.name);
+        let space = self.core.space(&self.selected).filter(|it| allows(Permission::Read, it));
+        self.space = space.map(|space| (Rc::clone(&space), allows(Permission::Write, &space)));
+    }
+
+    /// `false` if replies have to be sent before this command.
+    async fn step(&mut self, bytes: &[u8], words: Words<'_>) -> bool {
+        let found = self.admit(words).await;
+        let is_queued = self.transaction.is_some()
+            && !found.as_ref().is_ok_and(|it| {
+                matches!(it.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
+            });
+        let is_alone = !is_queued
+            && found.as_ref().is_ok_and(|it| {
+                matches!(it.way, Way::Session | Way::Blocking)
+                    && !matches!(it.name, "multi" | "exec")
+            });
+        if is_alone
+            && !(self.round.finish(&self.core, &mut self.out).await
+                && self.out.bytes.len() < OUTPUT_BYTES)
+        {
+            return false;
+        }
+        self.out.start = self.out.bytes.len();
+        let done = match found {
+            Ok(command) if is_queued => self.queue(command, bytes, words),
+            Ok(command) if command.way == Way::Session => {
+                Box::pin(self.own(command.name, words)).await
+            }
+            Ok(command) => self.route(command, bytes, words),
+            Err(refusal) => Err(refusal),
+        };
+        if let Err(Refusal(text)) = done {
+            self.transaction.iter_mut().for_each(|transaction| transaction.has_failed |= is_queued);
+            self.round.here(self.out.is_resp3, |out| out.error(&text));
+        }
+        true
+    }
+
+    /// The command, if the client may give it now. Its space is there then.
+    async fn admit(&mut self, words: Words<'_>) -> Result<&'static Command, Refusal> {
+        let command = commands::find(words, false).inspect_err(|_| {
+            // A web page has made a browser send a request here, whose body might be commands.
+            self.is_over |= matches!(&*lower(words[0]), b"post" | b"host:");
+        })?;
+        self.subscriber.permit(command.name, self.out.is_resp3)?;
+        let needs_space = command.way != Way::Session
+            || matches!(command.name, "keys" | "watch" | "exec" | "cluster")
+            || command.name.ends_with("subscribe");
+        if self.space.is_none() && !matches!(command.name, "auth" | "hello" | "quit" | "reset") {
+            let rights = self.core.rights()?;
+            if needs_space {
+                let space = match self.core.space(&self.selected) {
+                    Some(space) => space,
+                    None => Box::pin(self.create()).await?,
+                };
+                self.core.require(Permission::Read, &space.name)?;
+                self.open(&rights);
+                self.space.as_ref().ok_or(Refusal::of("TRYAGAIN the grants have just changed"))?;
+            }
+        }
+        if let Some((space, false)) = self.space.as_ref().filter(|_| command.effect > Effect::Reads)
+        {
+            self.core.require(Permission::Write, &space.name)?;
+        }
+        Ok(command)
+    }
+
+    /// Makes the space of a database at its first use.
+    async fn create(&self) -> Result<Rc<SpaceInfo>, Refusal> {
+        let Ok(database @ ..DATABASES_MADE_MAX) = self.selected.parse() else {
+            self.core.require(Permission::Read, &self.selected)?;
+            return refuse(format_args!(
+                "there is no space {}: `pyralog kv create` makes one",
+                self.selected
+            ));
+        };
+        let name = if database == 0 { "default".to_owned() } else { format!("default-{database}") };
+        self.core.require(Permission::Read, &name)?;
+        let created = self.core.create(&name, database).await;
+        // Another client may have been faster, and this core may hear of it a little later.
+        for _ in 0..100 {
+            if let Some(space) = self.core.space(&self.selected) {
+                return Ok(space);
+            }
+            self.core.sleep(RETRY_PAUSE).await;
+        }
+        let why = created.err().map(|error| error.message).unwrap_or_default();
+        refuse(format_args!(
+            "database {database} has no space ({why}): run `pyralog kv create NAME --database {database}`"
+        ))
+    }
+
+    fn partitions(&self) -> u32 {
+        self.space.as_ref().map_or(1, |(space, _)| space.partitions)
+    }
+
+    fn asked(&self, partition: u32) -> AskSpace {
+        let (space, may_write) = self.space.as_ref().expect("the command was admitted");
+        AskSpace {
+            log: space.log,
+            partition: partition.into(),
+            client: 0,
+            may_write: *may_write,
+            is_resp3: self.out.is_resp3,
+        }
+    }
+
+    /// The reply of a partition to one command, in version 2.
+    async fn ask(&self, partition: u32, words: Words<'_>) -> Result<Reply, Refusal> {
+        let (_, replies) =
+            send(&self.core, AskSpace { is_resp3: false, ..self.asked(partition) }, command(words))
+                .await?;
+        match Reply::read(&mut &replies[..]) {
+            Some(Reply::Error(text)) => Err(Refusal(text.into())),
+            reply => Ok(reply.unwrap_or(Reply::Null)),
+        }
+    }
+
+    /// Puts a command on its way to its partitions.
+    fn route(&mut self, found: &Command, bytes: &[u8], words: Words<'_>) -> Done {
+        let partitions = self.partitions();
+        let partition = match (found.partition(words, partitions), found.way, found.keys) {
+            (Err(refusal), Way::Split(merge), Keys::At(_, _, step))
+                if refusal == SPREAD && (words.len() - 1).is_multiple_of(step.into()) =>
+            {
+                let part = |part: Words<'_>| {
+                    (
+                        self.asked(partition_of(part[0], partitions)),
+                        command(&[&words[..1], part].concat()),
+                    )
+                };
+                let parts = words[1..].chunks(step.into()).map(part).collect();
+                self.round.merged(merge, parts);
+                return Ok(());
+            }
+            (_, Way::Everywhere(merge), _) if partitions > 1 => {
+                let parts = (0..partitions)
+                    .map(|partition| (self.asked(partition), Rc::new(bytes.to_vec())))
+                    .collect();
+                self.round.merged(merge, parts);
+                return Ok(());
+            }
+            _ if found.name == "scan" => {
+                let partition = partition_of_cursor(Scan::read(&words[1..], b"type")?.cursor);
+                Some(partition)
+                    .filter(|it| *it < partitions)
+                    .ok_or(Refusal::of("ERR invalid cursor"))?
+            }
+            (partition, ..) => partition?.unwrap_or(0),
+        };
+        if found.way == Way::Blocking {
+            let asked = AskSpace { client: self.id, ..self.asked(partition) };
+            self.blocked = Some((asked, Box::pin(send(&self.core, asked, bytes.to_vec().into()))));
+        } else {
+            self.round.there(self.asked(partition), bytes);
+        }
+        Ok(())
+    }
+
+    /// `KEYS`, as a scan, so that it holds no core up.
+    async fn keys(&mut self, pattern: &[u8]) -> Done {
+        let (mut found, mut count, mut cursor, step) =
+            (Out::default(), 0, 0_u64, STEP_KEYS_MAX.to_string());
+        loop {
+            let (partition, at) = (partition_of_cursor(cursor), cursor.to_string());
+            let Reply::List(page) = self
+                .ask(
+                    partition,
+                    &[b"scan", at.as_bytes(), b"match", pattern, b"count", step.as_bytes()],
+                )
+                .await?
+            else {
+                break;
+            };
+            let [Reply::Bytes(next), Reply::List(keys)] = &page[..] else { break };
+            count += keys.len();
+            for key in keys {
+                let Reply::Bytes(key) = key else { continue };
+                found.bulk(key);
+            }
+            if found.is_too_long() {
+                return refuse("there are too many such keys for one reply: use SCAN");
+            }
+            cursor = integer(next)?.unsigned_abs();
+            if cursor == 0 {
+                break;
+            }
+        }
+        self.out.list(count);
+        self.out.raw(&found.bytes);
+        Ok(())
+    }
+
+    async fn log_in(&mut self, user: Option<&[u8]>, password: &[u8]) -> Done {
+        let password = String::from_utf8_lossy(password);
+        let (user, password) =
+            match (user.filter(|user| *user != b"default"), name::split_token(&password)) {
+                (None, Some((token, secret))) => (token.into(), secret),
+                _ => (shown(user.unwrap_or(b"default")), &*password),
+            };
+        self.space = None;
+        match self.core.ask(Login::plain(&user, password).into(), Rc::default()).await {
+            Err(error) if error.is(ErrorCode::Busy) => Err(error.into()),
+            Err(error) if !error.is(ErrorCode::NoAccounts) => {
+                Err(Refusal::of("WRONGPASS invalid username-password pair or user is disabled."))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn select(&mut self, word: &[u8]) -> Done {
+        let wanted = shown(word).into_owned();
+        if !wanted.parse::<u16>().is_ok_and(|it| it < DATABASES_MADE_MAX) {
+            let space = self.core.space(&wanted).filter(|it| {
+                self.core.rights().is_ok_and(|rights| rights.show(Scope::Log, &it.name))
+            });
+            space.ok_or(Refusal::of("ERR DB index is out of range"))?;
+        }
+        (self.selected, self.space) = (wanted, None);
+        Ok(())
+    }
+
+    /// Carries out a command about the connection.
+    async fn own(&mut self, name: &str, words: Words<'_>) -> Done {
+        match (name, words) {
+            ("ping", [_] | [_, _]) if self.subscriber.is_active() && !self.out.is_resp3 => {
+                self.out.bulks([b"pong", *words.get(1).unwrap_or(&&[][..])].into_iter());
+                return Ok(());
+            }
+            ("ping" | "echo", _) => return server::ping(&mut self.out, words),
+            ("exec", _) => return self.commit(),
+            ("keys", _) => return self.keys(words[1]).await,
+            ("multi" | "watch", _) if let Some(transaction) = &mut self.transaction => {
+                transaction.has_failed = true;
+                return refuse(if name == "multi" {
+                    "MULTI calls can not be nested"
+                } else {
+                    "WATCH inside MULTI is not allowed"
+                });
+            }
+            ("discard", _) if self.transaction.is_none() => return refuse("DISCARD without MULTI"),
+            ("multi", _) => self.transaction = Some(Transaction::default()),
+            ("watch", _) => self.watch(&words[1..]).await?,
+            ("discard" | "unwatch", _) => (self.transaction, self.watched) = Default::default(),
+            ("auth", [_, password]) => self.log_in(None, password).await?,
+            ("auth", [_, user, password]) => self.log_in(Some(user), password).await?,
+            ("select", _) => self.select(words[1])?,
+            ("quit", _) => self.is_over = true,
+            ("readonly" | "readwrite", _) => {}
+            // There are none.
+            ("function", [_, sub, ..]) if *lower(sub) == *b"flush" => {}
+            ("reset", _) => {
+                self.leave().await;
+                *self = Self {
+                    out: Out { is_resp3: false, ..std::mem::take(&mut self.out) },
+                    ..Self::new(Rc::clone(&self.core), self.id << 12)
+                };
+                self.out.status("RESET");
+                return Ok(());
+            }
+            _ if name.ends_with("subscribe") => return self.subscribe(name, &words[1..]).await,
+            _ => return self.about(name, words).await,
+        }
+        self.round.here(self.out.is_resp3, Out::ok);
+        Ok(())
+    }
+
+    /// Resolves when a command that waited has its reply, or messages have come. Dropping it loses nothing.
+    pub async fn wait(&mut self) {
+        let Some((_, replies)) = &mut self.blocked else { return self.listen().await };
+        match replies.await {
+            Ok((_, replies)) => self.out.bytes.extend_from_slice(&replies),
+            Err(Refusal(text)) => self.out.error(&text),
+        }
+        self.blocked = None;
+    }
+
+    /// The client has gone: nothing is to be taken or kept for it any more.
+    pub async fn leave(&mut self) {
+        for asked in self
+            .blocked
+            .take()
+            .map(|(asked, _)| asked)
+            .into_iter()
+            .chain(self.subscriber.hub.take())
+        {
+            // Where this fails, its space is gone too.
+            send(&self.core, asked, command(&["unblock", &self.id.to_string(), "gone"])).await.ok();
+        }
+    }
+}

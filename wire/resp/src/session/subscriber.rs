@@ -1,0 +1,102 @@
+//! What a connection has subscribed to, and its question for [mail](crate::channels).
+
+use std::collections::BTreeSet;
+
+use futures_util::future::LocalBoxFuture;
+use pyralog_wire::message::AskSpace;
+use pyralog_wire::resp::Reply;
+
+use super::{Replies, Session, command, send};
+use crate::channels::KINDS;
+use crate::commands::Done;
+use crate::limits::SUBSCRIPTION_BYTES_MAX;
+use crate::words::{Words, refuse};
+
+#[derive(Default)]
+pub(super) struct Subscriber {
+    names: [BTreeSet<Vec<u8>>; 3],
+    bytes: usize,
+    /// The partition that has its mailbox, while it has one.
+    pub(super) hub: Option<AskSpace>,
+    listening: Option<LocalBoxFuture<'static, Replies>>,
+}
+
+impl Subscriber {
+    pub(super) fn is_active(&self) -> bool {
+        self.hub.is_some()
+    }
+
+    /// In version 2 a reply could not be told from a message.
+    pub(super) fn permit(&self, name: &str, is_resp3: bool) -> Done {
+        if !self.is_active()
+            || is_resp3
+            || name.ends_with("subscribe")
+            || matches!(name, "ping" | "quit" | "reset")
+        {
+            return Ok(());
+        }
+        refuse(format_args!(
+            "Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+        ))
+    }
+}
+
+impl Session {
+    /// Passes mail on. A subscriber that may have missed some is disconnected.
+    fn pass_on(&mut self, replies: Replies) {
+        match replies.ok().and_then(|(_, replies)| Reply::read(&mut &replies[..])) {
+            Some(Reply::Bytes(mail)) => self.out.bytes.extend(mail),
+            _ => self.is_over = true,
+        }
+    }
+
+    /// Resolves when mail was passed on; never without a subscription.
+    pub(super) async fn listen(&mut self) {
+        let Some(hub) = self.subscriber.hub else { return std::future::pending().await };
+        let ask = || Box::pin(send(&self.core, hub, command(&["listen"]))) as _;
+        let replies = self.subscriber.listening.get_or_insert_with(ask).await;
+        self.subscriber.listening = None;
+        self.pass_on(replies);
+    }
+
+    /// Any of the commands that subscribe or unsubscribe.
+    pub(super) async fn subscribe(&mut self, name: &str, wanted: Words<'_>) -> Done {
+        let joins = !name.ends_with("unsubscribe");
+        let prefix = name.trim_end_matches("unsubscribe").trim_end_matches("subscribe");
+        let kind = KINDS.iter().position(|kind| *kind == prefix).expect("it is such a command");
+        let mut names: Vec<_> = wanted.iter().map(|name| name.to_vec()).collect();
+        if names.is_empty() {
+            names.extend(self.subscriber.names[kind].iter().cloned());
+        }
+        if joins
+            && self.subscriber.bytes + names.iter().map(|name| name.len() + 100).sum::<usize>()
+                > SUBSCRIPTION_BYTES_MAX
+        {
+            return refuse("this connection has too many subscriptions");
+        }
+        let hub = self.subscriber.hub.unwrap_or(AskSpace { client: self.id, ..self.asked(0) });
+        let words = [&[Vec::from(if joins { "join" } else { "leave" }), prefix.into()][..], &names]
+            .concat();
+        let (answered, mail) = send(&self.core, hub, command(&words)).await?;
+        if let Some(listening) = self.subscriber.listening.take() {
+            let earlier = listening.await;
+            self.pass_on(earlier);
+        }
+        self.pass_on(Ok((answered, mail)));
+        let Subscriber { names: own, bytes, .. } = &mut self.subscriber;
+        for changed in names.iter().map(Some).chain(names.is_empty().then_some(None)) {
+            match changed {
+                Some(it) if joins && own[kind].insert(it.clone()) => *bytes += it.len() + 100,
+                Some(it) if !joins && own[kind].remove(it) => *bytes -= it.len() + 100,
+                _ => {}
+            }
+            self.out.start = self.out.bytes.len();
+            self.out.push(3);
+            self.out.bulk(name);
+            self.out.optional(changed);
+            self.out.integer(if kind == 2 { own[2].len() } else { own[0].len() + own[1].len() });
+        }
+        self.subscriber.hub = (*bytes > 0).then_some(hub);
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! `MULTI`, `WATCH` and `EXEC`. The connection collects the commands, and one partition carries them out as one.
+
+use pyralog_wire::resp::{Reply, partition_of};
+
+use super::{Session, command};
+use crate::commands::{Command, Done, SPREAD};
+use crate::limits::COMMAND_BYTES_MAX;
+use crate::words::{Refusal, Words, refuse};
+
+/// Commands between `MULTI` and `EXEC`.
+#[derive(Default)]
+pub(super) struct Transaction {
+    commands: Vec<u8>,
+    partition: Option<u32>,
+    pub(super) has_failed: bool,
+}
+
+impl Session {
+    pub(super) fn queue(&mut self, command: &Command, bytes: &[u8], words: Words<'_>) -> Done {
+        let partition = command.partition(words, self.partitions())?;
+        let transaction = self.transaction.as_mut().expect("there is one");
+        if command.run.is_none() {
+            return refuse("Command not allowed inside a transaction");
+        }
+        if partition
+            .is_some_and(|partition| *transaction.partition.get_or_insert(partition) != partition)
+        {
+            return Err(SPREAD);
+        }
+        if transaction.commands.len() + bytes.len() > COMMAND_BYTES_MAX / 2 {
+            return refuse(format_args!("a transaction may have {} bytes", COMMAND_BYTES_MAX / 2));
+        }
+        transaction.commands.extend_from_slice(bytes);
+        self.round.here(self.out.is_resp3, |out| out.status("QUEUED"));
+        Ok(())
+    }
+
+    pub(super) fn commit(&mut self) -> Done {
+        let transaction = self.transaction.take().ok_or(Refusal::of("ERR EXEC without MULTI"))?;
+        let watched = std::mem::take(&mut self.watched);
+        if transaction.has_failed {
+            return Err(Refusal::of("EXECABORT Transaction discarded because of previous errors."));
+        }
+        let mut partitions = watched
+            .iter()
+            .step_by(2)
+            .map(|key| partition_of(key, self.partitions()))
+            .chain(transaction.partition);
+        let partition = partitions.next().unwrap_or(0);
+        if partitions.any(|other| other != partition) {
+            return Err(SPREAD);
+        }
+        let words = [&[b"commit".to_vec(), transaction.commands][..], &watched].concat();
+        self.round.there(self.asked(partition), &command(&words));
+        Ok(())
+    }
+
+    pub(super) async fn watch(&mut self, keys: Words<'_>) -> Done {
+        for key in keys {
+            if self.watched.iter().map(|word| word.len() + 64).sum::<usize>()
+                > COMMAND_BYTES_MAX / 32
+            {
+                return refuse("too many keys are watched");
+            }
+            if let Reply::Integer(version) =
+                self.ask(partition_of(key, self.partitions()), &[b"version", key]).await?
+            {
+                self.watched.extend([key.to_vec(), version.to_string().into_bytes()]);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,385 @@
+//! The keys of a partition, in memory: what commands read and change.
+//!
+//! A change takes effect at once and goes into the [journal](journal). Each has a version. A reply that rests on a version waits until
+//! the log has that: [`Table::take_seen`] says which.
+//!
+//! A string of 100 bytes with a key of 16 costs a cell of 136 bytes and 10 to 21 in the index. Reading it costs two misses of the
+//! processor's cache, and no allocation.
+
+mod cells;
+mod fields;
+mod index;
+mod journal;
+mod list;
+mod load;
+mod room;
+mod sorted;
+mod store;
+pub(crate) mod stream;
+mod value;
+
+use std::marker::PhantomData;
+
+use pyralog_formats::ids::Timestamp;
+use pyralog_wire::message::{Eviction, SpaceStats};
+
+use cells::{Head, Place};
+pub(crate) use fields::{Fields, ORDERED_MAX};
+pub(crate) use index::HASH_BITS;
+pub use journal::Changes;
+pub(crate) use journal::{Elements, Journal, Keeps};
+pub(crate) use list::List;
+pub use load::Foreign;
+pub(crate) use sorted::Sorted;
+use store::{New, Object, Store};
+pub(crate) use value::{Hashes, Lists, Sets, SortedSets, Streams, Type};
+
+/// Versions begin at the time of loading: so many for each millisecond since 2026. They stay below 2^53 for 69 years.
+const VERSIONS_PER_MS: u64 = 4096;
+const YEAR_2026_MS: u64 = 1_767_225_600_000;
+
+/// The key has a value of another type.
+#[derive(Debug)]
+pub(crate) struct WrongType;
+
+/// When a key that is written expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    /// After the time of the space, if it has one.
+    Usual,
+    /// When it would have anyway.
+    Kept,
+    /// At this millisecond since 1970.
+    At(u64),
+}
+
+/// What has happened to a key without a command saying so.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    New,
+    Expired,
+    Evicted,
+    /// Its last element went.
+    Emptied,
+}
+
+/// Names a collection until its key is changed.
+pub(crate) struct Handle<T>(usize, PhantomData<T>);
+
+/// What is known of a key beside its value.
+pub(crate) struct About {
+    pub(crate) kind: &'static str,
+    pub(crate) version: u64,
+    pub(crate) expiry: Option<u64>,
+    pub(crate) bytes: usize,
+}
+
+pub(crate) struct Table {
+    store: Store,
+    pub(crate) journal: Journal,
+    room: room::Room,
+    loading: Option<load::Loading>,
+    pub(crate) budget: usize,
+    pub(crate) evict: Eviction,
+    pub(crate) ttl_ms: u64,
+    /// Whether nothing may be written, not even that a key has expired.
+    pub(crate) is_frozen: bool,
+    /// What has happened, if a client wants to know.
+    pub(crate) fates: Option<Vec<(Fate, Box<[u8]>)>>,
+    pub(crate) stats: SpaceStats,
+    pub(crate) random: fastrand::Rng,
+    /// Milliseconds since 1970.
+    now: u64,
+    /// The newest version that was looked at.
+    seen: u64,
+    /// The version at which a key last went: what is not there rests on that.
+    last_removal: u64,
+}
+
+impl Table {
+    /// An empty one. One that keeps everything is [loaded](load) first.
+    pub(crate) fn new(keeps: Keeps, now: Timestamp, seed: u64) -> Self {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let first = milliseconds(now).saturating_sub(YEAR_2026_MS) * VERSIONS_PER_MS + 1;
+        let mut table = Self {
+            store: Store::new(random.u64(..)),
+            journal: Journal::new(keeps, first),
+            room: room::Room::default(),
+            loading: (keeps == Keeps::Everything).then(|| load::Loading::new(first)),
+            budget: usize::MAX,
+            evict: Eviction::Refuse,
+            ttl_ms: 0,
+            is_frozen: false,
+            fates: None,
+            stats: SpaceStats::default(),
+            random,
+            now: 0,
+            seen: 0,
+            last_removal: first,
+        };
+        table.set_time(now);
+        table
+    }
+
+    pub(crate) fn set_time(&mut self, now: Timestamp) {
+        (self.now, self.journal.now) = (milliseconds(now), now);
+    }
+
+    /// Milliseconds since 1970. They stand still during a command.
+    pub(crate) fn now(&self) -> u64 {
+        self.now
+    }
+
+    /// The newest version that was read or made since the last call; 0 if no key was looked at.
+    pub(crate) fn take_seen(&mut self) -> u64 {
+        std::mem::take(&mut self.seen)
+    }
+
+    /// How many keys there are, with those that have just expired.
+    pub(crate) fn len(&mut self) -> usize {
+        self.seen = self.journal.version;
+        self.store.cells.len()
+    }
+
+    pub(crate) fn stats(&self) -> SpaceStats {
+        let mut stats = self.stats;
+        (stats.keys, stats.expiring_keys) =
+            (self.store.cells.len() as u64, self.store.expiring as u64);
+        (stats.memory_bytes, stats.loading_partitions) =
+            (self.bytes() as u64, self.is_loading().into());
+        stats
+    }
+
+    /// These keys are about to be used.
+    pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.store.warm(keys);
+    }
+
+    fn is_expired(&self, head: Head) -> bool {
+        head.expiry > 0 && head.expiry < self.now
+    }
+
+    fn note(&mut self, fate: Fate, key: &[u8]) {
+        if let Some(fates) = &mut self.fates {
+            fates.push((fate, key.into()));
+        }
+    }
+
+    /// The cell of a key, which counts as used. One whose time is up goes.
+    fn find(&mut self, key: &[u8]) -> Option<(Place, Head)> {
+        if let Some(place) = self.store.find(key) {
+            let head = self.store.cells.head(place);
+            if !self.is_expired(head) {
+                let head = self.used(head);
+                self.store.cells.set_head(place, head);
+                self.seen = self.seen.max(head.version);
+                return Some((place, head));
+            }
+            if !self.is_frozen {
+                self.let_go(place, Fate::Expired);
+            }
+        }
+        self.seen = self.seen.max(self.last_removal);
+        None
+    }
+
+    /// As `find`, for a reader.
+    fn look_up(&mut self, key: &[u8]) -> Option<Place> {
+        let found = self.find(key);
+        *if found.is_some() { &mut self.stats.hits } else { &mut self.stats.misses } += 1;
+        found.map(|(place, _)| place)
+    }
+
+    pub(crate) fn about(&mut self, key: &[u8]) -> Option<About> {
+        let (place, head) = self.find(key)?;
+        let object = match self.store.cells.content(place) {
+            cells::Content::Object(number) => Some(self.store.object(number)),
+            cells::Content::Text { .. } => None,
+        };
+        Some(About {
+            kind: object.map_or("string", |object| object.value.name()),
+            version: head.version,
+            expiry: Some(head.expiry).filter(|expiry| *expiry > 0),
+            bytes: self.store.cells.size(place) + 16 + object.map_or(0, Object::bytes),
+        })
+    }
+
+    pub(crate) fn has(&mut self, key: &[u8]) -> bool {
+        self.find(key).is_some()
+    }
+
+    pub(crate) fn text(&mut self, key: &[u8]) -> Result<Option<&[u8]>, WrongType> {
+        let place = self.look_up(key);
+        place.map(|place| self.store.value(place).map_err(|_| WrongType)).transpose()
+    }
+
+    /// Gives a key a string, whatever it had.
+    pub(crate) fn set(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {
+        let old = self.find(key);
+        let expiry = match (expiry, old) {
+            (Expiry::At(time), _) => time,
+            (Expiry::Kept, Some((_, head))) => head.expiry,
+            _ => self.usual_expiry(),
+        };
+        self.put(old, key, New::Text(value), expiry);
+    }
+
+    fn usual_expiry(&self) -> u64 {
+        if self.ttl_ms == 0 { 0 } else { self.now + self.ttl_ms }
+    }
+
+    fn put(&mut self, old: Option<(Place, Head)>, key: &[u8], new: New<'_>, expiry: u64) {
+        self.seen = match &new {
+            New::Text(text) => self.journal.key(key, Some((text, None)), expiry),
+            New::Collection(id, value) => {
+                write_collection(&mut self.journal, key, (*id, value), expiry)
+            }
+        };
+        let head = old.map_or_else(|| self.used(Head::default()), |(_, head)| head);
+        let head = Head { version: self.seen, expiry, ..head };
+        let replaced = self.store.put(old.map(|(place, _)| place), key, new, head);
+        self.discard(replaced);
+        if old.is_none() {
+            self.note(Fate::New, key);
+        }
+    }
+
+    /// Has a key expire at a millisecond, or with 0 never. `false` if there is no such key.
+    pub(crate) fn expire(&mut self, key: &[u8], expiry: u64) -> bool {
+        let Some((place, head)) = self.find(key) else { return false };
+        self.seen = match self.store.value(place) {
+            Ok(text) => self.journal.key(key, Some((text, None)), expiry),
+            Err(number) => {
+                let Object { id, value, .. } = self.store.object(number);
+                write_collection(&mut self.journal, key, (*id, value), expiry)
+            }
+        };
+        self.store.set_head(place, Head { version: self.seen, expiry, ..head });
+        true
+    }
+
+    /// Returns whether there was such a key.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
+        let Some((place, _)) = self.find(key) else { return false };
+        let object = self.take(place);
+        self.discard(object);
+        true
+    }
+
+    fn take(&mut self, place: Place) -> Option<Box<Object>> {
+        self.seen = self.journal.key(self.store.key(place), None, 0);
+        self.last_removal = self.seen;
+        self.store.remove(place)
+    }
+
+    /// Gives the value and the expiry of a key to another one. `false` if there is no such key.
+    pub(crate) fn copy(&mut self, from: &[u8], to: &[u8], is_moved: bool) -> bool {
+        let Some((place, Head { expiry, .. })) = self.find(from) else { return false };
+        let text = self.store.value(place).map(<[u8]>::to_vec);
+        let moved = is_moved.then(|| self.take(place)).flatten();
+        let new = match (&text, moved) {
+            (Ok(text), _) => New::Text(text),
+            (Err(_), Some(object)) => New::Collection(object.id, object.value),
+            (Err(number), None) => {
+                let (id, value) = (self.random.u64(..), self.store.object(*number).value.clone());
+                let (mut spare, mut log) = (value.clone(), self.journal.elements(to, id));
+                while spare.shed(&mut |name, value| log.set(name, Some(value))) {}
+                New::Collection(id, value)
+            }
+        };
+        let old = self.find(to);
+        self.put(old, to, new, expiry);
+        true
+    }
+
+    pub(crate) fn handle<T: Type>(&mut self, key: &[u8]) -> Result<Option<Handle<T>>, WrongType> {
+        let Some(place) = self.look_up(key) else { return Ok(None) };
+        let number = self.store.value(place).err().ok_or(WrongType)?;
+        T::of(&self.store.object(number).value).ok_or(WrongType)?;
+        Ok(Some(Handle(number, PhantomData)))
+    }
+
+    pub(crate) fn at<T: Type>(&self, handle: &Handle<T>) -> &T::Of {
+        T::of(&self.store.object(handle.0).value).expect("the handle is of this type")
+    }
+
+    pub(crate) fn view<T: Type>(&mut self, key: &[u8]) -> Result<Option<&T::Of>, WrongType> {
+        let handle = self.handle::<T>(key)?;
+        Ok(handle.map(|handle| self.at(&handle)))
+    }
+
+    /// Has `change` work on the collection of a key; without the key, on an empty one that stays if it is changed.
+    pub(crate) fn change<T: Type, R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut T::Of, &mut Elements<'_>) -> R,
+    ) -> Result<R, WrongType> {
+        let Some((place, head)) = self.find(key) else {
+            let (mut collection, id) = (T::Of::default(), self.random.u64(..));
+            let mut log = self.journal.elements(key, id);
+            let result = change(&mut collection, &mut log);
+            let value = T::wrap(collection);
+            if log.has_changed && !value.is_gone() {
+                self.put(None, key, New::Collection(id, value), self.usual_expiry());
+            }
+            return Ok(result);
+        };
+        let number = self.store.value(place).err().ok_or(WrongType)?;
+        let (result, has_changed) =
+            self.store.change_object(number, |Object { id, value, .. }| {
+                let mut log = self.journal.elements(key, *id);
+                let result = change(T::of_mut(value).ok_or(WrongType)?, &mut log);
+                Ok((result, log.has_changed))
+            })?;
+        if self.store.object(number).value.is_gone() {
+            self.take(place);
+            self.note(Fate::Emptied, key);
+        } else if has_changed {
+            self.journal.version += 1;
+            self.seen = self.journal.version;
+            self.store.cells.set_head(place, Head { version: self.seen, ..head });
+        }
+        Ok(result)
+    }
+
+    /// About `count` keys with their types from `cursor` on, and where to go on. A key that is there all the time comes once.
+    pub(crate) fn scan(
+        &mut self,
+        cursor: u64,
+        count: usize,
+    ) -> (Vec<(&[u8], &'static str)>, Option<u64>) {
+        self.seen = self.journal.version;
+        let (mut places, next) = self.store.index.scan(cursor, count);
+        places.retain(|place| !self.is_expired(self.store.cells.head(*place)));
+        let kind = |place| {
+            self.store
+                .value(place)
+                .map_or_else(|it| self.store.object(it).value.name(), |_| "string")
+        };
+        (places.into_iter().map(|place| (self.store.key(place), kind(place))).collect(), next)
+    }
+
+    /// Some key, unless all that were tried have expired.
+    pub(crate) fn any_key(&mut self) -> Option<&[u8]> {
+        let len = Some(self.len()).filter(|len| *len > 0)?;
+        let tried: Vec<_> =
+            (0..32).map(|_| self.store.cells.nth(self.random.usize(..len))).collect();
+        let place =
+            tried.into_iter().find(|place| !self.is_expired(self.store.cells.head(*place)))?;
+        Some(self.store.key(place))
+    }
+}
+
+fn write_collection(
+    journal: &mut Journal,
+    key: &[u8],
+    (id, value): (u64, &value::Value),
+    expiry: u64,
+) -> u64 {
+    let id = if journal.keeps == Keeps::Everything { format!("{id:016x}") } else { String::new() };
+    journal.key(key, Some((id.as_bytes(), Some(value.name()))), expiry)
+}
+
+fn milliseconds(time: Timestamp) -> u64 {
+    time.get().max(0).unsigned_abs() / 1000
+}

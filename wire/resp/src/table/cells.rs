@@ -1,0 +1,252 @@
+//! Where keys lie: in cells of some sizes, without a gap between them.
+//!
+//! The last cell of a size moves into the place of one that goes. So memory does not fragment, and a random number names a key.
+//!
+//! ```text
+//! 0 version u56 | 7 expiry in ms, u48, or 0 | 13 last use u24 | 16 uses u8 | 17 lengths of key and value, u12 each | 20 key | value
+//! ```
+
+use std::ops::Range;
+
+use crate::limits::KEYS_MAX;
+
+const PAGE_BYTES: usize = 8 << 10;
+const HEAD_BYTES: usize = 20;
+/// Most bytes of key and value in a cell.
+pub(super) const CONTENT_BYTES_MAX: usize = 1024 - HEAD_BYTES;
+/// In the place of a key's length: the value is the number of an object, which has the key.
+const IS_OBJECT: usize = 0xFFF;
+/// The latest expiry, in the year 10889.
+const EXPIRY_MAX: u64 = (1 << 48) - 1;
+/// What the allocator and the list of pages add to a page.
+const PAGE_COST: usize = PAGE_BYTES + 48;
+const NUMBER_BITS: u32 = KEYS_MAX.count_ones();
+
+/// Names a cell until one of its size goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Place(u32);
+
+/// What a cell says about its key.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Head {
+    pub(super) version: u64,
+    pub(super) expiry: u64,
+    pub(super) last_use: u32,
+    pub(super) uses: u8,
+}
+
+/// What a cell has.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Content<'c> {
+    Text { key: &'c [u8], value: &'c [u8] },
+    Object(usize),
+}
+
+/// The cells of one size.
+#[derive(Debug)]
+struct Class {
+    size: usize,
+    per_page: usize,
+    /// 2^40 divided by that, rounded up: a division would take longer than the rest of a lookup.
+    inverse: usize,
+    len: usize,
+    pages: Vec<Box<[u8]>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Cells {
+    classes: Vec<Class>,
+    len: usize,
+    bytes: usize,
+}
+
+impl Place {
+    fn new(class: usize, number: usize) -> Self {
+        Self(u32::try_from(class << NUMBER_BITS | number).expect("there are fewer than 64 sizes"))
+    }
+
+    fn parts(self) -> (usize, usize) {
+        (self.0 as usize >> NUMBER_BITS, self.0 as usize & KEYS_MAX)
+    }
+}
+
+impl Content<'_> {
+    /// Sizes go in steps of 8 bytes up to 256, and of 32 from there.
+    fn class(self) -> usize {
+        match HEAD_BYTES + self.len() {
+            len @ ..=256 => len.div_ceil(8) - 3,
+            len => len.div_ceil(32) + 21,
+        }
+    }
+
+    fn len(self) -> usize {
+        match self {
+            Self::Text { key, value } => key.len() + value.len(),
+            Self::Object(_) => 4,
+        }
+    }
+}
+
+impl Class {
+    /// The page of a cell, and its bytes there.
+    fn locate(&self, number: usize) -> (usize, Range<usize>) {
+        let page = (number * self.inverse) >> 40;
+        let start = (number - page * self.per_page) * self.size;
+        (page, start..start + self.size)
+    }
+
+    /// What a cell costs. The page that is not full counts as a whole beside.
+    fn cost(&self) -> usize {
+        PAGE_COST.div_ceil(self.per_page) + if self.len == 1 { PAGE_COST } else { 0 }
+    }
+}
+
+impl Default for Cells {
+    fn default() -> Self {
+        let sizes = (24..=256).step_by(8).chain((288..=1024).step_by(32));
+        let class = |size| {
+            let per_page = PAGE_BYTES / size;
+            let inverse = (1_usize << 40).div_ceil(per_page);
+            Class { size, per_page, inverse, len: 0, pages: Vec::new() }
+        };
+        Self { classes: sizes.map(class).collect(), len: 0, bytes: 0 }
+    }
+}
+
+impl Cells {
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// At least the memory that they take.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The cell with this number among all, which is below their count.
+    pub(super) fn nth(&self, mut number: usize) -> Place {
+        for (index, class) in self.classes.iter().enumerate() {
+            if number < class.len {
+                return Place::new(index, number);
+            }
+            number -= class.len;
+        }
+        unreachable!("there are more cells than that")
+    }
+
+    pub(super) fn size(&self, place: Place) -> usize {
+        self.classes[place.parts().0].size
+    }
+
+    fn cell(&self, place: Place) -> &[u8] {
+        let (class, number) = place.parts();
+        let (page, bytes) = self.classes[class].locate(number);
+        &self.classes[class].pages[page][bytes]
+    }
+
+    fn cell_mut(&mut self, place: Place) -> &mut [u8] {
+        let (class, number) = place.parts();
+        let (page, bytes) = self.classes[class].locate(number);
+        &mut self.classes[class].pages[page][bytes]
+    }
+
+    /// Has the processor fetch the beginning of a cell.
+    pub(super) fn warm(&self, place: Place) {
+        let cell = self.cell(place);
+        std::hint::black_box([0, 64, 128].map(|at| cell[at.min(cell.len() - 1)]));
+    }
+
+    pub(super) fn head(&self, place: Place) -> Head {
+        let cell = self.cell(place);
+        let word = |at: usize| u64::from_le_bytes(*cell[at..].first_chunk().expect("in the head"));
+        Head {
+            version: word(0) & u64::MAX >> 8,
+            expiry: word(7) & EXPIRY_MAX,
+            last_use: u32::from_le_bytes([cell[13], cell[14], cell[15], 0]),
+            uses: cell[16],
+        }
+    }
+
+    pub(super) fn set_head(&mut self, place: Place, head: Head) {
+        let cell = self.cell_mut(place);
+        cell[..7].copy_from_slice(&head.version.to_le_bytes()[..7]);
+        cell[7..13].copy_from_slice(&head.expiry.min(EXPIRY_MAX).to_le_bytes()[..6]);
+        cell[13..16].copy_from_slice(&head.last_use.to_le_bytes()[..3]);
+        cell[16] = head.uses;
+    }
+
+    pub(super) fn content(&self, place: Place) -> Content<'_> {
+        let cell = self.cell(place);
+        let lengths = u32::from_le_bytes([cell[17], cell[18], cell[19], 0]) as usize;
+        let (key_len, value_len, rest) = (lengths >> 12, lengths & 0xFFF, &cell[HEAD_BYTES..]);
+        if key_len == IS_OBJECT {
+            return Content::Object(
+                u32::from_le_bytes([rest[0], rest[1], rest[2], rest[3]]) as usize
+            );
+        }
+        Content::Text { key: &rest[..key_len], value: &rest[key_len..][..value_len] }
+    }
+
+    /// Gives a cell other content. `false` if that needs a cell of another size.
+    pub(super) fn overwrite(&mut self, place: Place, content: Content<'_>) -> bool {
+        if content.class() != place.parts().0 {
+            return false;
+        }
+        let (head, rest) = self.cell_mut(place).split_at_mut(HEAD_BYTES);
+        let lengths = match content {
+            Content::Text { key, value } => {
+                rest[..key.len()].copy_from_slice(key);
+                rest[key.len()..][..value.len()].copy_from_slice(value);
+                key.len() << 12 | value.len()
+            }
+            Content::Object(number) => {
+                rest[..4].copy_from_slice(&number.to_le_bytes()[..4]);
+                IS_OBJECT << 12
+            }
+        };
+        head[17..].copy_from_slice(&lengths.to_le_bytes()[..3]);
+        true
+    }
+
+    /// A new cell, whose head has yet to be set.
+    pub(super) fn add(&mut self, content: Content<'_>) -> Place {
+        let class = &mut self.classes[content.class()];
+        if class.len == class.pages.len() * class.per_page {
+            class.pages.push(vec![0; PAGE_BYTES].into());
+        }
+        let place = Place::new(content.class(), class.len);
+        class.len += 1;
+        self.len += 1;
+        self.bytes += class.cost();
+        self.overwrite(place, content);
+        place
+    }
+
+    /// Removes a cell. If another one has moved into its place, returns where that was.
+    pub(super) fn remove(&mut self, place: Place) -> Option<Place> {
+        let index = place.parts().0;
+        let last = Place::new(index, self.classes[index].len - 1);
+        if last != place {
+            let (mut copy, size) = ([0; HEAD_BYTES + CONTENT_BYTES_MAX], self.size(place));
+            copy[..size].copy_from_slice(self.cell(last));
+            self.cell_mut(place).copy_from_slice(&copy[..size]);
+        }
+        let class = &mut self.classes[index];
+        self.bytes -= class.cost();
+        self.len -= 1;
+        class.len -= 1;
+        class.pages.truncate(class.len.div_ceil(class.per_page));
+        (last != place).then_some(last)
+    }
+
+    /// Frees up to so many pages of cells that are of no use any more. `false` if there were none.
+    pub(super) fn shed(&mut self, most: usize) -> bool {
+        let Some(class) = self.classes.iter_mut().find(|class| !class.pages.is_empty()) else {
+            return false;
+        };
+        let freed = class.pages.len().min(most);
+        class.pages.truncate(class.pages.len() - freed);
+        self.bytes = self.bytes.saturating_sub(freed * PAGE_COST);
+        true
+    }
+}

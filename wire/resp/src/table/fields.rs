@@ -1,0 +1,98 @@
+//! A hash; with empty values, a set.
+
+use indexmap::IndexMap;
+
+use super::journal::Elements;
+use super::value::{Collection, Each, Stored, allocated};
+
+/// Up to so many fields stay in the order in which they came, which programs have come to rely on.
+pub(crate) const ORDERED_MAX: usize = 128;
+
+/// A field never moves to a higher number, so a scan from the last to the first misses none.
+#[derive(Clone, Default)]
+pub(crate) struct Fields {
+    map: IndexMap<Box<[u8]>, Box<[u8]>>,
+    /// Of fields and values.
+    bytes: usize,
+}
+
+impl Fields {
+    pub(crate) fn len(&self) -> usize {
+        self.map.len()
+    }
+
+    pub(crate) fn get(&self, field: &[u8]) -> Option<&[u8]> {
+        self.map.get(field).map(|value| &**value)
+    }
+
+    pub(crate) fn has(&self, field: &[u8]) -> bool {
+        self.map.contains_key(field)
+    }
+
+    /// The field with this number, and its value.
+    pub(crate) fn nth(&self, number: usize) -> (&[u8], &[u8]) {
+        let (field, value) = self.map.get_index(number).expect("there are so many");
+        (field, value)
+    }
+
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
+        self.map.iter().map(|(field, value)| (&**field, &**value))
+    }
+
+    /// Returns whether the field is new.
+    pub(crate) fn set(&mut self, log: &mut Elements<'_>, field: &[u8], value: &[u8]) -> bool {
+        log.set(&[field], Some(value));
+        self.insert(field, value)
+    }
+
+    pub(super) fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
+        self.bytes += allocated(value.len());
+        if let Some(old) = self.map.get_mut(field) {
+            self.bytes -= allocated(old.len());
+            *old = value.into();
+            return false;
+        }
+        self.bytes += allocated(field.len());
+        self.map.insert(field.into(), value.into());
+        true
+    }
+
+    /// Returns whether the field was there.
+    pub(crate) fn remove(&mut self, log: &mut Elements<'_>, field: &[u8]) -> bool {
+        let map = &mut self.map;
+        let removed =
+            if map.len() <= ORDERED_MAX { map.shift_remove(field) } else { map.swap_remove(field) };
+        let Some(value) = removed else { return false };
+        if map.len() * 8 + 16 < map.capacity() {
+            map.shrink_to(map.len() * 2);
+        }
+        self.bytes -= allocated(field.len()) + allocated(value.len());
+        log.set(&[field], None);
+        true
+    }
+}
+
+impl Collection for Fields {
+    fn bytes(&self) -> usize {
+        self.bytes + self.map.capacity() * 52
+    }
+
+    fn is_gone(&self) -> bool {
+        self.map.is_empty()
+    }
+
+    fn shed(&mut self, each: Each<'_>) -> bool {
+        let Some((field, value)) = self.map.pop() else { return false };
+        self.bytes -= allocated(field.len()) + allocated(value.len());
+        each(&[&field], &value);
+        true
+    }
+
+    fn restore(elements: Stored) -> Option<Self> {
+        let mut fields = Self::default();
+        for (field, value) in elements {
+            fields.insert(&field, &value);
+        }
+        Some(fields)
+    }
+}

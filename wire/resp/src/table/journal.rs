@@ -1,0 +1,188 @@
+//! The changes of a table as records of its log, of which the newest with each key counts.
+//!
+//! | what | key of the record | value | headers |
+//! |---|---|---|---|
+//! | a string | the key | the string | `expires` |
+//! | a collection | the key | its id, 16 hex digits | `type`, `expires` |
+//! | an element of one | `FF 'e'`, the id, the element's name | the element | `stream`, `id` for an entry |
+//! | all keys are gone | `FF 'f'` | empty | |
+//!
+//! A key that begins with `FF`, as no text does, has `FF 'k'` in front. Elements belong to an id, so renaming or deleting a collection is
+//! one record; the tombstones of its elements follow at leisure.
+
+use std::collections::VecDeque;
+
+use pyralog_formats::batch::{BuilderConfig, PushError, Record, RowsBuilder};
+use pyralog_formats::ids::Timestamp;
+use pyralog_formats::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX};
+use pyralog_wire::resp::{ELEMENT, FLUSH_KEY, record_key};
+
+pub(super) const EXPIRES: &str = "expires";
+pub(super) const TYPE: &str = "type";
+
+/// Room for a small batch, so that it need not grow.
+const SMALL_BATCH_BYTES: usize = 4 << 10;
+
+/// What is written down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keeps {
+    Nothing,
+    /// Which keys have changed, for those who watch a space in memory.
+    Keys,
+    Everything,
+}
+
+/// Records that are to be appended.
+#[derive(Debug)]
+pub struct Changes {
+    /// One batch.
+    pub batch: Vec<u8>,
+    /// With it, the log has all changes up to this version.
+    pub version: u64,
+    /// Whether it says that all keys are gone, so that no record before that is needed.
+    pub has_flush: bool,
+}
+
+pub(crate) struct Journal {
+    pub(crate) keeps: Keeps,
+    /// That of the last change.
+    pub(crate) version: u64,
+    /// That at the end of the last command.
+    settled: u64,
+    pub(super) now: Timestamp,
+    builder: RowsBuilder,
+    has_flush: bool,
+    full: VecDeque<Changes>,
+}
+
+/// Where a collection says what it has changed.
+pub(crate) struct Elements<'j> {
+    journal: &'j mut Journal,
+    key: &'j [u8],
+    id: u64,
+    pub(super) has_changed: bool,
+}
+
+impl Journal {
+    pub(super) fn new(keeps: Keeps, version: u64) -> Self {
+        let config = BuilderConfig { batch_bytes_max: BATCH_BYTES_MAX, ..BuilderConfig::default() };
+        let (builder, full) = (RowsBuilder::new(config), VecDeque::new());
+        Self {
+            keeps,
+            version,
+            settled: version,
+            now: Timestamp::default(),
+            builder,
+            has_flush: false,
+            full,
+        }
+    }
+
+    /// A key has a value now, of a collection with its type, or none. Returns the version of that.
+    pub(super) fn key(
+        &mut self,
+        key: &[u8],
+        value: Option<(&[u8], Option<&str>)>,
+        expiry: u64,
+    ) -> u64 {
+        self.version += 1;
+        if self.keeps != Keeps::Nothing {
+            let expiry = (expiry > 0).then(|| expiry.to_string());
+            let headers = [(TYPE, value.and_then(|it| it.1)), (EXPIRES, expiry.as_deref())];
+            let headers = headers.into_iter().filter(|(_, value)| value.is_some());
+            let headers: Vec<_> = headers.map(|(name, it)| (name, it.map(str::as_bytes))).collect();
+            let value = value.map(|(value, _)| if self.keeps == Keeps::Keys { &[] } else { value });
+            self.push(&record_key(key), value, &headers);
+        }
+        self.version
+    }
+
+    /// All keys are gone. Returns the version of that.
+    pub(super) fn flush(&mut self) -> u64 {
+        self.version += 1;
+        if self.keeps != Keeps::Nothing {
+            self.push(FLUSH_KEY, Some(&[]), &[]);
+            self.has_flush = self.keeps == Keeps::Everything;
+        }
+        self.version
+    }
+
+    pub(super) fn elements<'j>(&'j mut self, key: &'j [u8], id: u64) -> Elements<'j> {
+        Elements { journal: self, key, id, has_changed: false }
+    }
+
+    fn push(&mut self, key: &[u8], value: Option<&[u8]>, headers: &[(&str, Option<&[u8]>)]) {
+        let record = Record { key: Some(key), value, create_time: self.now, headers };
+        if self.builder.is_empty() {
+            self.builder.reserve(SMALL_BATCH_BYTES);
+        }
+        let mut pushed = self.builder.push(&record);
+        if pushed == Err(PushError::Full) {
+            self.cut();
+            pushed = self.builder.push(&record);
+        }
+        pushed.expect("commands refuse what no record takes");
+    }
+
+    fn cut(&mut self) {
+        if let Ok(batch) = self.builder.finish(None) {
+            let has_flush = std::mem::take(&mut self.has_flush);
+            self.full.push_back(Changes { batch, version: self.settled, has_flush });
+        }
+    }
+
+    /// A command has ended. Batches end here if they can, because a crash takes all of one or nothing.
+    pub(crate) fn settle(&mut self) {
+        self.settled = self.version;
+        let share = if self.keeps == Keeps::Keys { 8 } else { 1 }; // a log in memory is small
+        if self.builder.bytes() >= BATCH_BYTES_DEFAULT / share {
+            self.cut();
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.full.is_empty() && self.builder.is_empty()
+    }
+
+    /// Whether more waits than the next append takes.
+    pub(crate) fn is_behind(&self) -> bool {
+        !self.full.is_empty()
+    }
+
+    /// The oldest records, between two commands.
+    pub(crate) fn take(&mut self) -> Option<Changes> {
+        if self.full.is_empty() {
+            self.settled = self.version;
+            self.cut();
+        }
+        self.full.pop_front()
+    }
+}
+
+impl Elements<'_> {
+    /// The element whose name has these parts has a value now, or is gone.
+    pub(crate) fn set(&mut self, name: &[&[u8]], value: Option<&[u8]>) {
+        self.write(name, value, &[]);
+    }
+
+    /// A stream has a new entry. `readable` gives its id as text, and its value.
+    pub(super) fn entry(&mut self, name: &[&[u8]], readable: impl FnOnce() -> (String, Vec<u8>)) {
+        self.has_changed = true;
+        if self.journal.keeps == Keeps::Everything {
+            let (id, value) = readable();
+            let headers = [("stream", Some(self.key)), ("id", Some(id.as_bytes()))];
+            self.write(name, Some(&value), &headers);
+        }
+    }
+
+    fn write(&mut self, name: &[&[u8]], value: Option<&[u8]>, headers: &[(&str, Option<&[u8]>)]) {
+        self.has_changed = true;
+        if self.journal.keeps == Keeps::Everything {
+            let mut key = Vec::with_capacity(64);
+            for part in [ELEMENT, &self.id.to_be_bytes()].iter().chain(name) {
+                key.extend_from_slice(part);
+            }
+            self.journal.push(&key, value, headers);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! How a table comes back from the records of its log, and serves strings meanwhile.
+//!
+//! Records are replayed from the oldest on. A command need not wait for that: the newest record of each of its keys is looked up and
+//! *settles* the key, whose other records are then passed over. Collections are whole only at the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use pyralog_formats::batch::RecordView;
+use pyralog_formats::ids::Offset;
+use pyralog_wire::resp::{ELEMENT, integer, key_of_record};
+
+use super::Table;
+use super::cells::Head;
+use super::fields::Fields;
+use super::journal::{EXPIRES, TYPE};
+use super::store::{New, Object};
+use super::value::{Collection as _, Stored, Value};
+
+/// The log has what no table of this release writes.
+#[derive(Debug)]
+pub struct Foreign(Option<Offset>);
+
+impl fmt::Display for Foreign {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(offset) => write!(f, "the record at offset {offset} is none of a space")?,
+            None => f.write_str("a collection has elements of another type")?,
+        }
+        f.write_str(": run the release that wrote it")
+    }
+}
+
+impl std::error::Error for Foreign {}
+
+pub(super) struct Loading {
+    /// That of every key that is loaded.
+    version: u64,
+    settled: BTreeSet<Box<[u8]>>,
+    /// By the id of their collection.
+    elements: BTreeMap<u64, Stored>,
+    /// Objects that have got their elements.
+    filled: usize,
+}
+
+impl Loading {
+    pub(super) fn new(version: u64) -> Self {
+        Self { version, settled: BTreeSet::new(), elements: BTreeMap::new(), filled: 0 }
+    }
+}
+
+impl Table {
+    pub(crate) fn is_loading(&self) -> bool {
+        self.loading.is_some()
+    }
+
+    /// Whether commands may use a key.
+    pub(crate) fn is_settled(&self, key: &[u8]) -> bool {
+        self.loading.as_ref().is_none_or(|loading| loading.settled.contains(key))
+    }
+
+    /// Takes the newest record of a key, or that it has none. That of a collection settles nothing.
+    pub(crate) fn settle(
+        &mut self,
+        key: &[u8],
+        newest: Option<&RecordView<'_>>,
+    ) -> Result<(), Foreign> {
+        if self.is_settled(key) || newest.is_some_and(|record| record.headers.first(TYPE).is_some())
+        {
+            return Ok(());
+        }
+        match newest {
+            Some(record) => self.replay(record)?,
+            // Compaction has removed its tombstone after an older record was replayed.
+            None => drop(self.store.find(key).map(|place| self.store.remove(place))),
+        }
+        if let Some(loading) = &mut self.loading {
+            loading.settled.insert(key.into());
+        }
+        Ok(())
+    }
+
+    /// Takes the next record.
+    pub(crate) fn replay(&mut self, record: &RecordView<'_>) -> Result<(), Foreign> {
+        self.try_replay(record).ok_or(Foreign(Some(record.offset)))
+    }
+
+    fn try_replay(&mut self, record: &RecordView<'_>) -> Option<()> {
+        let loading = self.loading.as_mut()?;
+        if let Some(element) = record.key?.strip_prefix(ELEMENT) {
+            let (id, name) = element.split_first_chunk()?;
+            let id = u64::from_be_bytes(*id);
+            let elements = loading.elements.entry(id).or_default();
+            match record.value {
+                Some(value) => elements.insert(name.to_vec(), value.to_vec()),
+                None => elements.remove(name),
+            };
+            if elements.is_empty() {
+                loading.elements.remove(&id);
+            }
+            return Some(());
+        }
+        let key = key_of_record(record.key?)?;
+        if loading.settled.contains(key) {
+            return Some(());
+        }
+        let old = self.store.find(key);
+        let Some(value) = record.value else {
+            old.map(|place| self.store.remove(place));
+            return Some(());
+        };
+        let new = match record.headers.first(TYPE) {
+            None => New::Text(value),
+            Some(kind) => {
+                let id = u64::from_str_radix(str::from_utf8(value).ok()?, 16).ok()?;
+                New::Collection(id, Value::restore(kind?, Stored::new())?)
+            }
+        };
+        let expiry = match record.headers.first(EXPIRES) {
+            Some(time) => u64::try_from(integer(time?)?).ok()?,
+            None => 0,
+        };
+        let head = Head { version: loading.version, expiry, ..Head::default() };
+        let head = self.used(head);
+        self.store.put(old, key, new, head);
+        Some(())
+    }
+
+    /// After the last record: gives a collection its elements. Returns whether more is left to do.
+    pub(crate) fn finish_loading(&mut self) -> Result<bool, Foreign> {
+        let Some(loading) = &mut self.loading else { return Ok(false) };
+        let number = loading.filled;
+        let Some(object) = self.store.nth_object(number) else {
+            // What is left belongs to collections that were deleted, or never got their key.
+            let Some((id, elements)) = loading.elements.pop_last() else {
+                self.loading = None;
+                return Ok(false);
+            };
+            let value = Value::Hashes(Fields::restore(elements).ok_or(Foreign(None))?);
+            self.discard(Some(Box::new(Object { key: Box::default(), id, value })));
+            return Ok(true);
+        };
+        loading.filled += 1;
+        let Ok(Object { key, id, value }) = object else { return Ok(true) };
+        if let Some(elements) = loading.elements.remove(id) {
+            let whole = Value::restore(value.name().as_bytes(), elements).ok_or(Foreign(None))?;
+            self.store.change_object(number, |object| object.value = whole);
+        } else if value.is_gone() {
+            // A crash came between the batches of a command that removed all its elements.
+            self.remove(&key.clone());
+        }
+        Ok(true)
+    }
+}

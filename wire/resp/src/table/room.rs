@@ -1,0 +1,169 @@
+//! How a table gets its memory back: from keys that expire, keys that are evicted, and what is freed a little at a time.
+
+use pyralog_wire::message::Eviction;
+
+use super::cells::{Head, Place};
+use super::store::{Object, Store};
+use super::{Fate, Table};
+use crate::limits::{KEYS_MAX, STEP_KEYS_MAX};
+
+/// Keys of which the worst is evicted.
+const SAMPLES: usize = 10;
+/// Uses of keys in a tick of the clock by which they age. Its 24 bits go round in a billion uses.
+const USES_PER_TICK: u32 = 64;
+const TICK_MASK: u32 = (1 << 24) - 1;
+/// The count of a key's uses is halved when the table was used so often for each of its keys.
+const HALF_LIFE_USES: usize = 8;
+
+#[derive(Default)]
+pub(super) struct Room {
+    uses: u32,
+    /// The number of the cell that is looked at next for its expiry.
+    swept: usize,
+    /// Collections without a key. Their elements have yet to get tombstones.
+    orphans: Vec<Object>,
+    flushed: Vec<Store>,
+    /// Of both.
+    bytes: usize,
+}
+
+impl Table {
+    pub(super) fn bytes(&self) -> usize {
+        self.store.bytes() + self.room.bytes
+    }
+
+    fn age(&self, head: Head) -> u32 {
+        (self.room.uses / USES_PER_TICK).wrapping_sub(head.last_use) & TICK_MASK
+    }
+
+    /// How often a key was used lately.
+    fn uses(&self, head: Head) -> u8 {
+        let half_life = self.store.cells.len() * HALF_LIFE_USES / USES_PER_TICK as usize + 1;
+        // By the periods of the table's clock, so that a key which is used now and then ages too.
+        let now = (self.room.uses / USES_PER_TICK) as usize;
+        let halvings = (self.age(head) as usize + half_life - 1 - now % half_life) / half_life;
+        head.uses.unbounded_shr(u32::try_from(halvings).unwrap_or(u32::MAX))
+    }
+
+    /// The head of a key that is used now.
+    pub(super) fn used(&mut self, head: Head) -> Head {
+        let uses = if self.evict == Eviction::Lfu { self.uses(head).saturating_add(1) } else { 0 };
+        self.room.uses = self.room.uses.wrapping_add(1);
+        Head { last_use: self.room.uses / USES_PER_TICK, uses, ..head }
+    }
+
+    pub(super) fn let_go(&mut self, place: Place, fate: Fate) {
+        let stats = &mut self.stats;
+        *if fate == Fate::Expired { &mut stats.expired_keys } else { &mut stats.evicted_keys } += 1;
+        if let Some(fates) = &mut self.fates {
+            fates.push((fate, self.store.key(place).into()));
+        }
+        let object = self.take(place);
+        self.discard(object);
+    }
+
+    /// Frees what a key had, a large collection later.
+    pub(super) fn discard(&mut self, object: Option<Box<Object>>) {
+        if let Some(object) = object {
+            self.room.bytes += object.bytes();
+            self.room.orphans.push(*object);
+            self.shed_orphan();
+        }
+    }
+
+    /// `false` if there was none.
+    fn shed_orphan(&mut self) -> bool {
+        let Some(mut object) = self.room.orphans.pop() else { return false };
+        self.room.bytes -= object.bytes();
+        let mut log = self.journal.elements(&[], object.id);
+        if (0..STEP_KEYS_MAX).all(|_| object.value.shed(&mut |name, _| log.set(name, None))) {
+            self.room.bytes += object.bytes();
+            self.room.orphans.push(object);
+        }
+        true
+    }
+
+    /// Frees a little of what no key has. `false` if there was nothing.
+    fn shed(&mut self) -> bool {
+        let Some(mut store) = self.room.flushed.pop() else { return self.shed_orphan() };
+        self.room.bytes -= store.bytes();
+        if store.shed() {
+            self.room.bytes += store.bytes();
+            self.room.flushed.push(store);
+        }
+        true
+    }
+
+    /// Removes all keys.
+    pub(crate) fn flush(&mut self) {
+        self.seen = self.journal.flush();
+        self.last_removal = self.seen;
+        let store = std::mem::replace(&mut self.store, Store::new(self.random.u64(..)));
+        self.room.bytes += store.bytes();
+        self.room.flushed.push(store);
+        self.shed();
+    }
+
+    /// Makes room for so many more bytes. `false` if that cannot be. After the budget was lowered, it frees only its share.
+    pub(crate) fn make_room(&mut self, wanted: usize) -> bool {
+        let enough =
+            self.budget.saturating_sub(wanted).max(self.bytes().saturating_sub(2 * wanted + 4096));
+        while self.bytes() > enough || self.store.cells.len() + wanted / 8 >= KEYS_MAX {
+            if wanted > self.budget || !(self.shed() || self.evict_one()) {
+                return false;
+            }
+        }
+        self.evict != Eviction::Refuse || self.bytes() + wanted <= self.budget
+    }
+
+    /// `false` if no key may go. While the table loads, a key may have a newer record that eviction would overwrite.
+    fn evict_one(&mut self) -> bool {
+        let len = self.store.cells.len();
+        if len == 0 || self.evict == Eviction::Refuse || self.is_loading() {
+            return false;
+        }
+        let numbers: [usize; SAMPLES] = std::array::from_fn(|_| self.random.usize(..len));
+        let heads =
+            numbers.map(|it| self.store.cells.nth(it)).map(|it| (it, self.store.cells.head(it)));
+        let worth = |head: Head| match self.evict {
+            _ if self.is_expired(head) => 0,
+            Eviction::Lfu => u64::from(self.uses(head)) + 1,
+            Eviction::Ttl if head.expiry > 0 => head.expiry,
+            _ => u64::MAX,
+        };
+        let worst = heads.into_iter().min_by_key(|(_, head)| (worth(*head), !self.age(*head)));
+        let (place, head) = worst.expect("there are samples");
+        self.let_go(place, if self.is_expired(head) { Fate::Expired } else { Fate::Evicted });
+        true
+    }
+
+    /// A step of what is due without a command. Returns whether the next one should come soon.
+    pub(crate) fn tidy(&mut self) -> bool {
+        if self.is_frozen || self.is_loading() {
+            return false;
+        }
+        let is_over = |table: &Self| table.bytes() > table.budget;
+        self.shed()
+            || (0..STEP_KEYS_MAX / 4).all(|_| is_over(self) && self.evict_one())
+            || self.sweep()
+    }
+
+    /// Looks at some keys for their expiry. Returns whether many had expired.
+    fn sweep(&mut self) -> bool {
+        let mut expired = 0;
+        for _ in 0..self.store.cells.len().min(4 * STEP_KEYS_MAX) {
+            if self.store.expiring == 0 || expired == STEP_KEYS_MAX / 2 {
+                break;
+            }
+            // Downwards: what moves into the place of a key comes from above.
+            let len = self.store.cells.len();
+            self.room.swept = self.room.swept.min(len).checked_sub(1).unwrap_or(len - 1);
+            let place = self.store.cells.nth(self.room.swept);
+            if self.is_expired(self.store.cells.head(place)) {
+                self.let_go(place, Fate::Expired);
+                expired += 1;
+            }
+        }
+        expired > STEP_KEYS_MAX / 16
+    }
+}

@@ -1,0 +1,160 @@
+//! A sorted set: members by name, and in blocks by score and name. A rank costs a search and a sum over the blocks.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use indexmap::IndexMap;
+
+use super::journal::Elements;
+use super::value::{Collection, Each, Stored, allocated};
+
+/// A longer block is split.
+const BLOCK_MAX: usize = 256;
+
+type Ranked = (f64, Rc<[u8]>);
+
+/// Invariant: both have the same members, no block is empty, and no score is NaN.
+#[derive(Clone, Default)]
+pub(crate) struct Sorted {
+    /// As in [`Fields`](super::Fields), a member never moves to a higher number.
+    scores: IndexMap<Rc<[u8]>, f64>,
+    blocks: Vec<Vec<Ranked>>,
+    /// Of the members, and their places in blocks that are half full.
+    bytes: usize,
+}
+
+fn cost(member: &[u8]) -> usize {
+    allocated(member.len() + 16) + 2 * size_of::<Ranked>()
+}
+
+impl Sorted {
+    pub(crate) fn len(&self) -> usize {
+        self.scores.len()
+    }
+
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
+        self.scores.get(member).copied()
+    }
+
+    /// The member with this number, which is not its rank.
+    pub(crate) fn nth(&self, number: usize) -> (&[u8], f64) {
+        let (member, score) = self.scores.get_index(number).expect("there are so many");
+        (member, *score)
+    }
+
+    /// The block and the place in it of the first member that is not `before`.
+    fn locate(&self, before: impl Fn(f64, &[u8]) -> bool) -> (usize, usize) {
+        let before = |(score, member): &Ranked| before(*score, member);
+        let block = self.blocks.partition_point(|block| block.last().is_some_and(before));
+        let block = block.min(self.blocks.len().saturating_sub(1));
+        (block, self.blocks.get(block).map_or(0, |block| block.partition_point(before)))
+    }
+
+    /// How many members are `before`, which holds of the first ones only.
+    pub(crate) fn count(&self, before: impl Fn(f64, &[u8]) -> bool) -> usize {
+        let (block, at) = self.locate(before);
+        self.blocks[..block].iter().map(Vec::len).sum::<usize>() + at
+    }
+
+    pub(crate) fn rank(&self, member: &[u8]) -> Option<usize> {
+        let own = (self.score(member)?, member);
+        Some(self.count(|score, member| (score, member) < own))
+    }
+
+    /// The members with these ranks, and their scores.
+    pub(crate) fn range(
+        &self,
+        ranks: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> {
+        let (mut parts, mut first) = (Vec::new(), 0);
+        for block in &self.blocks {
+            if first >= ranks.end {
+                break;
+            }
+            let (start, end) =
+                (ranks.start.saturating_sub(first), (ranks.end - first).min(block.len()));
+            parts.extend(block.get(start..end));
+            first += block.len();
+        }
+        parts.into_iter().flatten().map(|(score, member)| (&**member, *score))
+    }
+
+    pub(crate) fn set(&mut self, log: &mut Elements<'_>, member: &[u8], score: f64) {
+        log.set(&[member], Some(&score.to_le_bytes()));
+        self.insert(member, score);
+    }
+
+    fn insert(&mut self, member: &[u8], score: f64) {
+        let shared = if let Some(old) = self.scores.get_mut(member) {
+            let old = std::mem::replace(old, score);
+            self.unrank(member, old)
+        } else {
+            let shared = Rc::<[u8]>::from(member);
+            self.scores.insert(Rc::clone(&shared), score);
+            self.bytes += cost(member);
+            shared
+        };
+        let (index, at) = self.locate(|other, name| (other, name) < (score, member));
+        let Some(block) = self.blocks.get_mut(index) else {
+            return self.blocks.push(vec![(score, shared)]);
+        };
+        block.insert(at, (score, shared));
+        if block.len() == BLOCK_MAX {
+            let second = block.split_off(BLOCK_MAX / 2);
+            self.blocks.insert(index + 1, second);
+        }
+    }
+
+    fn unrank(&mut self, member: &[u8], score: f64) -> Rc<[u8]> {
+        let (index, at) = self.locate(|other, name| (other, name) < (score, member));
+        let block = &mut self.blocks[index];
+        let (_, shared) = block.remove(at);
+        if block.is_empty() {
+            self.blocks.remove(index);
+        } else if block.len() * 4 < block.capacity() {
+            block.shrink_to(block.len() * 2);
+        }
+        shared
+    }
+
+    /// Returns whether it was a member.
+    pub(crate) fn remove(&mut self, log: &mut Elements<'_>, member: &[u8]) -> bool {
+        let Some(score) = self.scores.swap_remove(member) else { return false };
+        if self.len() * 8 + 16 < self.scores.capacity() {
+            self.scores.shrink_to(self.len() * 2);
+        }
+        self.unrank(member, score);
+        self.bytes -= cost(member);
+        log.set(&[member], None);
+        true
+    }
+}
+
+impl Collection for Sorted {
+    fn bytes(&self) -> usize {
+        self.bytes + self.scores.capacity() * 44
+    }
+
+    fn is_gone(&self) -> bool {
+        self.scores.is_empty()
+    }
+
+    fn shed(&mut self, each: Each<'_>) -> bool {
+        let Some((member, score)) = self.scores.pop() else { return false };
+        // Some other member: it is not asked for ranks any more.
+        self.blocks.last_mut().and_then(Vec::pop);
+        self.blocks.pop_if(|block| block.is_empty());
+        self.bytes -= cost(&member);
+        each(&[&member], &score.to_le_bytes());
+        true
+    }
+
+    fn restore(elements: Stored) -> Option<Self> {
+        let mut sorted = Self::default();
+        for (member, score) in elements {
+            let score = f64::from_le_bytes(score.try_into().ok()?);
+            sorted.insert(&member, Some(score).filter(|score| !score.is_nan())?);
+        }
+        Some(sorted)
+    }
+}

@@ -1,0 +1,192 @@
+//! Keys with their values and heads. It knows neither time nor the journal.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::cells::{CONTENT_BYTES_MAX, Cells, Content, Head, Place};
+use super::index::{HASH_BITS, Index};
+use super::value::{Value, allocated};
+use crate::limits::STEP_KEYS_MAX;
+
+/// A key whose value is too large for a cell.
+pub(super) struct Object {
+    pub(super) key: Box<[u8]>,
+    /// What the elements of a collection belong to.
+    pub(super) id: u64,
+    pub(super) value: Value,
+}
+
+/// What a key is given.
+pub(super) enum New<'n> {
+    Text(&'n [u8]),
+    Collection(u64, Value),
+}
+
+/// Invariant: the index names every cell, and one cell every object.
+pub(super) struct Store {
+    seed: u64,
+    pub(super) cells: Cells,
+    pub(super) index: Index,
+    objects: Vec<Option<Box<Object>>>,
+    /// Numbers without an object.
+    free: Vec<usize>,
+    object_bytes: usize,
+    /// Keys with an expiry.
+    pub(super) expiring: usize,
+}
+
+impl Object {
+    pub(super) fn bytes(&self) -> usize {
+        allocated(size_of::<Self>()) + 32 + allocated(self.key.len()) + self.value.bytes()
+    }
+}
+
+impl Store {
+    pub(super) fn new(seed: u64) -> Self {
+        let (cells, index, objects, free) = Default::default();
+        Self { seed, cells, index, objects, free, object_bytes: 0, expiring: 0 }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.cells.bytes() + self.index.bytes() + self.object_bytes
+    }
+
+    fn hash(&self, key: &[u8]) -> u64 {
+        xxh3_64_with_seed(key, self.seed) >> (64 - HASH_BITS)
+    }
+
+    pub(super) fn find(&self, key: &[u8]) -> Option<Place> {
+        self.index.find(self.hash(key), |place| self.key(place) == key)
+    }
+
+    /// Has the processor fetch what it needs for these keys. Side by side, its waits for memory overlap.
+    pub(super) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let hashes: Vec<_> = keys.map(|key| self.hash(key)).collect();
+        for hashes in hashes.chunks(16) {
+            let mut places = [None; 16];
+            for (place, hash) in places.iter_mut().zip(hashes) {
+                *place = self.index.find(*hash, |_| true);
+            }
+            places.into_iter().flatten().for_each(|place| self.cells.warm(place));
+        }
+    }
+
+    pub(super) fn key(&self, place: Place) -> &[u8] {
+        match self.cells.content(place) {
+            Content::Text { key, .. } => key,
+            Content::Object(number) => &self.object(number).key,
+        }
+    }
+
+    /// The string in a cell, or the number of its collection.
+    pub(super) fn value(&self, place: Place) -> Result<&[u8], usize> {
+        match self.cells.content(place) {
+            Content::Text { value, .. } => Ok(value),
+            Content::Object(number) => match &self.object(number).value {
+                Value::Text(text) => Ok(text),
+                _ => Err(number),
+            },
+        }
+    }
+
+    pub(super) fn object(&self, number: usize) -> &Object {
+        self.objects[number].as_ref().expect("a cell names it")
+    }
+
+    /// The object with this number, if there is one; `None` beyond the last.
+    pub(super) fn nth_object(&self, number: usize) -> Option<Result<&Object, ()>> {
+        self.objects.get(number).map(|object| object.as_deref().ok_or(()))
+    }
+
+    pub(super) fn change_object<R>(
+        &mut self,
+        number: usize,
+        change: impl FnOnce(&mut Object) -> R,
+    ) -> R {
+        let object = self.objects[number].as_mut().expect("a cell names it");
+        self.object_bytes -= object.bytes();
+        let result = change(object);
+        self.object_bytes += object.bytes();
+        result
+    }
+
+    pub(super) fn set_head(&mut self, place: Place, head: Head) {
+        self.expiring -= usize::from(self.cells.head(place).expiry > 0);
+        self.expiring += usize::from(head.expiry > 0);
+        self.cells.set_head(place, head);
+    }
+
+    /// Gives a key a value. `old` is its cell, if it has one. Returns the object that it had.
+    pub(super) fn put(
+        &mut self,
+        old: Option<Place>,
+        key: &[u8],
+        new: New<'_>,
+        head: Head,
+    ) -> Option<Box<Object>> {
+        let content = match new {
+            New::Text(value) if key.len() + value.len() <= CONTENT_BYTES_MAX => {
+                Content::Text { key, value }
+            }
+            New::Text(value) => self.add_object(key, 0, Value::Text(value.into())),
+            New::Collection(id, value) => self.add_object(key, id, value),
+        };
+        let is_text = |place: &Place| matches!(self.cells.content(*place), Content::Text { .. });
+        if let Some(place) = old.filter(is_text)
+            && self.cells.overwrite(place, content)
+        {
+            self.set_head(place, head);
+            return None;
+        }
+        let replaced = old.and_then(|place| self.remove(place));
+        let place = self.cells.add(content);
+        self.cells.set_head(place, head);
+        self.expiring += usize::from(head.expiry > 0);
+        self.index.add(self.hash(key), place);
+        replaced
+    }
+
+    fn add_object(&mut self, key: &[u8], id: u64, value: Value) -> Content<'static> {
+        let object = Box::new(Object { key: key.into(), id, value });
+        self.object_bytes += object.bytes();
+        let number = self.free.pop().unwrap_or_else(|| {
+            self.objects.push(None);
+            self.objects.len() - 1
+        });
+        self.objects[number] = Some(object);
+        Content::Object(number)
+    }
+
+    /// Removes a key, and returns its object. Other keys may move.
+    pub(super) fn remove(&mut self, place: Place) -> Option<Box<Object>> {
+        self.index.change(self.hash(self.key(place)), place, None);
+        self.expiring -= usize::from(self.cells.head(place).expiry > 0);
+        let object = match self.cells.content(place) {
+            Content::Text { .. } => None,
+            Content::Object(number) => {
+                self.free.push(number);
+                self.objects[number].take()
+            }
+        };
+        self.object_bytes -= object.as_ref().map_or(0, |object| object.bytes());
+        if let Some(from) = self.cells.remove(place) {
+            self.index.change(self.hash(self.key(place)), from, Some(place));
+        }
+        object
+    }
+
+    /// Frees a little of a store that is of no use any more. `false` if nothing was left.
+    pub(super) fn shed(&mut self) -> bool {
+        if self.objects.is_empty() {
+            return self.cells.shed(32) || (0..16).all(|_| self.index.shed());
+        }
+        for _ in 0..STEP_KEYS_MAX {
+            let Some(last) = self.objects.len().checked_sub(1) else { break };
+            let is_left = self.objects[last].is_some()
+                && self.change_object(last, |object| object.value.shed(&mut |_, _| {}));
+            if !is_left {
+                self.object_bytes -= self.objects.pop().flatten().map_or(0, |it| it.bytes());
+            }
+        }
+        true
+    }
+}

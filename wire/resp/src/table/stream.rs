@@ -1,0 +1,397 @@
+//! A stream: entries by id, and groups that keep track of what their consumers have got.
+//!
+//! | element | name | value |
+//! |---|---|---|
+//! | a consumer | `c`, group, consumer | when it was seen, and last got something |
+//! | an entry | `e`, id | its fields as a JSON object; if one is no text, as a command |
+//! | a group | `G`, group | its last id, and how many entries it has read |
+//! | the stream | `m` | its last id, its highest deleted id, and how many entries were added |
+//! | what is pending | `p`, group, id | when and how often it was delivered, and to whom |
+//!
+//! A group's name has its length in front. Numbers are big-endian, so that records are in the order of their ids.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::rc::Rc;
+
+use pyralog_wire::resp::{Reply, write_command};
+use serde::de::{Deserializer as _, MapAccess, Visitor};
+use serde::ser::Serializer as _;
+
+use super::journal::Elements;
+use super::value::{Collection, Each, Stored, allocated};
+use crate::limits::VALUE_BYTES_MAX;
+
+/// About what trees that are half full take for an entry, for one that is pending, and for a group or consumer.
+const ENTRY_COST: usize = 64;
+const PENDING_COST: usize = 128;
+const MEMBER_COST: usize = 1024;
+
+/// Milliseconds in the upper half, and a number in the lower.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Id(pub(crate) u128);
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Counts {
+    pub(crate) last: Id,
+    pub(crate) last_deleted: Id,
+    pub(crate) added: u64,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Stream {
+    /// The fields and values of each, as they are replied.
+    entries: BTreeMap<Id, Box<[u8]>>,
+    groups: BTreeMap<Box<[u8]>, Group>,
+    counts: Counts,
+    bytes: usize,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Group {
+    pub(crate) last: Id,
+    /// How many entries were added up to that one, if that is known.
+    pub(crate) read: Option<u64>,
+    pub(crate) pending: BTreeMap<Id, Pending>,
+    pub(crate) consumers: BTreeMap<Rc<[u8]>, Consumer>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Pending {
+    pub(crate) consumer: Rc<[u8]>,
+    pub(crate) time: u64,
+    pub(crate) deliveries: u64,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Consumer {
+    pub(crate) seen: u64,
+    /// When it last got an entry; 0 for never.
+    pub(crate) active: u64,
+    pub(crate) pending: BTreeSet<Id>,
+}
+
+impl Id {
+    pub(crate) const MAX: Self = Self(u128::MAX);
+
+    pub(crate) fn new(ms: u64, number: u64) -> Self {
+        Self(u128::from(ms) << 64 | u128::from(number))
+    }
+
+    fn bytes(self) -> [u8; 16] {
+        self.0.to_be_bytes()
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.0 >> 64, self.0 & u128::from(u64::MAX))
+    }
+}
+
+impl Counts {
+    fn value(&self) -> Vec<u8> {
+        [&self.last.bytes()[..], &self.last_deleted.bytes(), &self.added.to_be_bytes()].concat()
+    }
+}
+
+impl Group {
+    fn value(&self) -> Vec<u8> {
+        [&self.last.bytes()[..], &self.read.unwrap_or(u64::MAX).to_be_bytes()].concat()
+    }
+
+    fn assign(&mut self, id: Id, pending: Pending) -> bool {
+        let is_new = !self.release(id);
+        self.consumers.entry(Rc::clone(&pending.consumer)).or_default().pending.insert(id);
+        self.pending.insert(id, pending);
+        is_new
+    }
+
+    fn release(&mut self, id: Id) -> bool {
+        let Some(Pending { consumer, .. }) = self.pending.remove(&id) else { return false };
+        self.consumers.get_mut(&consumer).map(|consumer| consumer.pending.remove(&id));
+        true
+    }
+}
+
+impl Pending {
+    fn value(&self) -> Vec<u8> {
+        [&self.time.to_be_bytes()[..], &self.deliveries.to_be_bytes(), &self.consumer].concat()
+    }
+}
+
+impl Consumer {
+    fn value(&self) -> Vec<u8> {
+        [self.seen.to_be_bytes(), self.active.to_be_bytes()].concat()
+    }
+}
+
+/// The name of an element of a group.
+fn name(kind: u8, group: &[u8], rest: &[u8]) -> Vec<u8> {
+    [&[kind], &group.len().to_le_bytes()[..2], group, rest].concat()
+}
+
+impl Stream {
+    pub(crate) fn entries(&self) -> &BTreeMap<Id, Box<[u8]>> {
+        &self.entries
+    }
+
+    pub(crate) fn groups(&self) -> &BTreeMap<Box<[u8]>, Group> {
+        &self.groups
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    pub(crate) fn set_counts(&mut self, log: &mut Elements<'_>, counts: Counts) {
+        self.counts = counts;
+        log.set(&[b"m"], Some(&counts.value()));
+    }
+
+    /// Adds an entry behind all others. `packed` are its `fields` and values as a command.
+    pub(crate) fn add(
+        &mut self,
+        log: &mut Elements<'_>,
+        id: Id,
+        fields: &[&[u8]],
+        packed: Vec<u8>,
+    ) {
+        let readable = || (id.to_string(), as_json(fields).unwrap_or_else(|| packed.clone()));
+        log.entry(&[b"e", &id.bytes()], readable);
+        self.insert(id, packed);
+        let added = self.counts.added.saturating_add(1);
+        self.set_counts(log, Counts { last: id, added, ..self.counts });
+    }
+
+    fn insert(&mut self, id: Id, packed: Vec<u8>) {
+        self.bytes += ENTRY_COST + allocated(packed.len());
+        self.entries.insert(id, packed.into());
+    }
+
+    /// Returns whether the entry was there.
+    pub(crate) fn remove(&mut self, log: &mut Elements<'_>, id: Id) -> bool {
+        let Some(packed) = self.entries.remove(&id) else { return false };
+        self.bytes -= ENTRY_COST + allocated(packed.len());
+        log.set(&[b"e", &id.bytes()], None);
+        true
+    }
+
+    fn group(&mut self, group: &[u8]) -> &mut Group {
+        if !self.groups.contains_key(group) {
+            self.bytes += MEMBER_COST + group.len();
+            self.groups.insert(group.into(), Group::default());
+        }
+        self.groups.get_mut(group).expect("it was just added")
+    }
+
+    /// Says how far a group is, and makes it if it is new.
+    pub(crate) fn position(
+        &mut self,
+        log: &mut Elements<'_>,
+        group: &[u8],
+        last: Id,
+        read: Option<u64>,
+    ) {
+        let found = self.group(group);
+        (found.last, found.read) = (last, read);
+        log.set(&[&name(b'G', group, &[])], Some(&found.value()));
+    }
+
+    /// Returns whether the group was there.
+    pub(crate) fn remove_group(&mut self, log: &mut Elements<'_>, group: &[u8]) -> bool {
+        let was_there = self.groups.contains_key(group);
+        while self.shed_of(group, &mut |name, _| log.set(name, None)) {}
+        was_there
+    }
+
+    fn shed_of(&mut self, group: &[u8], each: Each<'_>) -> bool {
+        let Some(found) = self.groups.get_mut(group) else { return false };
+        if let Some((id, pending)) = found.pending.pop_last() {
+            self.bytes -= PENDING_COST;
+            each(&[&name(b'p', group, &id.bytes())], &pending.value());
+        } else if let Some((consumer, state)) = found.consumers.pop_last() {
+            self.bytes -= MEMBER_COST + consumer.len();
+            each(&[&name(b'c', group, &consumer)], &state.value());
+        } else {
+            self.bytes -= MEMBER_COST + group.len();
+            each(&[&name(b'G', group, &[])], &found.value());
+            self.groups.remove(group);
+        }
+        true
+    }
+
+    /// A consumer has asked at `now`, and has got something or not. Returns whether it is new. Asking in vain writes nothing.
+    pub(crate) fn meet(
+        &mut self,
+        log: &mut Elements<'_>,
+        (group, consumer): (&[u8], &[u8]),
+        now: u64,
+        has_got: bool,
+    ) -> bool {
+        let consumers = &mut self.group(group).consumers;
+        let is_new = !consumers.contains_key(consumer);
+        let state = consumers.entry(consumer.into()).or_default();
+        (state.seen, state.active) = (now, if has_got { now } else { state.active });
+        if is_new || has_got {
+            log.set(&[&name(b'c', group, consumer)], Some(&state.value()));
+        }
+        self.bytes += if is_new { MEMBER_COST + consumer.len() } else { 0 };
+        is_new
+    }
+
+    /// Returns how many entries were pending with the consumer, if it was there.
+    pub(crate) fn remove_consumer(
+        &mut self,
+        log: &mut Elements<'_>,
+        (group, consumer): (&[u8], &[u8]),
+    ) -> Option<usize> {
+        let Consumer { pending, .. } = self.group(group).consumers.remove(consumer)?;
+        for id in &pending {
+            self.acknowledge(log, group, *id);
+        }
+        self.bytes -= MEMBER_COST + consumer.len();
+        log.set(&[&name(b'c', group, consumer)], None);
+        Some(pending.len())
+    }
+
+    /// An entry is pending with a consumer that [was met](Self::meet).
+    pub(crate) fn assign(
+        &mut self,
+        log: &mut Elements<'_>,
+        group: &[u8],
+        id: Id,
+        pending: Pending,
+    ) {
+        log.set(&[&name(b'p', group, &id.bytes())], Some(&pending.value()));
+        if self.group(group).assign(id, pending) {
+            self.bytes += PENDING_COST;
+        }
+    }
+
+    /// Returns whether the entry was pending.
+    pub(crate) fn acknowledge(&mut self, log: &mut Elements<'_>, group: &[u8], id: Id) -> bool {
+        let was_pending = self.groups.get_mut(group).is_some_and(|group| group.release(id));
+        if was_pending {
+            self.bytes -= PENDING_COST;
+            log.set(&[&name(b'p', group, &id.bytes())], None);
+        }
+        was_pending
+    }
+
+    /// Takes an element of a group.
+    fn restore_of_group(&mut self, kind: u8, mut name: &[u8], mut value: &[u8]) -> Option<()> {
+        let len = u16::from_le_bytes(take(&mut name)?);
+        let group = self.group(name.split_off(..usize::from(len))?);
+        let first = u128::from_be_bytes(take(&mut value)?);
+        let (high, low) =
+            (u64::try_from(first >> 64).ok()?, u64::try_from(first << 64 >> 64).ok()?);
+        match kind {
+            b'G' => {
+                let read = u64::from_be_bytes(take(&mut value)?);
+                (group.last, group.read) = (Id(first), Some(read).filter(|it| *it < u64::MAX));
+            }
+            b'c' => {
+                let consumer = Consumer { seen: high, active: low, pending: BTreeSet::new() };
+                group.consumers.insert(name.into(), consumer);
+                self.bytes += MEMBER_COST + name.len();
+            }
+            _ => {
+                let consumer = Rc::clone(group.consumers.get_key_value(value)?.0);
+                group.assign(id(&mut name)?, Pending { consumer, time: high, deliveries: low });
+                self.bytes += PENDING_COST;
+            }
+        }
+        Some(())
+    }
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
+}
+
+fn id(bytes: &mut &[u8]) -> Option<Id> {
+    take(bytes).map(u128::from_be_bytes).map(Id)
+}
+
+impl Collection for Stream {
+    fn bytes(&self) -> usize {
+        self.bytes + if self.entries.is_empty() { 0 } else { 6 * ENTRY_COST }
+    }
+
+    /// One without entries stays.
+    fn is_gone(&self) -> bool {
+        false
+    }
+
+    fn shed(&mut self, each: Each<'_>) -> bool {
+        if let Some((id, packed)) = self.entries.pop_last() {
+            self.bytes -= ENTRY_COST + allocated(packed.len());
+            each(&[b"e", &id.bytes()], &packed);
+            return true;
+        }
+        if let Some(group) = self.groups.keys().next().cloned() {
+            return self.shed_of(&group, each);
+        }
+        each(&[b"m"], &self.counts.value());
+        false
+    }
+
+    fn restore(elements: Stored) -> Option<Self> {
+        let mut stream = Self::default();
+        for (name, value) in elements {
+            let (kind, mut name) = name.split_first()?;
+            match kind {
+                b'e' => stream.insert(id(&mut name)?, packed(value)?),
+                b'm' => {
+                    let value = &mut &value[..];
+                    let (last, last_deleted) = (id(value)?, id(value)?);
+                    stream.counts =
+                        Counts { last, last_deleted, added: u64::from_be_bytes(take(value)?) };
+                }
+                _ => stream.restore_of_group(*kind, name, &value)?,
+            }
+        }
+        Some(stream)
+    }
+}
+
+/// Fields and values as an object that SQL can read, if all are text.
+fn as_json(fields: &[&[u8]]) -> Option<Vec<u8>> {
+    let texts: Vec<&str> =
+        fields.iter().map(|it| str::from_utf8(it).ok()).collect::<Option<_>>()?;
+    let mut json = Vec::new();
+    let pairs = texts.as_chunks().0.iter().map(|[field, value]| (field, value));
+    serde_json::Serializer::new(&mut json).collect_map(pairs).ok()?;
+    (json.len() <= VALUE_BYTES_MAX).then_some(json)
+}
+
+/// The value of an entry's record as a command.
+fn packed(value: Vec<u8>) -> Option<Vec<u8>> {
+    /// Keeps the order of the fields, and those that come twice.
+    struct Fields;
+
+    impl<'j> Visitor<'j> for Fields {
+        type Value = Vec<String>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object of texts")
+        }
+
+        fn visit_map<M: MapAccess<'j>>(self, mut map: M) -> Result<Vec<String>, M::Error> {
+            let mut fields = Vec::new();
+            while let Some((field, value)) = map.next_entry()? {
+                fields.extend([field, value]);
+            }
+            Ok(fields)
+        }
+    }
+
+    if Reply::read(&mut &value[..]).is_some() {
+        return Some(value);
+    }
+    let fields = serde_json::Deserializer::from_slice(&value).deserialize_map(Fields).ok()?;
+    let mut packed = Vec::new();
+    write_command(&mut packed, &fields);
+    Some(packed)
+}

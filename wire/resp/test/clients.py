@@ -1,0 +1,88 @@
+"""redis-py, redis-cli and redis-benchmark, as their users use them."""
+
+import json
+import subprocess
+import sys
+from typing import Any
+
+import redis
+from served import Served, pyralog
+
+
+def command_line(served: Served, program: str, *arguments: str, given: str = "") -> str:
+    command = [program, "-p", str(served.port), *arguments]
+    done = subprocess.run(command, input=given, check=True, capture_output=True, text=True)
+    assert "ERR" not in done.stdout + done.stderr and "WARNING" not in done.stderr, done
+    return done.stdout
+
+
+def library(served: Served, protocol: int) -> None:
+    client: Any = redis.Redis(
+        port=served.port, db=protocol, protocol=protocol, decode_responses=True, client_name="test"
+    )
+    with client.pipeline(transaction=False) as many:
+        for key in range(5000):
+            many.set(f"key:{key}", key, ex=3600)
+        assert all(many.execute())
+    assert len(set(client.scan_iter("key:*", count=500))) == 5000 == client.info()[f"db{protocol}"]["expires"]
+    with client.pipeline() as changing:
+        changing.watch("key:1")
+        client.incr("key:1")
+        changing.multi()
+        try:
+            changing.set("key:1", "lost").execute()
+        except redis.WatchError:
+            assert client.get("key:1") == "2"
+        else:
+            raise AssertionError("the key was watched")
+    with client.lock("lock", timeout=3600) as lock:
+        assert lock.extend(60) and not client.lock("lock").acquire(blocking=False)
+    assert not client.exists("lock")
+    with client.pubsub() as listener:
+        listener.psubscribe("news.*")
+        messages = listener.listen()
+        assert next(messages)["type"] == "psubscribe" and client.publish("news.tea", "ready") == 1
+        assert next(messages)["data"] == "ready"
+    client.xgroup_create("orders", "billing", mkstream=True)
+    entry = client.xadd("orders", {"item": "tea"})
+    assert "tea" in str(client.xreadgroup("billing", "first", {"orders": ">"}, block=0))
+    assert client.xinfo_groups("orders")[0]["pending"] == 1 == client.xack("orders", "billing", entry)
+    assert client.xinfo_stream("orders")["length"] == 1
+
+
+def tools(served: Served) -> None:
+    assert "replies: 2" in command_line(served, "redis-cli", "--pipe", given="SET a 1\r\nRPUSH b x y\r\n")
+    assert sorted(command_line(served, "redis-cli", "--scan").split()) == ["a", "b"]
+    assert "Biggest" in command_line(served, "redis-cli", "--bigkeys")
+    assert served.run("kv", "get", "default", "a") == "1\n"
+    assert len(command_line(served, "redis-benchmark", "-n", "200", "-c", "5", "-P", "4", "--csv").splitlines()) > 15
+
+
+def cluster(served: Served) -> None:
+    client: Any = redis.RedisCluster(host="127.0.0.1", port=served.port, decode_responses=True)
+    assert len(client.get_primaries()) == 2
+    keys = {f"key:{key}": str(key) for key in range(100)}
+    client.mset_nonatomic(keys)
+    assert client.mget_nonatomic(list(keys)) == list(keys.values())
+    assert command_line(served, "redis-cli", "-c", "get", "key:7") == "7\n"
+
+
+def accounts(served: Served) -> None:
+    password = json.loads(served.run("user", "add", "ann", "--json"))["password"]
+    token, authority = served.run("token", "add", "web").strip(), f"{served.data}/data/tls/ca.pem"
+    for user, secret in (("ann", password), (None, token)):
+        client = redis.Redis("localhost", served.port, username=user, password=secret, ssl=True, ssl_ca_certs=authority)
+        assert client.set("a", user or "token")
+    login = ["--tls", "--cacert", authority, "--user", "ann", "--pass", password, "--no-auth-warning"]
+    assert command_line(served, "redis-cli", *login, "get", "a") == "token\n"
+    assert "NOAUTH" in command_line(served, "redis-cli", "get", "a")
+
+
+with pyralog(sys.argv[1], has_tls=True) as one:
+    library(one, 2)
+    library(one, 3)
+    tools(one)
+    accounts(one)
+with pyralog(sys.argv[1], "--set", "redis.core_ports=true") as one:
+    cluster(one)
+print("redis-py, redis-cli and redis-benchmark work")

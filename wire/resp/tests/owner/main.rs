@@ -1,0 +1,71 @@
+//! A partition of a space without a server: whatever commands it gets, it answers, keeps its budget, and comes back from its log.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod memory;
+mod recovery;
+
+use std::time::Duration;
+
+use pyralog_formats::ids::Timestamp;
+use pyralog_resp::{Owner, Place};
+use pyralog_wire::message::{AskSpace, SpaceConfig};
+use pyralog_wire::resp::{Reply, write_command};
+
+/// An owner, its clock, and its log.
+struct Partition {
+    owner: Owner,
+    config: SpaceConfig,
+    ms: i64,
+    log: Vec<Vec<u8>>,
+}
+
+impl Partition {
+    fn new(config: SpaceConfig, is_lasting: bool, ms: i64) -> Self {
+        let (place, now) = (Place { partition: 0, partitions: 1 }, Timestamp::new(ms * 1000));
+        let mut owner = Owner::new(place, is_lasting, (now, ms.unsigned_abs()), || Duration::ZERO);
+        owner.prepare(config, now, false);
+        Self { owner, config, ms, log: Vec::new() }
+    }
+
+    fn pass(&mut self, ms: i64) {
+        self.ms += ms;
+        self.owner.prepare(self.config, Timestamp::new(self.ms * 1000), false);
+    }
+
+    /// A step of what is due without a command. Returns whether more is.
+    fn tidy(&mut self) -> bool {
+        let next = self.owner.tidy(|_| false);
+        self.append();
+        next.is_some()
+    }
+
+    fn append(&mut self) {
+        self.log.extend(std::iter::from_fn(|| self.owner.changes()).map(|changes| changes.batch));
+    }
+
+    fn run(&mut self, words: &[impl AsRef<[u8]>]) -> Reply {
+        let (log, partition, mut command) = (1.into(), 0.into(), Vec::new());
+        write_command(&mut command, words);
+        let asked = AskSpace { log, partition, client: 0, may_write: true, is_resp3: false };
+        self.owner.run(0, asked, &command);
+        self.append();
+        let [answer] = self.owner.answers().try_into().unwrap();
+        let mut rest = &answer.replies[..];
+        let reply = Reply::read(&mut rest).filter(|_| rest.is_empty());
+        reply.unwrap_or_else(|| {
+            panic!("{} has no one reply: {}", command.escape_ascii(), answer.replies.escape_ascii())
+        })
+    }
+
+    fn line(&mut self, line: &str) -> Reply {
+        self.run(&line.split(' ').collect::<Vec<_>>())
+    }
+}
+
+const NOW_MS: i64 = 1_800_000_000_000;
+
+/// How many seeds a test tries; `PYRALOG_SEEDS` hunts longer.
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("PYRALOG_SEEDS").map_or(12, |seeds| seeds.parse().unwrap())
+}

@@ -1,0 +1,205 @@
+//! What is loaded from the log is what was there.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+use pyralog_formats::batch::{Batch, Decoder, RecordView};
+use pyralog_wire::message::SpaceConfig;
+use pyralog_wire::resp::{FLUSH_KEY, Reply};
+
+use super::{NOW_MS, Partition, seeds};
+
+/// A line of commands for each type. A capital letter stands for a word that [`word`] chooses.
+const COMMANDS: &str = include_str!("../commands.txt");
+const KEYS: [&[u8]; 6] = [b"a", b"b", b"c", b"", b"\xFFe", b"\xFFf"];
+const ODD: &str = "-9223372036854775808 9223372036854775807 18446744073709551615-18446744073709551615 4294967296 -1 0 inf -inf nan 1e308 ( [ (1 * ~ $ > + - 0-* \
+                   count limit block streams withscores byscore bylex rev force idle match withvalues full";
+
+fn word(pattern: &str, rng: &mut Rng, step: usize) -> Vec<u8> {
+    match pattern {
+        "K" => return rng.choice(KEYS).unwrap().to_vec(),
+        "V" if rng.u8(..40) == 0 => "long".repeat(rng.usize(..600)),
+        "V" => rng.u8(..9).to_string(),
+        "G" => rng.char('g'..='h').to_string(),
+        "I" => rng.i8(-4..5).to_string(),
+        "N" => rng.u8(..5).to_string(),
+        "F" => (f32::from(rng.i8(-9..9)) / 2.0).to_string(),
+        "T" => rng.u8(1..).to_string(),
+        "S" => format!("{}-1", step.saturating_sub(rng.usize(..30))),
+        word => word.to_owned(),
+    }
+    .into_bytes()
+}
+
+/// Mostly of one type for a while, so that collections grow.
+fn command(rng: &mut Rng, step: usize) -> Vec<Vec<u8>> {
+    let types: Vec<_> = COMMANDS.lines().collect();
+    let line = if rng.u8(..8) == 0 { rng.usize(..2) } else { step / 150 % types.len() };
+    let pattern = rng.choice(types[line].split('|').collect::<Vec<_>>()).unwrap();
+    pattern.split(' ').map(|pattern| word(pattern, rng, step)).collect()
+}
+
+/// A consumer that asks in vain is seen, and nothing is written for that.
+fn forget_when_seen(reply: &mut Reply) {
+    let Reply::List(all) = reply else { return };
+    if let Some(at) = all.iter().position(|it| *it == Reply::Bytes(b"seen-time".to_vec())) {
+        all.remove(at + 1);
+    }
+    all.iter_mut().for_each(forget_when_seen);
+}
+
+/// Everything that commands can tell of the keys.
+fn contents(partition: &mut Partition) -> Vec<Reply> {
+    let questions = "pexpiretime K|get K|hgetall K|smembers K|lrange K 0 -1|zrange K 0 -1 withscores|xinfo stream K full count 0";
+    let mut replies = Vec::new();
+    for (key, question) in KEYS.iter().flat_map(|key| questions.split('|').map(move |it| (key, it)))
+    {
+        let words = question.split(' ').map(|word| if word == "K" { key } else { word.as_bytes() });
+        let mut reply = partition.run(&words.collect::<Vec<_>>());
+        forget_when_seen(&mut reply);
+        if let Reply::List(all) = &mut reply {
+            // Elements of these have no order.
+            let width =
+                if question.starts_with('h') { 2 } else { usize::from(question.starts_with('s')) };
+            if width > 0 {
+                let mut parts: Vec<_> = all.chunks(width).map(<[_]>::to_vec).collect();
+                parts.sort_by_key(|part| format!("{part:?}"));
+                *all = parts.concat();
+            }
+        }
+        replies.push(reply);
+    }
+    replies
+}
+
+fn records(log: &[Vec<u8>], mut each: impl FnMut(usize, &RecordView<'_>)) {
+    let (mut decoder, mut number) = (Decoder::new(), 0);
+    for batch in log {
+        let batch = Batch::parse(batch).unwrap();
+        for record in decoder.rows(&batch).unwrap().iter() {
+            each(number, &record);
+            number += 1;
+        }
+    }
+}
+
+/// The partition after a restart. With `is_compacted` its log has only the newest record of each key.
+fn loaded(old: &Partition, is_compacted: bool) -> Partition {
+    let (mut newest, mut new) = (BTreeMap::new(), Partition::new(old.config, true, old.ms));
+    records(&old.log, |number, record| {
+        newest.insert(record.key.unwrap().to_vec(), number);
+    });
+    records(&old.log, |number, record| {
+        let is_kept = newest[record.key.unwrap()] == number && record.value.is_some();
+        if newest.get(FLUSH_KEY).is_none_or(|flushed| number > *flushed)
+            && (is_kept || !is_compacted)
+        {
+            new.owner.replay(record).unwrap();
+        }
+    });
+    while new.owner.finish_loading().unwrap() {}
+    new.log.clone_from(&old.log);
+    new
+}
+
+fn empty() -> Partition {
+    loaded(&Partition::new(SpaceConfig::default(), true, NOW_MS), false)
+}
+
+#[test]
+fn a_restart_after_any_commands_changes_nothing() {
+    for seed in seeds() {
+        let (mut rng, mut partition) = (Rng::with_seed(seed), empty());
+        for step in 0..2100 {
+            let words = if rng.u16(..200) == 0 {
+                vec![b"flushdb".to_vec()]
+            } else {
+                command(&mut rng, step)
+            };
+            partition.run(&words);
+            partition.pass(rng.i64(0..3));
+            if rng.u8(..20) == 0 {
+                partition.tidy();
+            }
+            if rng.u8(..60) == 0 {
+                let mut restarted = loaded(&partition, rng.bool());
+                assert_eq!(
+                    contents(&mut restarted),
+                    contents(&mut partition),
+                    "seed {seed}, step {step}"
+                );
+                partition = restarted;
+            }
+        }
+    }
+}
+
+#[test]
+fn odd_words_get_one_reply_and_leave_a_log_that_loads() {
+    let odd: Vec<_> = ODD.split(' ').collect();
+    let more = "hrandfield K I withvalues|srandmember K I|spop K N|zrandmember K I withscores|scan N count N|hscan K N|zscan K N|zrangebylex K - +|\
+                blpop K N|bzpopmin K N|blmove K K left left N|xsetid K S|xinfo groups K|xinfo consumers K G|xpending K G idle N - + N|\
+                setver K N V|expireat K N|setex K N V|publish K V|memory usage K|config set K V|eval V N K";
+    for seed in seeds() {
+        let (mut rng, mut partition) = (Rng::with_seed(seed), empty());
+        for step in 0..4200 {
+            let mut words = command(&mut rng, step);
+            if rng.u8(..4) == 0 {
+                let pattern = rng.choice(more.split('|').collect::<Vec<_>>()).unwrap();
+                words = pattern.split(' ').map(|pattern| word(pattern, &mut rng, step)).collect();
+            }
+            for _ in 0..rng.u8(..3) {
+                let (at, odd) =
+                    (rng.usize(1..=words.len()), rng.choice(&odd).unwrap().as_bytes().to_vec());
+                match rng.u8(..4) {
+                    0 => words.truncate(at),
+                    1 => words.insert(at, odd),
+                    _ => drop(words.splice(at..words.len().min(at + 1), [odd])),
+                }
+            }
+            partition.run(&words);
+        }
+        assert_eq!(
+            contents(&mut loaded(&partition, true)),
+            contents(&mut partition),
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn the_elements_of_a_deleted_collection_leave_the_log() {
+    let mut partition = empty();
+    for field in 0..3000 {
+        partition.line(&format!("hset big {field} x"));
+    }
+    partition.line("del big");
+    let mut restarted = loaded(&partition, false);
+    while restarted.tidy() {}
+    let mut alive = BTreeMap::new();
+    records(&restarted.log, |_, record| {
+        alive.insert(record.key.unwrap().to_vec(), record.value.is_some());
+    });
+    assert_eq!((alive.len(), alive.values().any(|is_alive| *is_alive)), (3001, false));
+}
+
+#[test]
+fn a_string_is_served_while_the_log_is_read_and_older_records_do_not_undo_that() {
+    let mut before = empty();
+    for line in ["set a 1", "set a 2", "rpush list x"] {
+        before.line(line);
+    }
+    let mut loading = Partition::new(before.config, true, NOW_MS + 1);
+    records(&before.log[1..2], |_, record| loading.owner.settle_key(b"a", Some(record)).unwrap());
+    assert_eq!(
+        loading.owner.unsettled(b"*3\r\n$4\r\nmget\r\n$1\r\na\r\n$4\r\nlist\r\n"),
+        Some(vec![&b"list"[..]])
+    );
+    assert_eq!(loading.line("incr a"), Reply::Integer(3));
+    records(&before.log, |_, record| loading.owner.replay(record).unwrap());
+    while loading.owner.finish_loading().unwrap() {}
+    assert_eq!(
+        (loading.line("incr a"), loading.line("llen list")),
+        (Reply::Integer(4), Reply::Integer(1))
+    );
+}
