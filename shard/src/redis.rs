@@ -65,6 +65,10 @@ impl Core for Here {
         self.visitor.rights(&self.shard)
     }
 
+    fn log_out(&self) {
+        self.visitor.log_out();
+    }
+
     fn require(&self, permission: Permission, space: &str) -> Result<(), ErrorReply> {
         access::require(&self.shard, &self.visitor, (permission, Scope::Log, space))
     }

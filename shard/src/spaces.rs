@@ -22,7 +22,7 @@ use crate::cluster::Reign;
 use crate::partitions::Owned;
 use crate::request::newness;
 use crate::service::asking::ask;
-use crate::service::{CoreReply, Payload, PendingRequest};
+use crate::service::{CoreReply, Payload, PendingRequest, busy};
 use crate::shard::{Phase, Shard};
 
 /// The tables of a core.
@@ -142,7 +142,9 @@ pub(crate) fn answer(pending: PendingRequest, owned: &Rc<Owned>, asked: AskSpace
     let commands = commands.to_vec();
     let waiting = async move {
         match Box::pin(keeper::until_settled(pending.shard(), &table, &commands)).await {
-            Ok(()) => table.run(pending, asked, &commands),
+            // Its client may have gone meanwhile, and is to take no element. One that is still there asks again.
+            Ok(true) if asked.client != 0 => pending.refuse(busy("the space was loading")),
+            Ok(_) => table.run(pending, asked, &commands),
             Err(error) => pending.refuse(error),
         }
     };
@@ -150,6 +152,10 @@ pub(crate) fn answer(pending: PendingRequest, owned: &Rc<Owned>, asked: AskSpace
 }
 
 impl Table {
+    fn is_lasting(&self) -> bool {
+        self.kept.get() < u64::MAX
+    }
+
     fn is_current(&self, shard: &Shard) -> bool {
         let owned = shard.partitions.get(self.owned.log(), self.owned.number());
         self.end.borrow().is_none()
@@ -178,7 +184,7 @@ impl Table {
         let began = time::now();
         let mut owner = self.owner.borrow_mut();
         let config = shard.catalog.borrow().space(self.owned.log()).copied().unwrap_or_default();
-        let is_frozen = self.kept.get() < u64::MAX && shard.partitions.space.problem().is_some();
+        let is_frozen = self.is_lasting() && shard.partitions.space.problem().is_some();
         owner.prepare(config, shard.wall(), is_frozen);
         let deadline = owner.next_deadline();
         let result = work(&mut owner);

@@ -264,7 +264,9 @@ mod tests {
         assert!(settings.server.limits.outbox_bytes_max >= expected.limits.outbox_bytes_max);
         expected.memory.fetched_bytes_max = settings.server.memory.fetched_bytes_max;
         expected.limits.outbox_bytes_max = settings.server.limits.outbox_bytes_max;
-        // A program that embeds the server asks for Kafka's port itself.
+        // A program that embeds the server asks for the ports of Kafka and Redis itself.
+        expected.redis = settings.server.redis;
+        assert!(expected.redis.is_some_and(|redis| redis.is_optional));
         expected.kafka = settings.server.kafka.clone();
         assert!(expected.kafka.as_ref().is_some_and(|kafka| kafka.is_optional));
         assert_eq!(settings.server, expected);

@@ -100,6 +100,7 @@ const SECTIONS: [Section; 8] = [
             ("String, element, or entry of a stream", "resp", "VALUE_BYTES_MAX"),
             ("Command", "resp", "COMMAND_BYTES_MAX"),
             ("Reply", "resp", "REPLY_BYTES_MAX"),
+            ("Pattern", "resp", "PATTERN_BYTES_MAX"),
             ("Keys of a partition", "resp", "KEYS_MAX"),
             ("Messages that wait for a subscriber", "resp", "MAILBOX_BYTES_MAX"),
             ("Time of a script", "resp", "SCRIPT_TIME_MAX"),

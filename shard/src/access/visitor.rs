@@ -61,6 +61,10 @@ impl Visitor {
         self.set_proof(Some(Proof::Certificate(name)));
     }
 
+    pub(crate) fn log_out(&self) {
+        self.set_proof(None);
+    }
+
     pub(super) fn set_proof(&self, proof: Option<Proof>) {
         self.proof.replace(proof);
         self.standing.take();

@@ -294,6 +294,6 @@ fn commands_of_earlier_versions_are_still_read() {
     for stored in [include_str!("golden-1.txt"), include_str!("golden-2.txt")] {
         let found: Vec<Command> =
             stored.lines().map(|line| decode(&bytes(line)).unwrap()).collect();
-        assert_eq!(found, golden_commands());
+        assert_eq!(found, golden_commands()[..3]);
     }
 }

@@ -29,7 +29,7 @@ const LOAD_PAUSE: Duration = Duration::from_secs(1);
 type Kept<T = ()> = Result<T, ErrorReply>;
 
 pub(super) fn superseded() -> ErrorReply {
-    let text = "the space was deleted or has another leader; the command may have been carried out";
+    let text = "the space was deleted or has another leader";
     ErrorReply::new(ErrorCode::DeadlineExceeded, text)
 }
 
@@ -87,9 +87,11 @@ async fn append(shard: &Rc<Shard>, table: &Table) -> Kept {
             }
         };
         if let Err(error) = appended {
-            tracing::warn!(space = table.owned.name(), %error, "changes were not appended: the partition is loaded again");
-            let text = format!("{}; the command may have been carried out", error.message);
-            return Err(ErrorReply::new(ErrorCode::StorageFailed, text));
+            tracing::warn!(space = table.owned.name(), %error, "changes were not appended");
+            // A table in memory alone is the only copy. Any other is loaded again.
+            if table.is_lasting() {
+                return Err(ErrorReply::new(ErrorCode::StorageFailed, error.message));
+            }
         }
         table.keep(changes.version);
         table.is_flushed.update(|is_flushed| is_flushed || changes.has_flush);
@@ -205,17 +207,17 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> Kept {
     Ok(())
 }
 
-/// Resolves when a table that loads can carry these commands out.
-pub(super) async fn until_settled(shard: &Rc<Shard>, table: &Table, commands: &[u8]) -> Kept {
-    let mut has_looked = false;
+/// Resolves when a table that loads can carry these commands out. Returns whether that took any time.
+pub(super) async fn until_settled(shard: &Rc<Shard>, table: &Table, commands: &[u8]) -> Kept<bool> {
+    let (mut has_looked, mut has_waited) = (false, false);
     loop {
         let loaded = table.loaded.listen();
         check(shard, table)?;
         let keys =
             table.owner.borrow().is_loading().then(|| table.owner.borrow().unsettled(commands));
         match (keys, table.start.get()) {
-            (None, _) => return Ok(()),
-            (Some(Some(keys)), Some(_)) if keys.is_empty() => return Ok(()),
+            (None, _) => return Ok(true),
+            (Some(Some(keys)), Some(_)) if keys.is_empty() => return Ok(has_waited),
             (Some(Some(keys)), Some(start)) if !has_looked => {
                 let settle = async |key: &[u8]| {
                     let take = |record: Option<&RecordView<'_>>| -> Result<(), Foreign> {
@@ -231,5 +233,6 @@ pub(super) async fn until_settled(shard: &Rc<Shard>, table: &Table, commands: &[
             }
             _ => loaded.await,
         }
+        has_waited = true;
     }
 }

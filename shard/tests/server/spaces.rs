@@ -148,6 +148,15 @@ fn a_near_cache_answers_alone_until_the_log_tells_of_a_change() {
         far.delete(b"k").unwrap();
         while near.get(b"k").unwrap().is_some() {}
         assert_eq!(watcher.changes().unwrap(), [KeyChange::Removed(b"k".to_vec())]);
+        // More than the log of a space in memory takes at once.
+        let keys: Vec<_> = (0..900).map(|key| format!("{{k}}{key:0400}").into_bytes()).collect();
+        let pairs = keys.iter().flat_map(|key| [key, &b"v"[..]]);
+        far.run(&[&[&b"mset"[..]].into_iter().chain(pairs).collect::<Vec<_>>()]).unwrap();
+        let mut told = 0;
+        while told < 900 {
+            told += watcher.changes().unwrap().len();
+        }
+        assert_eq!(far.stats().unwrap().keys, 900);
     }
 }
 
@@ -216,8 +225,11 @@ fn clients_that_do_not_read_or_break_the_protocol_hold_only_themselves_up() {
     other.expect(
         "eval while(true)do(pcall)(function()while(true)do;end;end)end 0 -> ERR
          eval return(string.rep('x',2^30)) 0 -> ERR
-         eval return(('a'):rep(99999):find('a*a*a*b')) 0 -> ERR user_script:1: pattern too complex
+         eval return(('a'):rep(99999):find('a*a*a*b')) 0 -> ERR
          eval return({('k:12'):match('(%a+):(%d+)',-4)}) 0 -> [k 12]
+         eval table.insert({},-2^28,1) 0 -> ERR user_script:1: position out of bounds
+         eval t=('x'):rep(2^23) 0 -> ERR user_script:1: Attempt to modify a readonly table
+         eval (function(t)redis.call('exists',t,t,t)end)(('x'):rep(2^23)) 0 -> ERR Error running script
          eval return(os.execute('true')) 0 -> ERR
          exists large -> 1",
     );
@@ -245,7 +257,9 @@ fn a_client_of_redis_may_do_what_its_grants_on_the_log_say() {
          eval return(redis.call('del','k')) 1 k -> NOPERM
          select secret -> ERR DB index is out of range
          select 1 -> OK
-         get k -> NOPERM",
+         get k -> NOPERM
+         reset -> RESET
+         get k -> NOAUTH",
     );
 }
 

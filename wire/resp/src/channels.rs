@@ -12,14 +12,14 @@ use crate::commands::{Command, Done, Keys, Way, reads, writes};
 use crate::limits::{MAILBOX_BYTES_MAX, MAILBOX_TIME_MAX};
 use crate::owner::{Answer, Call, Ticket};
 use crate::reply::Out;
-use crate::words::{Refusal, Words, lower, matches};
+use crate::words::{Refusal, SYNTAX, Words, check_names, check_value, lower, matches, pattern};
 
 pub(crate) const COMMANDS: &[Command] = &[
     writes("publish", 3, Keys::None, |call, words| publish(call, words, false)),
     writes("spublish", 3, Keys::None, |call, words| publish(call, words, true)),
     reads("pubsub", -2, Keys::None, describe),
-    reads("join", -3, Keys::None, |call, words| subscribe(call, words, true)).goes(Way::Internal),
-    reads("leave", -2, Keys::None, |call, words| subscribe(call, words, false)).goes(Way::Internal),
+    reads("join", -4, Keys::None, |call, words| subscribe(call, words, true)).goes(Way::Internal),
+    reads("leave", -3, Keys::None, |call, words| subscribe(call, words, false)).goes(Way::Internal),
     reads("listen", 1, Keys::None, listen).goes(Way::Internal),
 ];
 
@@ -154,22 +154,36 @@ impl Channels {
     }
 }
 
+/// Whether a client may subscribe to these names of a kind.
+pub(crate) fn check(kind: usize, names: Words<'_>) -> Done {
+    if kind == 1 {
+        names.iter().try_for_each(|name| pattern(name).map(drop))
+    } else {
+        check_names(names)
+    }
+}
+
 fn publish(call: &mut Call<'_>, words: Words<'_>, is_spread: bool) -> Done {
-    crate::words::check_value(words[1].len() + words[2].len())?;
+    check_names([&words[1]])?;
+    check_value(words[1].len() + words[2].len())?;
     call.out.integer(call.channels.publish(words[1], words[2], is_spread));
     Ok(())
 }
 
-/// `JOIN kind name…` and `LEAVE kind name…`. They end the wait for mail, and reply the mail that came before them and was not sent.
+/// `JOIN kind first|again name…`, and the same with `LEAVE`. They end the wait for mail, and reply the mail that came before them and
+/// was not sent.
 fn subscribe(call: &mut Call<'_>, words: Words<'_>, joins: bool) -> Done {
     let (client, channels) = (call.asked.client, &mut *call.channels);
-    let kind =
-        KINDS.iter().position(|kind| kind.as_bytes() == words[1]).ok_or(crate::words::SYNTAX)?;
+    let kind = KINDS.iter().position(|kind| kind.as_bytes() == words[1]).ok_or(SYNTAX)?;
+    check(kind, &words[3..])?;
+    if words[2] == b"again" && !channels.mailboxes.contains_key(&client) {
+        return Err(LOST);
+    }
     let mailbox = channels.mailboxes.entry(client).or_default();
     (mailbox.mail.is_resp3, mailbox.heard) = (call.out.is_resp3, call.table.now());
     call.answers.extend(mailbox.answer());
     call.out.bulk(std::mem::take(&mut mailbox.mail.bytes));
-    for name in &words[2..] {
+    for name in &words[3..] {
         if joins {
             mailbox.names.insert((kind, Box::from(*name)));
             channels.subscribers[kind].entry(Box::from(*name)).or_default().insert(client);
@@ -180,7 +194,7 @@ fn subscribe(call: &mut Call<'_>, words: Words<'_>, joins: bool) -> Done {
     if mailbox.names.is_empty() {
         channels.mailboxes.remove(&client);
     }
-    for name in words[2..].iter().filter(|_| !joins) {
+    for name in words[3..].iter().filter(|_| !joins) {
         channels.unsubscribe(client, kind, name);
     }
     Ok(())
@@ -200,9 +214,10 @@ fn describe(call: &mut Call<'_>, words: Words<'_>) -> Done {
         .map_or((&subscribers[0], &*name), |rest| (&subscribers[2], rest));
     match (name, &words[2..]) {
         (b"numpat", []) => out.integer(subscribers[1].len()),
-        (b"channels", pattern @ ([] | [_])) => {
+        (b"channels", wanted @ ([] | [_])) => {
+            let wanted = wanted.first().map(|word| pattern(word)).transpose()?;
             let found =
-                of_kind.keys().filter(|name| pattern.iter().all(|pattern| matches(pattern, name)));
+                of_kind.keys().filter(|name| wanted.is_none_or(|wanted| matches(wanted, name)));
             out.bulks(found.collect::<Vec<_>>().into_iter());
         }
         (b"numsub", names) => {

@@ -38,6 +38,12 @@ declare_limits! {
     /// Keys or elements that a step of a scan, of expiry or of freeing goes through.
     pub const STEP_KEYS_MAX: usize = 256, "keys";
 
+    /// Longest pattern. Matching may take its length times that of a key.
+    pub const PATTERN_BYTES_MAX: usize = 1 << 10, "bytes";
+
+    /// Changes of a partition that wait for its log, beyond which writes are refused. One bit of a long string writes all of it.
+    pub const WAITING_BYTES_MAX: usize = 256 << 20, "bytes";
+
     /// Keys of a partition: a table names each with 26 bits.
     pub const KEYS_MAX: usize = (1 << 26) - 1, "keys";
 
@@ -53,7 +59,7 @@ declare_limits! {
     /// Names of the channels and patterns of a subscriber, each with 100 bytes more.
     pub const SUBSCRIPTION_BYTES_MAX: usize = 8 << 20, "bytes";
 
-    /// Longest run of a script. It holds its core meanwhile.
+    /// Longest run of a script, or of those of a transaction. It holds its core meanwhile.
     pub const SCRIPT_TIME_MAX: Duration = Duration::from_secs(1), "ms";
 
     /// Memory of the scripts of a partition.

@@ -6,20 +6,25 @@ use std::time::Duration;
 
 use pyralog_formats::batch::RecordView;
 use pyralog_formats::ids::Timestamp;
-use pyralog_wire::message::{AskSpace, SpaceAnswered, SpaceConfig, SpaceStats};
+use pyralog_wire::message::{AskSpace, Eviction, SpaceAnswered, SpaceConfig, SpaceStats};
 use pyralog_wire::resp::write_command;
 
 use crate::channels::Channels;
 use crate::commands::{self, Command, Done, Effect, Keys, SPREAD, server::Settings};
-use crate::limits::{REPLY_BYTES_MAX, STEP_COMMANDS_MAX};
+use crate::limits::{REPLY_BYTES_MAX, STEP_COMMANDS_MAX, WAITING_BYTES_MAX};
 use crate::reply::Out;
 use crate::request;
 use crate::scripts::Scripts;
 use crate::table::{Changes, Fate, Foreign, Keeps, Table};
 use crate::words::{Refusal, Words, check_value, refuse, shown};
 
-/// Replies after which the other commands of a request wait for the next one.
+/// Replies and time after which the other commands of a request wait for the next one.
 const STEP_BYTES: usize = 256 << 10;
+const STEP_TIME: Duration = Duration::from_micros(500);
+
+const FULL: Refusal = Refusal::of(
+    "OOM command not allowed when used memory > 'maxmemory'. `pyralog kv alter` takes --memory and --evict",
+);
 
 /// Names a request to the core.
 pub type Ticket = u64;
@@ -48,7 +53,7 @@ pub struct Answer {
 
 /// What a command waits for.
 pub(crate) struct Wait {
-    keys: Vec<Box<[u8]>>,
+    keys: BTreeSet<Box<[u8]>>,
     /// The type that one of them must get; without, any change counts.
     kind: Option<&'static str>,
     deadline: u64,
@@ -179,6 +184,9 @@ impl Call<'_> {
                     "NOPERM this changes something, and the caller may only read",
                 ));
             }
+            if self.table.journal.waiting_bytes > WAITING_BYTES_MAX {
+                return Err(Refusal::of("TRYAGAIN too many changes wait for the disk"));
+            }
             if self.table.is_frozen {
                 return Err(Refusal::of(
                     "MISCONF the disk takes nothing for now: see `pyralog status`",
@@ -196,8 +204,16 @@ impl Call<'_> {
     }
 
     pub(crate) fn make_room(&mut self, bytes: usize) -> Done {
-        let text = "OOM command not allowed when used memory > 'maxmemory'. `pyralog kv alter` takes --memory and --evict";
-        if self.table.make_room(bytes) { Ok(()) } else { Err(Refusal::of(text)) }
+        if self.table.make_room(bytes) { Ok(()) } else { Err(FULL) }
+    }
+
+    /// For what grows a little while it works on a key, which must not be evicted for that.
+    pub(crate) fn check_room(&self) -> Done {
+        if self.table.is_over_budget() && self.config.evict == Eviction::Refuse {
+            Err(FULL)
+        } else {
+            Ok(())
+        }
     }
 
     /// A command has changed a key. `class` is the letter by which clients ask for such events.
@@ -290,6 +306,7 @@ impl Owner {
     fn call<'c>(&'c mut self, asked: AskSpace, out: &'c mut Out) -> Call<'c> {
         let Self { table, channels, scripts, settings, config, place, waiters, answers } = self;
         // Who waits for any change must hear of a key that expires.
+        scripts.watch.spent.take();
         table.fates = (!settings.events.is_empty() || waiters.len() > 0).then(Vec::new);
         Call {
             table,
@@ -311,6 +328,7 @@ impl Owner {
     pub fn run(&mut self, ticket: Ticket, asked: AskSpace, payload: &[u8]) {
         let mut words = Vec::with_capacity((payload.len() / 8).min(3 * STEP_COMMANDS_MAX));
         let all = request::read_all(payload, &mut words, STEP_COMMANDS_MAX);
+        let until = (all.len() > 1).then(|| (self.scripts.watch.clock)() + STEP_TIME);
         if all.len() > 1 {
             self.table.warm(all.iter().filter_map(|(of, _)| words[of.clone()].get(1).copied()));
         }
@@ -324,7 +342,8 @@ impl Owner {
             wait = call.wait.filter(|_| (commands, end) == (1, payload.len()) && asked.client != 0);
             version = version.max(self.table.take_seen());
             self.settle();
-            if out.bytes.len() >= STEP_BYTES {
+            let is_late = until.is_some_and(|until| (self.scripts.watch.clock)() > until);
+            if is_late || out.bytes.len() >= STEP_BYTES || self.table.journal.is_behind() {
                 break;
             }
         }

@@ -16,7 +16,9 @@ use pyralog_wire::message::{AskSpace, Eviction};
 use pyralog_wire::resp::{DEPTH_MAX, Reply};
 
 use crate::commands::{Command, Done, Keys, Merge, Way, reads};
-use crate::limits::{REPLY_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_MAX};
+use crate::limits::{
+    COMMAND_BYTES_MAX, REPLY_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_MAX,
+};
 
 use crate::owner::Call;
 use crate::reply::Out;
@@ -36,16 +38,34 @@ const RESERVE_BYTES: usize = 1 << 20;
 
 const NESTED: Refusal = Refusal::of("ERR This command is not allowed from script");
 
+/// What one look at the clock counts at most: a machine that was paused is not to end a script halfway.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
 pub(crate) struct Scripts {
-    clock: fn() -> Duration,
+    pub(crate) watch: Rc<Stopwatch>,
     interpreter: Option<Interpreter>,
+}
+
+/// How long the scripts of the current command have run.
+pub(crate) struct Stopwatch {
+    pub(crate) clock: fn() -> Duration,
+    pub(crate) spent: Cell<Duration>,
+    last: Cell<Duration>,
+}
+
+impl Stopwatch {
+    fn is_late(&self) -> bool {
+        let now = (self.clock)();
+        let passed = now.saturating_sub(self.last.replace(now));
+        self.spent.update(|spent| spent + passed.min(PAUSE_MAX));
+        self.spent.get() > SCRIPT_TIME_MAX
+    }
 }
 
 struct Interpreter {
     lua: Lua,
     environment: Table,
     runner: Function,
-    deadline: Rc<Cell<Duration>>,
     /// By their SHA-1.
     known: BTreeMap<String, Function>,
 }
@@ -70,13 +90,14 @@ fn sha1(text: &[u8]) -> String {
 
 impl Scripts {
     pub(crate) fn new(clock: fn() -> Duration) -> Self {
-        Self { clock, interpreter: None }
+        let (spent, last) = Default::default();
+        Self { watch: Rc::new(Stopwatch { clock, spent, last }), interpreter: None }
     }
 
     /// Compiles a script unless it is known. Returns its SHA-1.
     fn load(&mut self, text: &[u8]) -> Result<String, Refusal> {
         if self.interpreter.is_none() {
-            self.interpreter = Some(Interpreter::new(self.clock)?);
+            self.interpreter = Some(Interpreter::new(&self.watch)?);
         }
         let (Interpreter { lua, environment, known, .. }, name) =
             (self.interpreter.as_mut().expect("it was just made"), sha1(text));
@@ -115,12 +136,11 @@ impl Scripts {
 }
 
 impl Interpreter {
-    fn new(clock: fn() -> Duration) -> mlua::Result<Self> {
+    fn new(watch: &Rc<Stopwatch>) -> mlua::Result<Self> {
         let lua =
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
-        let (native, deadline) = (libraries::all(&lua)?, Rc::new(Cell::new(Duration::MAX)));
-        let (asked, hooked) = (Rc::clone(&deadline), Rc::clone(&deadline));
-        native.set("is_late", lua.create_function(move |_, ()| Ok(clock() > asked.get()))?)?;
+        let (native, asked, hooked) = (libraries::all(&lua)?, Rc::clone(watch), Rc::clone(watch));
+        native.set("is_late", lua.create_function(move |_, ()| Ok(asked.is_late()))?)?;
         native
             .set("sha1", lua.create_function(|_, text: LuaString| Ok(sha1(&text.as_bytes())))?)?;
         let ends_soon =
@@ -139,14 +159,14 @@ impl Interpreter {
         let (environment, runner) =
             lua.load(include_str!("scripts/sandbox.lua")).set_name("@sandbox").call(native)?;
         lua.set_memory_limit(SCRIPT_BYTES_MAX)?;
-        lua.set_hook(HookTriggers::new().every_nth_instruction(1000), move |_, _| {
-            if clock() > hooked.get() {
+        lua.set_hook(HookTriggers::new().every_nth_instruction(200), move |_, _| {
+            if hooked.is_late() {
                 Err(mlua::Error::runtime("too long"))
             } else {
                 Ok(VmState::Continue)
             }
         })?;
-        Ok(Self { lua, environment, runner, deadline, known: BTreeMap::new() })
+        Ok(Self { lua, environment, runner, known: BTreeMap::new() })
     }
 }
 
@@ -190,10 +210,11 @@ fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -
         ..
     } = call;
     let scripts = scripts.as_deref_mut().ok_or(NESTED)?;
+    scripts.watch.last.set((scripts.watch.clock)());
     let name = if is_named { words[1].to_vec() } else { scripts.load(words[1])?.into_bytes() };
     let (interpreter, script) =
         scripts.find(&name).ok_or(Refusal::of("NOSCRIPT No matching script. Please use EVAL."))?;
-    let Interpreter { lua, runner, deadline, .. } = interpreter;
+    let Interpreter { lua, runner, .. } = interpreter;
     let (mut replies, asked) =
         (Out::default(), AskSpace { may_write: may_write && asked.may_write, ..*asked });
     let reserve =
@@ -212,7 +233,6 @@ fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -
         wait: None,
         reserve,
     };
-    deadline.set((scripts.clock)() + SCRIPT_TIME_MAX);
     let list = |words: Words<'_>| {
         lua.create_sequence_from(words.iter().map(|word| mlua::BString::from(*word)))
     };
@@ -221,7 +241,7 @@ fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -
             .create_function_mut(|lua, words: Variadic<Value>| dispatch(lua, &mut inner, &words))?;
         runner.call::<(bool, Value)>((script, list(keys)?, list(arguments)?, dispatch))
     });
-    let is_late = (scripts.clock)() > deadline.replace(Duration::MAX);
+    let is_late = scripts.watch.is_late();
     match ended {
         Ok((true, value) | (false, value @ Value::Table(_))) => write(out, &value, DEPTH_MAX - 1),
         _ if is_late => refuse(format_args!(
@@ -235,6 +255,12 @@ fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -
 
 /// `redis.pcall`.
 fn dispatch(lua: &Lua, call: &mut Call<'_>, values: &[Value]) -> mlua::Result<Value> {
+    let bytes = values.iter().filter_map(Value::as_string).map(|text| text.as_bytes().len());
+    if bytes.sum::<usize>() > COMMAND_BYTES_MAX {
+        return Err(mlua::Error::runtime(format!(
+            "a command has at most {COMMAND_BYTES_MAX} bytes"
+        )));
+    }
     let words = values.iter().map(|value| match value {
         Value::String(text) => Some(text.as_bytes().to_vec()),
         Value::Integer(number) => Some(number.to_string().into_bytes()),

@@ -9,15 +9,17 @@ mod round;
 mod subscriber;
 mod transaction;
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use pyralog_wire::message::{AskSpace, Login, SpaceAnswered, SpaceInfo};
 use pyralog_wire::resp::{Reply, partition_of, partition_of_cursor, write_command};
 use pyralog_wire::rights::{Permission, Rights, Scope};
-use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, name};
+use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, Retry, name};
 
 use crate::commands::keys::Scan;
 use crate::commands::{self, ALL, Command, Done, Effect, Keys, SPREAD, Way, server};
@@ -82,6 +84,9 @@ pub trait Core {
     /// If it has to log in first.
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply>;
 
+    /// Forgets who the client is.
+    fn log_out(&self);
+
     /// Whether the client has a permission on a space.
     ///
     /// # Errors
@@ -133,7 +138,12 @@ impl From<ErrorReply> for Refusal {
             Some(ErrorCode::Busy | ErrorCode::NotOwner | ErrorCode::ShuttingDown) => "TRYAGAIN",
             _ => "ERR",
         };
-        Self(format!("{code} {}", error.message).into())
+        let doubt = if error.retry == Retry::UnknownOutcome {
+            "; the command may have been carried out"
+        } else {
+            ""
+        };
+        Self(format!("{code} {}{doubt}", error.message).into())
     }
 }
 
@@ -197,7 +207,7 @@ impl Session {
     /// Whether the connection is to be closed, once that is sent.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.is_over
+        self.is_over && self.round.len() == 0
     }
 
     /// Carries out the first commands of `input`. Returns their bytes, and how many must follow before it is worth calling again.
@@ -529,6 +539,7 @@ impl Session {
             ("function", [_, sub, ..]) if *lower(sub) == *b"flush" => {}
             ("reset", _) => {
                 self.leave().await;
+                self.core.log_out();
                 *self = Self {
                     out: Out { is_resp3: false, ..std::mem::take(&mut self.out) },
                     ..Self::new(Rc::clone(&self.core), self.id << 12)
@@ -545,12 +556,16 @@ impl Session {
 
     /// Resolves when a command that waited has its reply, or messages have come. Dropping it loses nothing.
     pub async fn wait(&mut self) {
-        let Some((_, replies)) = &mut self.blocked else { return self.listen().await };
-        match replies.await {
-            Ok((_, replies)) => self.out.bytes.extend_from_slice(&replies),
-            Err(Refusal(text)) => self.out.error(&text),
-        }
-        self.blocked = None;
+        poll_fn(|context| {
+            match self.blocked.as_mut().map(|(_, replies)| replies.as_mut().poll(context)) {
+                Some(Poll::Ready(Ok((_, replies)))) => self.out.bytes.extend_from_slice(&replies),
+                Some(Poll::Ready(Err(Refusal(text)))) => self.out.error(&text),
+                _ => return self.poll_mail(context),
+            }
+            self.blocked = None;
+            Poll::Ready(())
+        })
+        .await;
     }
 
     /// The client has gone: nothing is to be taken or kept for it any more.

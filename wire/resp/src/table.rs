@@ -66,6 +66,9 @@ pub(crate) enum Fate {
 /// Names a collection until its key is changed.
 pub(crate) struct Handle<T>(usize, PhantomData<T>);
 
+/// What a key had that is being replaced.
+pub(crate) struct Replaced(Option<Box<Object>>);
+
 /// What is known of a key beside its value.
 pub(crate) struct About {
     pub(crate) kind: &'static str,
@@ -264,6 +267,19 @@ impl Table {
         let object = self.take(place);
         self.discard(object);
         true
+    }
+
+    /// Makes way for a new collection. The log keeps the old value until [`Self::end_replacing`], so that a crash leaves one of them.
+    pub(crate) fn begin_replacing(&mut self, key: &[u8]) -> Replaced {
+        Replaced(self.find(key).and_then(|(place, _)| self.store.remove(place)))
+    }
+
+    pub(crate) fn end_replacing(&mut self, key: &[u8], Replaced(old): Replaced) {
+        if self.store.find(key).is_none() {
+            self.seen = self.journal.key(key, None, 0);
+            self.last_removal = self.seen;
+        }
+        self.discard(old);
     }
 
     fn take(&mut self, place: Place) -> Option<Box<Object>> {

@@ -5,7 +5,7 @@ use std::ops::{Deref, Range};
 
 use pyralog_wire::resp;
 
-use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::limits::{KEY_BYTES_MAX, PATTERN_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::table::WrongType;
 
 /// The words of a command, its name first.
@@ -53,6 +53,14 @@ impl From<WrongType> for Refusal {
 /// Refuses with the usual code.
 pub(crate) fn refuse<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
     Err(Refusal::because(text))
+}
+
+/// A word that is to be [matched](matches) with others.
+pub(crate) fn pattern(word: &[u8]) -> Result<&[u8], Refusal> {
+    if word.len() > PATTERN_BYTES_MAX {
+        return refuse(format_args!("a pattern may have {PATTERN_BYTES_MAX} bytes"));
+    }
+    Ok(word)
 }
 
 /// A word of a client, for an error.

@@ -7,7 +7,8 @@ use crate::limits::STEP_KEYS_MAX;
 use crate::owner::Call;
 use crate::table::{HASH_BITS, Lists, ORDERED_MAX, Sets, SortedSets};
 use crate::words::{
-    NO_KEY, Options, Refusal, SYNTAX, Words, float, integer, lower, matches, refuse, shown, size,
+    NO_KEY, Options, Refusal, SYNTAX, Words, float, integer, lower, matches, pattern, refuse,
+    shown, size,
 };
 
 const SUMMED: Way = Way::Split(Merge::Sum);
@@ -120,8 +121,10 @@ impl Call<'_> {
         if len == 0 {
             self.delete(key);
         } else {
-            self.table.remove(key);
-            fill(self)?;
+            let old = self.table.begin_replacing(key);
+            let filled = fill(self);
+            self.table.end_replacing(key, old);
+            filled?;
         }
         self.out.integer(len);
         Ok(())
@@ -251,7 +254,7 @@ impl<'w> Scan<'w> {
         let mut options = Options(&words[1..]);
         while let Some(name) = options.name() {
             match &*name {
-                b"match" => scan.pattern = Some(options.value()?),
+                b"match" => scan.pattern = Some(pattern(options.value()?)?),
                 b"count" => {
                     let count = Some(integer(options.value()?)?).filter(|count| *count > 0);
                     scan.count = size(count.ok_or(SYNTAX)?).min(4 * STEP_KEYS_MAX);
@@ -301,6 +304,7 @@ fn scan(call: &mut Call<'_>, words: Words<'_>) -> Done {
 
 /// In a transaction or script. A connection scans instead, step by step.
 fn all_keys(call: &mut Call<'_>, words: Words<'_>) -> Done {
+    pattern(words[1])?;
     let (mut keys, _) = call.table.scan(0, crate::limits::KEYS_MAX);
     keys.retain(|(key, _)| matches(words[1], key));
     call.out.bulks(keys.iter().map(|(key, _)| key));

@@ -37,6 +37,16 @@ for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
     return in_time(plain(text, pattern, ...))
   end
 end
+-- These move every place between a position and the end, however empty the table is.
+for name, count in pairs({ insert = 2, remove = 1 }) do
+  local plain = table[name]
+  table[name] = function(list, ...)
+    if select("#", ...) < count then return plain(list, ...) end
+    local at = tonumber((...)) or #list
+    if not (math.abs(at) < 2 ^ 22 and #list < 2 ^ 22) then error("position out of bounds", 2) end
+    return in_time(plain(list, ...))
+  end
+end
 local rep = string.rep
 string.rep = function(text, count) return text == "" and "" or rep(text, count) end
 string.dump = nil

@@ -1,13 +1,14 @@
 //! What a connection has subscribed to, and its question for [mail](crate::channels).
 
 use std::collections::BTreeSet;
+use std::task::{Context, Poll, ready};
 
 use futures_util::future::LocalBoxFuture;
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::Reply;
 
 use super::{Replies, Session, command, send};
-use crate::channels::KINDS;
+use crate::channels::{self, KINDS};
 use crate::commands::Done;
 use crate::limits::SUBSCRIPTION_BYTES_MAX;
 use crate::words::{Words, refuse};
@@ -50,13 +51,15 @@ impl Session {
         }
     }
 
-    /// Resolves when mail was passed on; never without a subscription.
-    pub(super) async fn listen(&mut self) {
-        let Some(hub) = self.subscriber.hub else { return std::future::pending().await };
+    /// Ready when mail was passed on; never without a subscription.
+    pub(super) fn poll_mail(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some(hub) = self.subscriber.hub else { return Poll::Pending };
         let ask = || Box::pin(send(&self.core, hub, command(&["listen"]))) as _;
-        let replies = self.subscriber.listening.get_or_insert_with(ask).await;
+        let replies =
+            ready!(self.subscriber.listening.get_or_insert_with(ask).as_mut().poll(context));
         self.subscriber.listening = None;
         self.pass_on(replies);
+        Poll::Ready(())
     }
 
     /// Any of the commands that subscribe or unsubscribe.
@@ -74,9 +77,14 @@ impl Session {
         {
             return refuse("this connection has too many subscriptions");
         }
+        channels::check(kind, wanted)?;
         let hub = self.subscriber.hub.unwrap_or(AskSpace { client: self.id, ..self.asked(0) });
-        let words = [&[Vec::from(if joins { "join" } else { "leave" }), prefix.into()][..], &names]
-            .concat();
+        let head = [
+            if joins { "join" } else { "leave" },
+            prefix,
+            if self.subscriber.is_active() { "again" } else { "first" },
+        ];
+        let words = [&head.map(Vec::from)[..], &names].concat();
         let (answered, mail) = send(&self.core, hub, command(&words)).await?;
         if let Some(listening) = self.subscriber.listening.take() {
             let earlier = listening.await;

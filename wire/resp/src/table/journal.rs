@@ -23,6 +23,9 @@ pub(super) const TYPE: &str = "type";
 /// Room for a small batch, so that it need not grow.
 const SMALL_BATCH_BYTES: usize = 4 << 10;
 
+/// With one more key, this is less than the small log of a space in memory takes at once.
+const KEYS_BATCH_BYTES: usize = 128 << 10;
+
 /// What is written down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keeps {
@@ -53,6 +56,8 @@ pub(crate) struct Journal {
     builder: RowsBuilder,
     has_flush: bool,
     full: VecDeque<Changes>,
+    /// Of those.
+    pub(crate) waiting_bytes: usize,
 }
 
 /// Where a collection says what it has changed.
@@ -74,6 +79,7 @@ impl Journal {
             now: Timestamp::default(),
             builder,
             has_flush: false,
+            waiting_bytes: 0,
             full,
         }
     }
@@ -113,6 +119,9 @@ impl Journal {
 
     fn push(&mut self, key: &[u8], value: Option<&[u8]>, headers: &[(&str, Option<&[u8]>)]) {
         let record = Record { key: Some(key), value, create_time: self.now, headers };
+        if self.keeps == Keeps::Keys && self.builder.bytes() >= KEYS_BATCH_BYTES {
+            self.cut();
+        }
         if self.builder.is_empty() {
             self.builder.reserve(SMALL_BATCH_BYTES);
         }
@@ -126,6 +135,7 @@ impl Journal {
 
     fn cut(&mut self) {
         if let Ok(batch) = self.builder.finish(None) {
+            self.waiting_bytes += batch.len();
             let has_flush = std::mem::take(&mut self.has_flush);
             self.full.push_back(Changes { batch, version: self.settled, has_flush });
         }
@@ -134,8 +144,7 @@ impl Journal {
     /// A command has ended. Batches end here if they can, because a crash takes all of one or nothing.
     pub(crate) fn settle(&mut self) {
         self.settled = self.version;
-        let share = if self.keeps == Keeps::Keys { 8 } else { 1 }; // a log in memory is small
-        if self.builder.bytes() >= BATCH_BYTES_DEFAULT / share {
+        if self.builder.bytes() >= BATCH_BYTES_DEFAULT {
             self.cut();
         }
     }
@@ -155,7 +164,7 @@ impl Journal {
             self.settled = self.version;
             self.cut();
         }
-        self.full.pop_front()
+        self.full.pop_front().inspect(|changes| self.waiting_bytes -= changes.batch.len())
     }
 }
 
@@ -163,6 +172,15 @@ impl Elements<'_> {
     /// The element whose name has these parts has a value now, or is gone.
     pub(crate) fn set(&mut self, name: &[&[u8]], value: Option<&[u8]>) {
         self.write(name, value, &[]);
+    }
+
+    /// An element has another name now. Both records are in one batch.
+    pub(super) fn rename(&mut self, old: &[u8], new: &[u8], value: &[u8]) {
+        if self.journal.builder.bytes() + value.len() + SMALL_BATCH_BYTES > BATCH_BYTES_MAX {
+            self.journal.cut();
+        }
+        self.set(&[new], Some(value));
+        self.set(&[old], None);
     }
 
     /// A stream has a new entry. `readable` gives its id as text, and its value.

@@ -9,6 +9,8 @@ use super::value::{Collection, Each, Stored, allocated};
 /// Between the labels of neighbours: 16 elements fit at one place, and 2^47 at each end.
 const GAP: u64 = 1 << 16;
 const FIRST_LABEL: u64 = 1 << 63;
+/// More than any list is pushed up at once.
+const ROOM_ABOVE: u64 = 1 << 48;
 
 #[derive(Clone, Default)]
 pub(crate) struct List {
@@ -36,8 +38,8 @@ impl List {
     /// Adds an element in front of the one with this number, or at the end.
     pub(crate) fn insert(&mut self, log: &mut Elements<'_>, at: usize, value: &[u8]) {
         let label = self.free_label(at).unwrap_or_else(|| {
-            self.label_anew(log);
-            self.free_label(at).expect("all have room again")
+            self.make_way(log, at);
+            self.free_label(at).expect("there is room again")
         });
         log.set(&[&label.to_be_bytes()], Some(value));
         self.bytes += allocated(value.len());
@@ -54,13 +56,27 @@ impl List {
         }
     }
 
-    fn label_anew(&mut self, log: &mut Elements<'_>) {
-        for (label, _) in &self.elements {
-            log.set(&[&label.to_be_bytes()], None);
-        }
-        for (number, (label, value)) in (0..).zip(&mut self.elements) {
-            *label = FIRST_LABEL + number * GAP;
-            log.set(&[&label.to_be_bytes()], Some(value));
+    /// Pushes the elements from `at` on up, as far as they are in the way. At the end of all labels, puts the list in their middle.
+    fn make_way(&mut self, log: &mut Elements<'_>, at: usize) {
+        let before = at.checked_sub(1).map(|before| self.elements[before].0);
+        let has_room = self.elements.back().is_some_and(|(last, _)| *last < u64::MAX - ROOM_ABOVE);
+        let (from, labels): (_, Vec<_>) = match before.filter(|_| has_room) {
+            Some(before) => {
+                let wanted = (0..).map(|number| before + GAP / 2 + number * (GAP >> 8));
+                let pushed =
+                    self.elements.range(at..).zip(wanted).take_while(|((old, _), new)| old < new);
+                (at, pushed.map(|(_, new)| new).collect())
+            }
+            None => (0, (0..self.len() as u64).map(|number| FIRST_LABEL + number * GAP).collect()),
+        };
+        // In this order none passes another, so the list is whole after each, wherever a crash cuts the records.
+        let (down, up): (Vec<_>, Vec<_>) =
+            (from..).zip(labels).partition(|(at, new)| *new < self.elements[*at].0);
+        for (at, new) in down.into_iter().chain(up.into_iter().rev()) {
+            let (label, value) = &mut self.elements[at];
+            if *label != new {
+                log.rename(&std::mem::replace(label, new).to_be_bytes(), &new.to_be_bytes(), value);
+            }
         }
     }
 

@@ -32,6 +32,10 @@ impl Table {
         self.store.bytes() + self.room.bytes
     }
 
+    pub(crate) fn is_over_budget(&self) -> bool {
+        self.bytes() > self.budget
+    }
+
     fn age(&self, head: Head) -> u32 {
         (self.room.uses / USES_PER_TICK).wrapping_sub(head.last_use) & TICK_MASK
     }
@@ -142,9 +146,8 @@ impl Table {
         if self.is_frozen || self.is_loading() {
             return false;
         }
-        let is_over = |table: &Self| table.bytes() > table.budget;
         self.shed()
-            || (0..STEP_KEYS_MAX / 4).all(|_| is_over(self) && self.evict_one())
+            || (0..STEP_KEYS_MAX / 4).all(|_| self.is_over_budget() && self.evict_one())
             || self.sweep()
     }
 

@@ -22,10 +22,15 @@ struct Partition {
 
 impl Partition {
     fn new(config: SpaceConfig, is_lasting: bool, ms: i64) -> Self {
+        Self::with_log(config, is_lasting, ms, Vec::new())
+    }
+
+    fn with_log(config: SpaceConfig, is_lasting: bool, ms: i64, log: Vec<Vec<u8>>) -> Self {
         let (place, now) = (Place { partition: 0, partitions: 1 }, Timestamp::new(ms * 1000));
-        let mut owner = Owner::new(place, is_lasting, (now, ms.unsigned_abs()), || Duration::ZERO);
+        // Each start needs a seed of its own: ids of collections come from it.
+        let mut owner = Owner::new(place, is_lasting, (now, log.len() as u64), || Duration::ZERO);
         owner.prepare(config, now, false);
-        Self { owner, config, ms, log: Vec::new() }
+        Self { owner, config, ms, log }
     }
 
     fn pass(&mut self, ms: i64) {

@@ -150,3 +150,14 @@ fn a_space_that_fills_up_refuses_whole_transactions_and_scripts() {
         assert_eq!(cache.owner.stats().keys, 2 * pairs);
     }
 }
+
+#[test]
+fn consumers_of_a_stream_count_against_the_budget() {
+    let mut cache = cache(Eviction::Refuse);
+    cache.line("xgroup create s g 0 mkstream");
+    let made = (0..2000).filter(|name| {
+        cache.line(&format!("xgroup createconsumer s g {name}")) == Reply::Integer(1)
+    });
+    assert!((900..1024).contains(&made.count()));
+    assert_eq!(cache.line("xreadgroup group g 0 streams s >"), Reply::Null);
+}

@@ -85,7 +85,8 @@ fn records(log: &[Vec<u8>], mut each: impl FnMut(usize, &RecordView<'_>)) {
 
 /// The partition after a restart. With `is_compacted` its log has only the newest record of each key.
 fn loaded(old: &Partition, is_compacted: bool) -> Partition {
-    let (mut newest, mut new) = (BTreeMap::new(), Partition::new(old.config, true, old.ms));
+    let (mut newest, mut new) =
+        (BTreeMap::new(), Partition::with_log(old.config, true, old.ms, old.log.clone()));
     records(&old.log, |number, record| {
         newest.insert(record.key.unwrap().to_vec(), number);
     });
@@ -98,7 +99,6 @@ fn loaded(old: &Partition, is_compacted: bool) -> Partition {
         }
     });
     while new.owner.finish_loading().unwrap() {}
-    new.log.clone_from(&old.log);
     new
 }
 
@@ -202,4 +202,36 @@ fn a_string_is_served_while_the_log_is_read_and_older_records_do_not_undo_that()
         (loading.line("incr a"), loading.line("llen list")),
         (Reply::Integer(4), Reply::Integer(1))
     );
+}
+
+#[test]
+fn a_crash_between_the_batches_of_a_command_loses_nothing_that_was_there() {
+    let (mut partition, large) = (empty(), "v".repeat(1 << 20));
+    for element in 0..12 {
+        partition.line(&format!("sadd set {element}"));
+        partition.line(&format!("rpush list {element}"));
+    }
+    for element in 0..12 {
+        partition.line(&format!("linsert list after 0 {large}{element}"));
+    }
+    for element in 0..200 {
+        partition.line(&format!("sadd more {}{element}", &large[..50_000]));
+    }
+    let mut cuts = 0;
+    for line in ["linsert list after 0 x"; 6].into_iter().chain(["sunionstore set set more"]) {
+        let sizes = |partition: &mut Partition| {
+            [partition.line("lrange list 0 -1"), partition.line("scard set")]
+        };
+        let (before, batches) = (sizes(&mut partition), partition.log.len());
+        partition.line(line);
+        let whole = partition.log.clone();
+        for kept in batches + 1..whole.len() {
+            partition.log = whole[..kept].to_vec();
+            assert!(sizes(&mut loaded(&partition, true)) == before, "{line}");
+            cuts += 1;
+        }
+        partition.log = whole;
+        assert!(sizes(&mut loaded(&partition, true)) == sizes(&mut partition), "{line}");
+    }
+    assert_eq!(cuts, 2);
 }

@@ -84,6 +84,11 @@ fn meet(
     has_got: bool,
 ) -> Result<bool, Refusal> {
     check(member)?;
+    if call.check_room().is_err()
+        && !find(call.table, key, member.0, "")?.1.consumers.contains_key(member.1)
+    {
+        call.check_room()?;
+    }
     let now = call.table.now();
     let is_new = call
         .table
@@ -116,7 +121,10 @@ pub(super) fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
         (b"create", true) => {
             return Err(Refusal::of("BUSYGROUP Consumer Group name already exists"));
         }
-        (b"create", false) => position(call, (key, group), rest, "xgroup-create")?,
+        (b"create", false) => {
+            call.check_room()?;
+            position(call, (key, group), rest, "xgroup-create")?;
+        }
         (b"destroy", was_there) => {
             if call
                 .table
