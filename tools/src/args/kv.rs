@@ -40,7 +40,7 @@ Prints the value and a newline, byte for byte. Ends with exit code 5 if the key 
 Examples:
   pyralog kv del sessions 7f3a
 
-Ends with exit code 5 if the key is not there. `pyralog log delete` deletes a whole space.")]
+Ends with exit code 5 if the key is not there. `log delete` deletes a whole space.")]
     Del(KvKeyArgs),
     /// Print the keys, in no order
     #[command(after_help = "Examples:\n  pyralog kv scan sessions --prefix user:")]
@@ -96,7 +96,7 @@ Examples:
   pyralog kv create sessions --durability synced --database 0
   pyralog kv create jobs --durability written --partitions 1 --database 1
 
-A space is a log of the same name: `pyralog log delete` deletes it, and grants name it as log:NAME.")]
+A space is a log of the same name: `log delete` deletes it, and grants name it as log:NAME.")]
 pub(crate) struct KvCreateArgs {
     /// When a change is acknowledged; with `memory` the space is empty after a restart
     #[arg(long, short = 'd', value_name = "LEVEL", value_enum, default_value = "memory")]
@@ -136,10 +136,10 @@ pub(crate) struct KvPutArgs {
     /// The value [default: standard input, byte for byte]
     pub(crate) value: Option<OsString>,
     /// Time to live [default: that of the space]
-    #[arg(long, value_name = "DURATION", value_parser = millis, help_heading = "Options")]
+    #[arg(long, value_name = "DURATION", value_parser = millis)]
     pub(crate) ttl: Option<u64>,
     /// Only if the key has this version, as `kv get --json` shows it; 0 if it must not be there
-    #[arg(long, value_name = "N", help_heading = "Options")]
+    #[arg(long, value_name = "N")]
     pub(crate) if_version: Option<u64>,
 }
 
