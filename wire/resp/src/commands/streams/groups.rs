@@ -291,7 +291,7 @@ struct Claim {
     idle_min: u64,
     time: u64,
     deliveries: Option<u64>,
-    /// Whether also those go that are pending with nobody.
+    /// Whether also those go that are pending with no consumer.
     is_forced: bool,
     only_ids: bool,
 }
