@@ -519,7 +519,7 @@ fn other_machines_need_tls_and_an_account() {
     let mut addresses =
         addresses.filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip().to_be_bytes()));
     let Some(own) = addresses.find(|it| it[0] != 127).map(IpAddr::from) else {
-        return eprintln!("this machine has no address but loopback");
+        return pyralog_skip::skip("an IPv4 address other than loopback");
     };
     let world = World::open();
     let (data, made) =

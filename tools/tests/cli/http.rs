@@ -78,7 +78,7 @@ fn script(served: &Served, place: &Path, program: &str, text: &str) -> String {
 #[test]
 fn the_commands_in_the_manual_work_as_they_stand() {
     if !is_there("curl") {
-        return;
+        return pyralog_skip::skip("curl");
     }
     let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/HTTP.md"));
     let manual = manual.unwrap();
@@ -97,7 +97,7 @@ fn the_commands_in_the_manual_work_as_they_stand() {
 #[test]
 fn clients_of_other_languages_stream_and_read() {
     if !is_there("python3") {
-        return;
+        return pyralog_skip::skip("python3");
     }
     let (served, place) = (Served::fresh(), tempfile::tempdir().unwrap());
     served.run(&["log", "create", "numbers", "-p", "3"]).text();

@@ -174,7 +174,8 @@ fn following_shows_records_as_they_come() {
     assert_eq!(lines.next().unwrap().unwrap(), "old");
     served.run_with(&["produce", "x"], b"new\n").text();
     assert_eq!(lines.next().unwrap().unwrap(), "new");
-    signal(&child, Signal::INT);
+    // Not SIGINT, which a background job inherits as ignored.
+    signal(&child, Signal::TERM);
     assert!(!child.wait().unwrap().success());
 }
 

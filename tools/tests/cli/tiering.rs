@@ -212,10 +212,7 @@ impl Drop for Moto {
 #[test]
 fn segments_go_to_a_server_that_speaks_s3_and_come_back() {
     let Some(moto) = Moto::start() else {
-        eprintln!(
-            "SKIPPED: no python3 with venv and pip, or no way to the package moto: S3 was not tested"
-        );
-        return;
+        return pyralog_skip::skip("python3 with venv, and the package moto");
     };
     let data = tempfile::tempdir().unwrap();
     let mut flags = flags("s3://bucket/some prefix");

@@ -162,7 +162,7 @@ fn other_machines_must_use_tls_unless_the_server_is_insecure() {
     // What comes from the address of a network interface counts as another machine.
     let Some(own) = addresses.into_iter().find(|ip: &IpAddr| ip.is_ipv4() && !ip.is_loopback())
     else {
-        return eprintln!("this machine has no address but loopback");
+        return pyralog_skip::skip("an IPv4 address other than loopback");
     };
     let at = format!("{own}:0");
     let served = Served::start(data.path(), &["--listen", &at, "--http", &at]);

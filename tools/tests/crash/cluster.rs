@@ -23,9 +23,6 @@ const LOG: &str = "a";
 /// The test that cuts links, as its process in a namespace of its own is told.
 const TEST: &str = "cluster::links_are_cut_and_a_disk_is_full_and_no_record_is_lost_or_doubled";
 
-/// What is not known if it cannot run.
-const UNTESTED: &str = "that a cluster survives cut links and a full disk";
-
 /// The node with a disk of its own in that test.
 const SMALL: usize = 1;
 
@@ -268,7 +265,7 @@ impl Cluster {
 
 #[test]
 fn links_are_cut_and_a_disk_is_full_and_no_record_is_lost_or_doubled() {
-    namespace::enter_with(&["--net"], TEST, UNTESTED, || {
+    namespace::enter_with(&["--net"], TEST, || {
         let place = tempfile::tempdir().unwrap();
         let mut network = Network::try_new()?;
         for _ in 0..3 {

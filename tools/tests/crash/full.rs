@@ -21,9 +21,6 @@ use super::workload::connect;
 /// The test, as its process in a namespace of its own is told.
 const TEST: &str = "full::a_full_disk_is_told_and_nothing_comes_twice";
 
-/// What is not known if it cannot run.
-const UNTESTED: &str = "that counters and ids survive a full file system without a repeat";
-
 /// Bytes of the file system: a server with one log has 10 MiB.
 const DISK_BYTES: u64 = 48 << 20;
 
@@ -169,7 +166,7 @@ fn fill_and_go_on(disk: &SmallDisk) {
 
 #[test]
 fn a_full_disk_is_told_and_nothing_comes_twice() {
-    namespace::enter(TEST, UNTESTED, || {
+    namespace::enter(TEST, || {
         let place = tempfile::tempdir().unwrap();
         SmallDisk::try_new(place.path(), DISK_BYTES).map(|disk| fill_and_go_on(&disk))
     });

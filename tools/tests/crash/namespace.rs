@@ -2,9 +2,8 @@
 //! ends. Also for a network, if the test wants one of its own.
 //!
 //! The test is run a second time, in a process of its own within the namespace. Where that is not possible, or something
-//! else is missing, it passes and says on standard error what was not tested.
+//! else is missing, it is reported as skipped.
 
-use std::io::Write as _;
 use std::process::Command;
 
 use super::disk::Missing;
@@ -12,32 +11,28 @@ use super::disk::Missing;
 /// Set in the process that is in the namespace.
 const INSIDE: &str = "PYRALOG_CRASH_INSIDE";
 
-/// What that process says when the test went well, and what it says before its name if it could not run.
+/// That process prints this when the test has passed.
 const DONE: &str = "done in a namespace of its own";
-const SKIPPED: &str = "SKIPPED";
+/// It prints this, followed by the reason, when the test cannot run.
+const CANNOT_RUN: &str = "cannot run: ";
 
 /// Runs `body` as the test of this name in a namespace of its own.
-pub(crate) fn enter(test: &str, untested: &str, body: impl FnOnce() -> Result<(), Missing>) {
-    enter_with(&[], test, untested, body);
+pub(crate) fn enter(test: &str, body: impl FnOnce() -> Result<(), Missing>) {
+    enter_with(&[], test, body);
 }
 
 /// The same with further namespaces, as `unshare` calls them.
-pub(crate) fn enter_with(
-    others: &[&str],
-    test: &str,
-    untested: &str,
-    body: impl FnOnce() -> Result<(), Missing>,
-) {
+pub(crate) fn enter_with(others: &[&str], test: &str, body: impl FnOnce() -> Result<(), Missing>) {
     if std::env::var_os(INSIDE).is_none() {
-        return from_outside(others, test, untested);
+        return from_outside(others, test);
     }
     match body() {
         Ok(()) => println!("{DONE}"),
-        Err(missing) => skip(test, untested, &missing.0),
+        Err(missing) => eprintln!("{CANNOT_RUN}{}", missing.0),
     }
 }
 
-fn from_outside(others: &[&str], test: &str, untested: &str) {
+fn from_outside(others: &[&str], test: &str) {
     let unshare = |command: &mut Command| {
         command.output().map_err(|error| error.to_string()).and_then(|output| {
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -46,7 +41,7 @@ fn from_outside(others: &[&str], test: &str, untested: &str) {
     };
     let arguments = [&["--mount", "--propagation", "private"], others].concat();
     if let Err(why) = unshare(Command::new("unshare").args(&arguments).arg("true")) {
-        return skip(test, untested, &format!("no mount namespace of its own: {}", why.trim()));
+        return skip(&format!("no mount namespace of its own: {}", why.trim()));
     }
     let output = Command::new("unshare")
         .args(arguments)
@@ -57,8 +52,8 @@ fn from_outside(others: &[&str], test: &str, untested: &str) {
         .unwrap();
     let [said, complained] =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    match complained.lines().find(|line| line.starts_with(SKIPPED)) {
-        Some(line) => tell(line),
+    match complained.lines().find_map(|line| line.strip_prefix(CANNOT_RUN)) {
+        Some(reason) => skip(reason),
         None => assert!(
             output.status.success() && said.contains(DONE),
             "{}\n{said}\n{complained}",
@@ -67,13 +62,6 @@ fn from_outside(others: &[&str], test: &str, untested: &str) {
     }
 }
 
-fn skip(test: &str, untested: &str, missing: &str) {
-    tell(&format!(
-        "{SKIPPED} {test}: {missing}. Not tested: {untested}. It takes root, loop devices, mkfs.ext4 and a C compiler."
-    ));
-}
-
-/// Past the test harness, which keeps what a test prints to itself unless it fails.
-fn tell(line: &str) {
-    std::io::stderr().write_all(format!("{line}\n").as_bytes()).unwrap();
+fn skip(reason: &str) {
+    pyralog_skip::skip(&format!("root, loop devices, mkfs.ext4, ip and a C compiler ({reason})"));
 }

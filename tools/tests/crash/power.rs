@@ -24,10 +24,6 @@ use super::{namespace, rounds, seed};
 /// The test, as its process in a namespace of its own is told.
 const TEST: &str = "power::synced_records_survive_a_loss_of_power";
 
-/// What is not known if it cannot run.
-const UNTESTED: &str =
-    "that records acknowledged `synced` outlive a file system that forgets what was not synced";
-
 /// Records whose acknowledgement means `synced` are numbered from here, others from zero: they may share a partition.
 const KEPT: Range<u64> = 1 << 32..u64::MAX;
 const LOOSE: Range<u64> = 0..1 << 32;
@@ -40,7 +36,7 @@ const ROUNDS_PER_LOAD: u32 = 3;
 
 #[test]
 fn synced_records_survive_a_loss_of_power() {
-    namespace::enter(TEST, UNTESTED, || {
+    namespace::enter(TEST, || {
         let place = tempfile::tempdir().unwrap();
         Disk::try_new(place.path()).map(lose_power_again_and_again)
     });

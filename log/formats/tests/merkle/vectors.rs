@@ -98,10 +98,7 @@ fn python() -> Option<PathBuf> {
 #[test]
 fn the_stored_vectors_are_what_python_makes() {
     let Some(python) = python() else {
-        eprintln!(
-            "no Python with the blake3 package, and none to be had: only the stored vectors are checked"
-        );
-        return;
+        return pyralog_skip::skip("Python with the package blake3");
     };
     let output = Command::new(python).arg(tests().join("merkle_vectors.py")).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -258,7 +258,9 @@ fn unaligned_write_is_a_bug_of_the_caller() {
 
 #[test]
 fn direct_files_work_on_tmpfs_too() {
-    let Ok(directory) = tempfile::tempdir_in("/dev/shm") else { return };
+    let Ok(directory) = tempfile::tempdir_in("/dev/shm") else {
+        return pyralog_skip::skip("a writable /dev/shm");
+    };
     let path = directory.path().to_owned();
     run(move |_| {
         let dir = path.clone();
