@@ -18,7 +18,7 @@ use pyralog_wire::message::ShardAddress;
 
 use crate::catalog::Catalog;
 use crate::catalog_log::{self, CatalogLog};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, endpoints};
 use crate::config::DataConfig;
 use crate::connection::Port;
 use crate::limits::BOOT_WAIT;
@@ -72,7 +72,8 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
     let own: Vec<SocketAddr> = booted.iter().filter_map(|booted| booted.address).collect();
     let addresses =
         Addresses { listen: address, shards: own, nodes: for_nodes, http: None, kafka, redis };
-    let told = listening(shard, &addresses, &booted);
+    let mut told = listening(shard, &addresses, &booted);
+    told.endpoints = endpoints::of_this_node(shard, &addresses, &told);
     let recovery = booted.into_iter().flat_map(|booted| booted.recovery).collect();
     let changes = changes::serve(shard, log);
     for to in 1..shard.shards {
@@ -184,6 +185,7 @@ fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> Listeni
         for_kafka: booted.iter().filter_map(|booted| booted.port_for_kafka).collect(),
         for_redis: booted.iter().filter_map(|booted| booted.port_for_redis).collect(),
         node_address: node_address.unwrap_or_default(),
+        ..Listening::default()
     }
 }
 

@@ -14,6 +14,7 @@ mod checkpoints;
 mod coordinator;
 mod counting;
 mod directory;
+pub(crate) mod endpoints;
 mod leading;
 mod machine;
 mod members;
@@ -170,6 +171,7 @@ impl Cluster {
             Box::pin(Rc::clone(self).tell_leader()),
             Box::pin(Rc::clone(self).note_ids()),
         ];
+        spawn(Rc::clone(self).track_endpoints()).detach(); // ends with the core
         for task in tasks {
             spawn(task).detach(); // ends with the core
         }

@@ -18,8 +18,8 @@ use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
 use pyralog_replication::members::Members;
 use pyralog_replication::raft::Lead;
 use pyralog_wire::message::{
-    CounterInfo, ListCounters, PartitionEpoch, PartitionInfo, PartitionUsage, ReplicaDescription,
-    ReplicaStatus, SealedReplica, ShardAddress, ShardStats,
+    CounterInfo, ListCounters, NodeEndpoints, PartitionEpoch, PartitionInfo, PartitionUsage,
+    ReplicaDescription, ReplicaStatus, SealedReplica, ShardAddress, ShardStats,
 };
 use pyralog_wire::{ErrorReply, Request, Response};
 
@@ -27,6 +27,7 @@ use crate::access::quota::Usage;
 use crate::catalog::Catalog;
 use crate::changes::part::Part;
 use crate::cluster::Led;
+use crate::cluster::endpoints::Endpoints;
 use crate::links::NodeAddress;
 use crate::metrics::ShardSnapshot;
 use crate::service::threads::ThreadRequest;
@@ -110,6 +111,8 @@ pub(crate) enum Question {
     CutOff(BTreeSet<GroupId>),
     /// These are the members of the cluster, and where they listen for nodes.
     Meet(Vec<NodeAddress>),
+    /// The client addresses and the health of the members.
+    Endpoints(Endpoints),
     /// Have your replicas seal epochs.
     Seal(Vec<PartitionEpoch>),
     /// For shard 0: an epoch that this core leads is established, or over.
@@ -188,6 +191,8 @@ pub(crate) struct Listening {
     pub(crate) for_redis: Vec<u16>,
     /// Host and port that other nodes connect to first; empty without a cluster.
     pub(crate) node_address: String,
+    /// The Kafka and Redis addresses that the node publishes to its cluster.
+    pub(crate) endpoints: NodeEndpoints,
 }
 
 /// The answer to a [`Question`].

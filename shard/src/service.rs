@@ -149,6 +149,7 @@ impl<'r> Subject<'r> {
             | Request::ListCounters(_)
             | Request::Beat(_)
             | Request::HandOverKey(_)
+            | Request::DescribeEndpoints(_)
             | Request::SealPartitions(_) => Self::Node,
         }
     }

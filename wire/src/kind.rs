@@ -141,6 +141,8 @@ kinds! {
     CopyTree = 105,
     /// From a node: what a replica has that is final, whichever node leads.
     ReadReplica = 106,
+    /// From a node: the addresses at which Kafka and Redis clients reach this one.
+    DescribeEndpoints = 110,
     /// The members of the cluster and its groups.
     DescribeCluster = 112,
     /// Where the replicas of a log are.

@@ -57,7 +57,10 @@ pub use logs::{
     DescribeLog, FileFound, FindFile, FindReplicas, ListLogs, LogDescription, LogPage, LogRoute,
     Metadata, PartitionInfo, ReplicasFound, Routes, StoreInfo, TreeInfo, TruncateLog, Truncated,
 };
-pub use node::{Gauge, Health, NodeHealth, NodeStats, Ping, Pong, ShardStats, Stats};
+pub use node::{
+    DescribeEndpoints, Gauge, Health, NodeEndpoints, NodeHealth, NodeStats, Ping, Pong, ShardStats,
+    Stats,
+};
 pub use proofs::{
     CheckpointGot, CheckpointKept, CopyTree, GetCheckpoint, HandOverKey, KeepCheckpoint,
     KeyHandedOver, ProveConsistency, ProveRecord, Proven, ReadTree, TreeCopied, TreeRead,
@@ -218,6 +221,7 @@ messages! {
     KeepCheckpoint => KeepCheckpoint, CheckpointKept;
     CopyTree => CopyTree, TreeCopied;
     ReadReplica => ReadReplica, ReplicaRead;
+    DescribeEndpoints => DescribeEndpoints, NodeEndpoints;
     DescribeCluster => DescribeCluster, ClusterDescription;
     ListReplicas => ListReplicas, LogReplicas;
     SetReplicas => SetReplicas, LogReplicas;

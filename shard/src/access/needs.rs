@@ -172,6 +172,7 @@ impl Limited<'_> {
             | Request::CommitRecords(_)
             | Request::ReportEpochs(_)
             | Request::HandOverKey(_)
+            | Request::DescribeEndpoints(_)
             | Request::KeepCheckpoint(_)
             | Request::CopyTree(_)
             | Request::ReadReplica(_) => Err(ErrorCode::NodesOnly.into()),

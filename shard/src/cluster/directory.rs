@@ -15,6 +15,7 @@ use pyralog_wire::message::{LogRoute, ShardAddress};
 use pyralog_wire::{ErrorReply, Request, Response};
 
 use super::Reign;
+use super::endpoints::Endpoints;
 use crate::catalog::LogEntry;
 use crate::limits::SHARDS_MAX;
 use crate::ownership;
@@ -29,6 +30,8 @@ pub(crate) type Led = Vec<(PartitionKey, Option<Leadership>)>;
 pub(crate) struct Directory {
     pub(crate) me: NodeId,
     pub(crate) life: u64,
+    /// The Kafka and Redis addresses and the health of the members.
+    pub(crate) endpoints: RefCell<Endpoints>,
     members: RefCell<Members>,
     leaders: RefCell<HashMap<PartitionKey, Leadership>>,
     /// What the partitions of this core have in the object store.
@@ -57,6 +60,7 @@ impl Directory {
         Self {
             me,
             life,
+            endpoints: RefCell::default(),
             members: RefCell::default(),
             leaders: RefCell::default(),
             objects: RefCell::default(),

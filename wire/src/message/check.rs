@@ -84,6 +84,7 @@ impl Request {
             | Self::Replicate(_)
             | Self::CommitRecords(_)
             | Self::HandOverKey(_)
+            | Self::DescribeEndpoints(_)
             | Self::KeepCheckpoint(_)
             | Self::ReadReplica(_)
             | Self::DescribeCluster(_)

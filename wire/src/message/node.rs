@@ -3,6 +3,8 @@
 use pyralog_formats::ids::Timestamp;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::message::ShardAddress;
+
 /// Asks for a sign of life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Ping {
@@ -103,4 +105,20 @@ pub struct Gauge {
     pub name: String,
     /// The number.
     pub value: u64,
+}
+
+/// Requests the addresses at which Kafka and Redis clients reach a node. Only nodes may send it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct DescribeEndpoints {}
+
+/// The response to [`DescribeEndpoints`].
+///
+/// Each list has one address per core if the cores have their own ports, and otherwise the shared one. It is empty if the listener
+/// is off, or if clients of other nodes cannot reach it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct NodeEndpoints {
+    /// The addresses for Kafka clients.
+    pub kafka: Vec<ShardAddress>,
+    /// The addresses for Redis clients.
+    pub redis: Vec<ShardAddress>,
 }

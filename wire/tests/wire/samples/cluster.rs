@@ -68,6 +68,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
         ),
         ("copy-tree", CopyTree { log, partition, from_node: 16_384, count: 100 }.into(), 0),
         ("read-replica", read.into(), 0),
+        ("describe-endpoints", DescribeEndpoints {}.into(), 0),
         ("describe-cluster", DescribeCluster {}.into(), 0),
         ("list-replicas", ListReplicas { name: name() }.into(), 0),
         ("set-replicas", SetReplicas { name: name(), replicas: 3, quorum: 2 }.into(), 0),
@@ -93,6 +94,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         proof: [0; 32],
     };
     let joined = joined.with_token("secret");
+    let endpoints = NodeEndpoints { kafka: node().shards, redis: Vec::new() };
     vec![
         ("consensus-answered", Response::Consensus(ConsensusAnswered {}), 32),
         ("beat", Response::Beat(Beat { node: NODE, life: LIFE }), 0),
@@ -109,6 +111,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ),
         ("tree-copied", Response::CopyTree(TreeCopied { checkpoint: vec![7; 128] }), 80),
         ("replica-read", Response::ReadReplica(ReplicaRead { next: offset(1500) }), 192),
+        ("endpoints-described", Response::DescribeEndpoints(endpoints), 0),
         ("cluster-described", Response::DescribeCluster(description()), 0),
         ("replicas-listed", Response::ListReplicas(replicas()), 0),
         ("replicas-set", Response::SetReplicas(replicas()), 0),
