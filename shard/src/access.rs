@@ -20,8 +20,10 @@ pub(crate) mod visitor;
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
-use pyralog_log::ids::LogId;
+use pyralog_log::ids::{LogId, Timestamp};
+use pyralog_runtime::channel::Event;
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::message::{AccountPage, ListAccounts};
@@ -45,6 +47,8 @@ pub(crate) struct Access {
     pub(crate) audit: audit::Audit,
     /// When the core last saw that there are no accounts.
     pub(crate) open_until: Cell<Monotonic>,
+    /// Notified when the catalog changes, and with it perhaps the accounts.
+    pub(crate) changed: Event,
 }
 
 /// What is left to do when a request that was let in is answered.
@@ -55,6 +59,8 @@ pub(crate) enum Afterwards {
     Nothing,
     /// Records of this log go to the visitor, if it may still read them: a fetch may wait for a minute.
     Deliver(LogId),
+    /// The reply counts against the quota. It is delivered even if the login has ended, because it may hold the only copy of a popped value.
+    Charge,
     /// This change goes into the audit log, made by this account.
     Record(Box<audit::Change>),
 }
@@ -131,6 +137,9 @@ async fn judge(
             Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log)))
         }
         (Request::FetchKey(fetch), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log))),
+        (Request::AskSpace(asked), _) if asked.may_write => {
+            Ok(Verdict::CarryOut(Afterwards::Charge))
+        }
         (Request::AskSpace(asked), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(asked.log))),
         (Request::Append(_), _) => Ok(Verdict::CarryOut(Afterwards::Nothing)),
         _ => {
@@ -192,12 +201,35 @@ async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
 
 /// Charges a visitor for the records of an answer, or refuses them after all.
 pub(crate) fn deliver(shard: &Shard, visitor: &Visitor, log: LogId, reply: CoreReply) -> Outcome {
-    let standing = visitor.standing(shard)?;
-    needs::still_reads(shard, &standing.rights, log)?;
-    if let Some(meter) = &standing.meter {
+    needs::still_reads(shard, &visitor.standing(shard)?.rights, log)?;
+    Ok(charge(shard, visitor, reply))
+}
+
+/// Counts a reply against the quota of a visitor.
+pub(crate) fn charge(shard: &Shard, visitor: &Visitor, reply: CoreReply) -> CoreReply {
+    if let Ok(standing) = visitor.standing(shard)
+        && let Some(meter) = &standing.meter
+    {
         meter.charge(reply.payload.len() as u64, 0);
     }
-    Ok(reply)
+    reply
+}
+
+/// Authorizes a waiting request again. Returns for how long the result holds unless the catalog changes.
+///
+/// # Errors
+/// If the login has ended or the permission was revoked.
+pub(crate) fn reauthorize(
+    pending: &PendingRequest,
+    request: &Request,
+) -> Result<Duration, ErrorReply> {
+    // The wall clock may be set forward.
+    let (shard, longest) = (pending.shard(), Duration::from_mins(1));
+    let Some(visitor) = pending.visitor() else { return Ok(longest) };
+    let standing = visitor.standing(shard)?;
+    needs::check(shard, visitor, &standing.rights, request, &[])?;
+    let left = |at: Timestamp| Duration::from_micros(at.get().abs_diff(shard.wall().get()));
+    Ok(standing.expires.map_or(longest, left).min(longest))
 }
 
 /// A page of the accounts; for an account with limited rights, only of its user, tokens and roles.

@@ -42,7 +42,10 @@ async fn bound(shard: Rc<Shard>) {
             let now = clock.now(shard.wall(), time::now());
             partition.roll_if_older(now).await;
             retain(&owned, &partition, now).await;
-            transactions::end_forgotten(&shard, &owned, &partition, now).await;
+            // A space ends its own transactions.
+            if shard.catalog.borrow().space(owned.log()).is_none() {
+                transactions::end_forgotten(&shard, &owned, &partition, now).await;
+            }
             pyralog_runtime::yield_if_needed().await;
             if shard.phase() >= Phase::Quiet {
                 return;

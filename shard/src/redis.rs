@@ -156,7 +156,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     });
     let (socket, write) = stream.split();
     let input = Input { socket, buffer: Vec::new(), start: 0, end: 0, is_closed: false };
-    select(Box::pin(talk(&shard, &mut session, input, write)), pin!(late)).await;
+    Box::pin(talk(&shard, &mut session, (input, write), late)).await;
     Box::pin(session.leave()).await;
 }
 
@@ -186,8 +186,15 @@ impl Input {
     }
 }
 
-async fn talk(shard: &Shard, session: &mut Session, mut input: Input, mut socket: WriteHalf) {
-    let mut quiet = pin!(shard.reached(Phase::Quiet));
+/// Serves commands until the connection ends, the node stops or `logged_out` resolves. Neither of the last two interrupts a command: its
+/// reply may hold the only copy of a popped value.
+async fn talk(
+    shard: &Shard,
+    session: &mut Session,
+    (mut input, mut socket): (Input, WriteHalf),
+    logged_out: impl Future,
+) {
+    let (mut quiet, mut logged_out) = (pin!(shard.reached(Phase::Quiet)), pin!(logged_out));
     loop {
         let (taken, mut needed) = session.take(&input.buffer[input.start..input.end]).await;
         input.start += taken;
@@ -197,9 +204,11 @@ async fn talk(shard: &Shard, session: &mut Session, mut input: Input, mut socket
             let rest = [IoSlice::new(&output[sent..])];
             let mut sending = pin!(socket.write_some(&rest));
             sent += loop {
-                match select(sending.as_mut(), pin!(input.receive())).await {
+                match select(sending.as_mut(), select(pin!(input.receive()), logged_out.as_mut()))
+                    .await
+                {
                     Either::Left((Ok(count), _)) => break count,
-                    Either::Left((Err(_), _)) => return,
+                    Either::Left((Err(_), _)) | Either::Right((Either::Right(_), _)) => return,
                     Either::Right(_) => {}
                 }
             };
@@ -211,11 +220,22 @@ async fn talk(shard: &Shard, session: &mut Session, mut input: Input, mut socket
             if input.is_closed {
                 return;
             }
-            match select(select(pin!(session.wait()), pin!(input.receive())), quiet.as_mut()).await
-            {
-                Either::Left((Either::Left(_), _)) => needed = 0,
-                Either::Left(_) => {}
-                Either::Right(_) => return,
+            let is_blocked = session.is_blocked();
+            let ended = async {
+                if is_blocked {
+                    // The same events cancel the command, which then gets its reply.
+                    std::future::pending::<()>().await;
+                }
+                select(quiet.as_mut(), logged_out.as_mut()).await;
+            };
+            match select(pin!(ended), select(pin!(session.wait()), pin!(input.receive()))).await {
+                Either::Left(_) => return,
+                Either::Right((Either::Left(_), _)) => needed = 0,
+                Either::Right(_) => {}
+            }
+            // Clients reconnect after a closed connection, but pass an error on to the program.
+            if shard.phase() >= Phase::Quiet && session.output().starts_with(b"-") {
+                return;
             }
         }
         if session.is_over() {

@@ -238,6 +238,9 @@ pub(crate) async fn enter(pending: PendingRequest, request: Request, payload: &[
     let Some(pending) = access::admit(pending, &request, payload).await else { return };
     match request {
         Request::Append(batches) => append(pending, batches, payload).await,
+        Request::AskSpace(asked) if asked.client != 0 && pending.visitor().is_some() => {
+            spawn(spaces::blocking::relay(pending, asked, payload.to_vec())).detach(); // holds its request
+        }
         request => start(pending, request, payload),
     }
 }

@@ -3,6 +3,7 @@
 //! Commands run at once, in the turn of their request. Their replies wait until the [keeper](keeper) has appended what they rest on. If
 //! that fails, or another node leads, the table is dropped and read from the log again: it never runs ahead of the log for long.
 
+pub(crate) mod blocking;
 mod keeper;
 
 use std::cell::{Cell, RefCell};
@@ -24,6 +25,9 @@ use crate::request::newness;
 use crate::service::asking::ask;
 use crate::service::{CoreReply, Payload, PendingRequest, busy};
 use crate::shard::{Phase, Shard};
+
+/// The feature level from which nodes load transactional batches of a space. Older nodes skip them.
+const LEVEL_OF_MARKERS: u32 = 6;
 
 /// The tables of a core.
 #[derive(Debug, Default)]
@@ -156,6 +160,11 @@ impl Table {
         self.kept.get() < u64::MAX
     }
 
+    /// Returns whether a request was given up.
+    fn has_gone(&self, ticket: Ticket) -> bool {
+        self.pending.borrow().get(&ticket).is_none_or(PendingRequest::is_leaving)
+    }
+
     fn is_current(&self, shard: &Shard) -> bool {
         let owned = shard.partitions.get(self.owned.log(), self.owned.number());
         self.end.borrow().is_none()
@@ -186,6 +195,8 @@ impl Table {
         let config = shard.catalog.borrow().space(self.owned.log()).copied().unwrap_or_default();
         let is_frozen = self.is_lasting() && shard.partitions.space.problem().is_some();
         owner.prepare(config, shard.wall(), is_frozen);
+        let directory = shard.directory.as_ref();
+        owner.use_markers(directory.is_none_or(|it| it.members().level() >= LEVEL_OF_MARKERS));
         let deadline = owner.next_deadline();
         let result = work(&mut owner);
         owner.took(time::now().since(began));
@@ -210,7 +221,7 @@ impl Table {
         let (shard, ticket) =
             (Rc::clone(pending.shard()), self.next_ticket.replace(self.next_ticket.get() + 1));
         self.pending.borrow_mut().insert(ticket, pending);
-        self.step(&shard, |owner| owner.run(ticket, asked, commands));
+        self.step(&shard, |owner| owner.run(ticket, asked, commands, &|it| self.has_gone(it)));
     }
 
     /// Answers a request, as soon as the log has what that rests on.

@@ -46,7 +46,7 @@ pub(super) enum Proof {
 pub(super) struct Standing {
     pub(super) rights: Rc<Rights>,
     pub(super) meter: Option<Rc<Meter>>,
-    expires: Option<Timestamp>,
+    pub(super) expires: Option<Timestamp>,
 }
 
 impl Visitor {

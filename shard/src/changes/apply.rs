@@ -156,6 +156,7 @@ pub(crate) struct Recorded {
 /// If the catalog refuses a part of it. That and what follows has no effect.
 pub(crate) fn record(shard: &Shard, parts: &[Part]) -> Result<Recorded, Refusal> {
     let mut recorded = Recorded::default();
+    shard.access.changed.notify_all();
     for part in parts {
         match part {
             Part::Begin(catalog) => shard.catalog.borrow_mut().clone_from(catalog),
@@ -207,6 +208,7 @@ pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members)
     let logs: Vec<_> = catalog.iter().cloned().collect();
     shard.directory().replace_members(members);
     let before = shard.catalog.replace(catalog);
+    shard.access.changed.notify_all();
     let mut problems = Vec::new();
     for entry in before.iter() {
         let now = shard.catalog.borrow().get(entry.id).cloned();

@@ -44,6 +44,9 @@ pub(crate) async fn ask_for(
     mut request: Request,
     payload: impl AsRef<[u8]>,
 ) -> Asked {
+    // A node that stops must still cancel its blocking commands on other nodes.
+    let may_cancel =
+        visitor.is_none() && matches!(request, Request::AskSpace(it) if it.client != 0);
     let (sender, receiver) = oneshot();
     let sender = RefCell::new(Some(sender));
     let asking = Rc::new(Asking { sender, gave_up: Event::new(), visitor });
@@ -52,7 +55,9 @@ pub(crate) async fn ask_for(
     let admitted = request.admit(payload.as_ref().len(), &ProtocolConfig::default().limits);
     match admitted {
         Err(error) => pending.refuse(error),
-        Ok(()) if shard.phase() >= Phase::Quiet => pending.refuse(ErrorCode::ShuttingDown),
+        Ok(()) if shard.phase() >= Phase::Quiet && !may_cancel => {
+            pending.refuse(ErrorCode::ShuttingDown)
+        }
         Ok(()) => super::enter(pending, request, payload.as_ref()).await,
     }
     Asked { receiver, asking }

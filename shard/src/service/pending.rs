@@ -306,6 +306,9 @@ impl PendingRequest {
             (Afterwards::Deliver(log), Some(visitor)) => {
                 outcome.and_then(|reply| access::deliver(&self.shard, visitor, log, reply))
             }
+            (Afterwards::Charge, Some(visitor)) => {
+                outcome.map(|reply| access::charge(&self.shard, visitor, reply))
+            }
             (Afterwards::Record(change), _) => {
                 let recording = async move {
                     change.record(&self.shard, outcome.as_ref().err()).await;

@@ -4,10 +4,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{try_join, try_join_all};
-use pyralog_log::batch::{Decoder, Items, RecordView};
-use pyralog_log::ids::Offset;
-use pyralog_resp::Foreign;
+use pyralog_log::batch::{Decoder, Flags, Items, Outcome, RecordView};
+use pyralog_log::durability::Durability;
+use pyralog_log::ids::{Offset, Timestamp};
 use pyralog_resp::limits::STEP_KEYS_MAX;
+use pyralog_resp::{Changes, Foreign};
 use pyralog_runtime::{time, yield_if_needed, yield_now};
 use pyralog_wire::message::{Acks, Append, Fetch, FetchFrom, FetchKey, ReadLevel, TruncateLog};
 use pyralog_wire::resp::{FLUSH_KEY, record_key};
@@ -15,8 +16,8 @@ use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use super::Table;
 use crate::connection::unless;
+use crate::service::CoreReply;
 use crate::service::asking::{append_here, ask};
-use crate::service::{CoreReply, PendingRequest};
 use crate::shard::{Phase, Shard};
 
 /// Between two steps of a table that has nothing to do.
@@ -62,12 +63,6 @@ fn check(shard: &Shard, table: &Table) -> Kept {
 
 /// Appends one batch at a time, so that none is in the log without those before it. What comes meanwhile is the next one.
 async fn append(shard: &Rc<Shard>, table: &Table) -> Kept {
-    let append = Append {
-        log: table.owned.log(),
-        partition: table.owned.number(),
-        durability: None,
-        acks: Acks::Quorum,
-    };
     loop {
         let news = table.changed.listen();
         check(shard, table)?;
@@ -78,15 +73,7 @@ async fn append(shard: &Rc<Shard>, table: &Table) -> Kept {
             yield_now().await;
             continue;
         };
-        let appended = loop {
-            let relief = shard.relief();
-            check(shard, table)?;
-            match append_here(shard, &table.owned, append, &changes.batch) {
-                Some(asked) => break asked.await,
-                None => drop(time::timeout(IDLE, relief).await),
-            }
-        };
-        if let Err(error) = appended {
+        if let Err(error) = append_batch(shard, table, &changes).await? {
             tracing::warn!(space = table.owned.name(), %error, "changes were not appended");
             // A table in memory alone is the only copy. Any other is loaded again.
             if table.is_lasting() {
@@ -98,6 +85,44 @@ async fn append(shard: &Rc<Shard>, table: &Table) -> Kept {
     }
 }
 
+/// Returns the outcome of the append, unless the table is dropped first.
+async fn append_batch(shard: &Rc<Shard>, table: &Table, changes: &Changes) -> Kept<Kept> {
+    let append = Append {
+        log: table.owned.log(),
+        partition: table.owned.number(),
+        durability: changes.is_marker.then_some(Durability::Synced),
+        acks: Acks::Quorum,
+    };
+    loop {
+        let relief = shard.relief();
+        check(shard, table)?;
+        match append_here(shard, &table.owned, append, &changes.batch) {
+            Some(asked) => return Ok(asked.await.map(drop)),
+            None => drop(time::timeout(IDLE, relief).await),
+        }
+    }
+}
+
+/// Waits until everything that earlier tables have appended is readable or aborted. Returns the end of that.
+async fn recover(shard: &Rc<Shard>, table: &Table) -> Kept<Offset> {
+    let stored = table.owned.partition()?;
+    let end = stored.watermarks().end;
+    while stored.watermarks().high < end {
+        check(shard, table)?;
+        if stored.committed() >= end {
+            // A transaction holds readers back. The log knows whether it is open once its batches are synced. If its commit marker is
+            // in the log already, the abort marker after it has no effect.
+            stored.flush(Durability::Synced).await.map_err(foreign)?;
+            for session in stored.open_transactions(Timestamp::MAX) {
+                let abort = Changes::marker(session, Outcome::Aborted, shard.wall());
+                append_batch(shard, table, &abort).await??;
+            }
+        }
+        time::sleep(IDLE).await;
+    }
+    Ok(end)
+}
+
 async fn tidy(shard: &Rc<Shard>, table: &Table) -> Kept {
     loop {
         check(shard, table)?;
@@ -107,9 +132,7 @@ async fn tidy(shard: &Rc<Shard>, table: &Table) -> Kept {
         if table.is_flushed.take() {
             Box::pin(drop_flushed(shard, table)).await.ok(); // the next flush or load tries again
         }
-        let has_gone =
-            |ticket| table.pending.borrow().get(&ticket).is_none_or(PendingRequest::is_leaving);
-        match table.step(shard, |owner| owner.tidy(has_gone)) {
+        match table.step(shard, |owner| owner.tidy(|ticket| table.has_gone(ticket))) {
             Some(0) => yield_now().await,
             next => drop(
                 unless(
@@ -162,12 +185,7 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> Kept {
     }
     let (log, partition, stored) =
         (table.owned.log(), table.owned.number(), table.owned.partition()?);
-    // What an earlier table has appended may not be final yet.
-    let end = stored.watermarks().end;
-    while stored.committed() < end {
-        check(shard, table)?;
-        time::sleep(IDLE).await;
-    }
+    let end = recover(shard, table).await?;
     let flushed = drop_flushed(shard, table).await?;
     let start = flushed.map_or(stored.watermarks().low, |offset| Offset::new(offset.get() + 1));
     table.start.set(Some(start));
@@ -183,8 +201,8 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> Kept {
         let Response::Fetch(fetched) = response else { return Err(ErrorCode::Internal.into()) };
         for batch in payload.pieces().flat_map(|piece| Items::new(piece).batches()) {
             let batch = batch.map_err(foreign)?;
-            if batch.header().flags != pyralog_log::batch::Flags::NONE {
-                continue; // A hole that a failover has left.
+            if batch.header().flags.contains(Flags::CONTROL) {
+                continue; // A transaction marker, or a hole that a failover has left.
             }
             let records = decoder
                 .rows(&batch)

@@ -227,9 +227,9 @@ fn clients_that_do_not_read_or_break_the_protocol_hold_only_themselves_up() {
          eval return(string.rep('x',2^30)) 0 -> ERR
          eval return(('a'):rep(99999):find('a*a*a*b')) 0 -> ERR
          eval return({('k:12'):match('(%a+):(%d+)',-4)}) 0 -> [k 12]
-         eval table.insert({},-2^28,1) 0 -> ERR user_script:1: position out of bounds
+         eval table.insert({},-2^28,1) 0 -> ERR position out of bounds
          eval t=('x'):rep(2^23) 0 -> ERR user_script:1: Attempt to modify a readonly table
-         eval (function(t)redis.call('exists',t,t,t)end)(('x'):rep(2^23)) 0 -> ERR Error running script
+         eval (function(t)redis.call('exists',t,t,t)end)(('x'):rep(2^23)) 0 -> ERR a command has at most
          eval return(os.execute('true')) 0 -> ERR
          exists large -> 1",
     );
@@ -286,4 +286,51 @@ fn entries_of_a_stream_are_records_of_a_log_that_only_the_server_writes() {
     while client.describe_log("default").unwrap().partitions[0].low.get() == 0 {}
     client.delete_log("default").unwrap();
     Redis::connect(&server).expect("xlen orders -> 0");
+}
+
+#[test]
+fn a_write_of_several_batches_is_there_after_a_restart() {
+    let (data, large) = (tempfile::tempdir().unwrap(), "v".repeat(3 << 20));
+    let (server, _client) = serve(durable_config(1, data.path()));
+    Redis::connect(&server)
+        .expect(&format!("mset a {large} b {large} c {large} -> OK\nset d 1 -> OK"));
+    server.shutdown().unwrap();
+    let (server, _client) = serve(durable_config(1, data.path()));
+    Redis::connect(&server).expect("strlen a -> 3145728\ndbsize -> 4");
+}
+
+#[test]
+fn nothing_is_popped_for_a_login_that_has_ended() {
+    let (server, client) = serve(memory_config(2));
+    create(&client, "s", Durability::Memory);
+    let grants = ["read:log:s", "write:log:s"];
+    // Keys in all partitions, so that some waits are on another core than their connection.
+    let waits = [
+        ("blpop a 0", "rpush a x -> 1\nllen a -> 1"),
+        ("bzpopmin b 0", "zadd b 1 x -> 1\nzcard b -> 1"),
+        ("blmove c {c}2 left left 0", "rpush c x -> 1\nllen c -> 1"),
+        (
+            "xreadgroup group g c block 0 noack streams d >",
+            "xadd d 1-1 f v -> 1-1\nxreadgroup group g c streams d > -> [[d",
+        ),
+    ];
+    let mut pusher = Redis::connect(&server);
+    pusher.expect("xgroup create d g $ mkstream -> OK");
+    let mut workers = waits.map(|(command, _)| {
+        let mut worker = Redis::connect(&server);
+        worker.send(command);
+        worker
+    });
+    assert!((0..1_000_000).any(|_| pusher.ask("info").contains("blocked_clients:4")));
+    // The first account ends every anonymous login.
+    close(&server, &grants);
+    let mut login = Vec::new();
+    write_command(&mut login, &["auth", "bob", PASSWORD]);
+    pusher.0.write_all(&login).unwrap();
+    assert_eq!(pusher.receive(), "OK");
+    for (worker, (_, push)) in workers.iter_mut().zip(waits) {
+        worker.0.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+        assert!(worker.receive().starts_with("NOAUTH"));
+        pusher.expect(push);
+    }
 }

@@ -47,6 +47,16 @@ pub(crate) struct Channels {
     due: BTreeSet<u64>,
     ended: Vec<Answer>,
     pub(crate) outbox: Vec<u8>,
+    /// Present during a transaction or script.
+    pub(crate) deferred: Option<Deferred>,
+}
+
+/// Messages that are published only if their transaction or script commits.
+#[derive(Default)]
+pub(crate) struct Deferred {
+    /// The channel, the message and whether the channel is sharded.
+    messages: Vec<(Vec<u8>, Vec<u8>, bool)>,
+    pub(crate) bytes: usize,
 }
 
 impl Mailbox {
@@ -66,7 +76,10 @@ impl Channels {
 
     /// Returns how many subscribers get it, as far as this partition knows.
     pub(crate) fn publish(&mut self, channel: &[u8], message: &[u8], is_spread: bool) -> usize {
-        if !self.is_first {
+        if let Some(deferred) = &mut self.deferred {
+            deferred.bytes += channel.len() + message.len() + 128;
+            deferred.messages.push((channel.to_vec(), message.to_vec(), is_spread));
+        } else if !self.is_first {
             let name: &[u8] = if is_spread { b"spublish" } else { b"publish" };
             write_command(&mut self.outbox, &[name, channel, message]);
             return 0;
@@ -85,18 +98,27 @@ impl Channels {
         });
         let (mut count, mut behind) = (0, Vec::new());
         for (kind, pattern, client) in plain.chain(patterns) {
+            count += 1;
+            if self.deferred.is_some() {
+                continue;
+            }
             let mail = &mut self.mailboxes.get_mut(&client).expect("every subscriber has one").mail;
             mail.push(3 + usize::from(pattern.is_some()));
             mail.bulk(format!("{}message", KINDS[kind]));
             pattern.into_iter().chain([channel, message]).for_each(|part| mail.bulk(part));
             behind.extend((mail.bytes.len() > MAILBOX_BYTES_MAX).then_some(client));
             self.due.insert(client);
-            count += 1;
         }
         for client in behind {
             self.remove(client);
         }
         count
+    }
+
+    pub(crate) fn publish_deferred(&mut self) {
+        for (channel, message, is_spread) in self.deferred.take().unwrap_or_default().messages {
+            self.publish(&channel, &message, is_spread);
+        }
     }
 
     fn unsubscribe(&mut self, client: u64, kind: usize, name: &[u8]) {

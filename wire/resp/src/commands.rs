@@ -124,7 +124,8 @@ const MISSING: [(&str, &str); 6] = [
     ),
     (
         "bitfield bitfield_ro bitop bitpos pfadd pfcount pfmerge geoadd geodist geohash geopos georadius georadiusbymember geosearch \
-         geosearchstore hexpire hpexpire hexpireat hpexpireat httl hpttl hpersist hgetex hsetex hgetdel",
+         geosearchstore hexpire hpexpire hexpireat hpexpireat httl hpttl hpersist hgetex hsetex hgetdel \
+         object sort_ro",
         "docs/KV.md lists what it has",
     ),
 ];
@@ -173,7 +174,7 @@ fn unknown(words: Words<'_>) -> Refusal {
     let (name, is_it) =
         (shown(words[0]), |name: &str| name.as_bytes().eq_ignore_ascii_case(words[0]));
     if let Some((_, advice)) = MISSING.iter().find(|(names, _)| names.split(' ').any(is_it)) {
-        return Refusal::because(format_args!(
+        return Refusal::exceeded(format_args!(
             "unknown command '{name}', which Pyralog does not support: {advice}"
         ));
     }
@@ -246,7 +247,7 @@ impl Command {
     }
 }
 
-pub(crate) const SPREAD: Refusal = Refusal::of(
+pub(crate) const SPREAD: Refusal = Refusal::limit(
     "CROSSSLOT Keys in request don't hash to the same slot: give them the same {tag}, or use a space with one partition",
 );
 
@@ -264,8 +265,16 @@ fn timeout(word: &[u8]) -> Result<u64, Refusal> {
         .ok_or(Refusal::of("ERR timeout is out of range"))
 }
 
-/// How many of these values one reply takes. What is popped must reach its client.
-fn fitting<'v>(values: impl Iterator<Item = &'v [u8]>) -> usize {
-    let mut room = crate::limits::REPLY_BYTES_MAX - 2 * crate::limits::KEY_BYTES_MAX;
+/// Room for popped values in one reply.
+const POP_BYTES_MAX: usize = crate::limits::REPLY_BYTES_MAX - 2 * crate::limits::KEY_BYTES_MAX;
+
+/// Returns the room for popped values. A command on its own pops fewer values than it was asked for if they exceed one reply. In a
+/// transaction or script the next command may rely on the count, so the pop takes all and an oversized reply causes a rollback.
+fn pop_room(call: &Call<'_>) -> usize {
+    if call.table.is_in_transaction() { usize::MAX } else { POP_BYTES_MAX }
+}
+
+/// Returns how many of these values fit into `room` bytes of a reply.
+fn fitting<'v>(mut room: usize, values: impl Iterator<Item = &'v [u8]>) -> usize {
     values.map_while(|value| room.checked_sub(value.len() + 64).map(|left| room = left)).count()
 }

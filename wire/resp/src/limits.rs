@@ -44,6 +44,9 @@ declare_limits! {
     /// Changes of a partition that wait for its log, beyond which writes are refused. One bit of a long string writes all of it.
     pub const WAITING_BYTES_MAX: usize = 256 << 20, "bytes";
 
+    /// Changes and messages of one transaction or script, each with 128 bytes more. They stay in memory until it commits.
+    pub const TRANSACTION_BYTES_MAX: usize = WAITING_BYTES_MAX, "bytes";
+
     /// Keys of a partition: a table names each with 26 bits.
     pub const KEYS_MAX: usize = (1 << 26) - 1, "keys";
 
@@ -64,6 +67,9 @@ declare_limits! {
 
     /// Memory of the scripts of a partition.
     pub const SCRIPT_BYTES_MAX: usize = 64 << 20, "bytes";
+
+    /// Values in one document of `cjson` or `cmsgpack`. Each takes about 128 bytes outside the interpreter while it is converted.
+    pub const SCRIPT_VALUES_MAX: usize = SCRIPT_BYTES_MAX / 128, "values";
 
     /// Scripts that a partition keeps. Clients send one again that it has forgotten.
     pub const SCRIPTS_MAX: usize = 1000, "scripts";

@@ -1,6 +1,8 @@
 //! A partition of a space on the core that owns it: carries commands out, and keeps those that wait. No I/O, and no clock but its own
 //! arguments.
 
+mod atomic;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -11,18 +13,18 @@ use pyralog_wire::resp::write_command;
 
 use crate::channels::Channels;
 use crate::commands::{self, Command, Done, Effect, Keys, SPREAD, server::Settings};
-use crate::limits::{REPLY_BYTES_MAX, STEP_COMMANDS_MAX, WAITING_BYTES_MAX};
+use crate::limits::{STEP_COMMANDS_MAX, WAITING_BYTES_MAX};
 use crate::reply::Out;
 use crate::request;
 use crate::scripts::Scripts;
 use crate::table::{Changes, Fate, Foreign, Keeps, Table};
-use crate::words::{Refusal, Words, check_value, refuse, shown};
+use crate::words::{Refusal, Words, check_value, exceed, shown};
 
 /// Replies and time after which the other commands of a request wait for the next one.
 const STEP_BYTES: usize = 256 << 10;
 const STEP_TIME: Duration = Duration::from_micros(500);
 
-const FULL: Refusal = Refusal::of(
+const FULL: Refusal = Refusal::limit(
     "OOM command not allowed when used memory > 'maxmemory'. `pyralog kv alter` takes --memory and --evict",
 );
 
@@ -92,8 +94,6 @@ pub(crate) struct Call<'c> {
     pub(crate) waiters: &'c mut Waiters,
     pub(crate) answers: &'c mut Vec<Answer>,
     pub(crate) wait: Option<Wait>,
-    /// Room that the first command which grows needs beside its own, so that a script does not stop halfway.
-    pub(crate) reserve: usize,
 }
 
 /// The state of a partition.
@@ -146,23 +146,17 @@ impl Waiters {
 }
 
 impl Call<'_> {
-    /// Carries a command out, and writes its reply or its error.
-    pub(crate) fn run(&mut self, words: Words<'_>, is_inner: bool) {
+    /// Executes a command and writes its reply or its error. Returns the limit that it has exceeded, if any.
+    pub(crate) fn run(&mut self, words: Words<'_>, is_inner: bool) -> Option<Refusal> {
         let start = self.out.bytes.len();
         let done = commands::find(words, !is_inner)
             .and_then(|command| self.try_run(command, words, is_inner));
         self.table.stats.commands += 1;
         self.tell_fates();
-        let too_long = self.out.is_too_long().then(|| {
-            let advice = "the command was carried out; ask for a range, or scan";
-            Refusal::because(format_args!(
-                "the reply is longer than {REPLY_BYTES_MAX} bytes: {advice}"
-            ))
-        });
-        if let Some(Refusal(text)) = done.err().or(too_long) {
-            self.out.bytes.truncate(start);
-            self.out.error(&text);
-        }
+        let refusal = self.check_limits(done).err()?;
+        self.out.bytes.truncate(start);
+        self.out.error(&refusal.0);
+        refusal.is_limit().then_some(refusal)
     }
 
     fn try_run(&mut self, command: &Command, words: Words<'_>, is_inner: bool) -> Done {
@@ -170,7 +164,7 @@ impl Call<'_> {
         let Some(run) =
             command.run.filter(|_| !(is_inner && partitions > 1 && command.is_about_all()))
         else {
-            return refuse(format_args!(
+            return exceed(format_args!(
                 "'{}' is not allowed in a transaction or script of this space",
                 shown(words[0])
             ));
@@ -185,20 +179,17 @@ impl Call<'_> {
                 ));
             }
             if self.table.journal.waiting_bytes > WAITING_BYTES_MAX {
-                return Err(Refusal::of("TRYAGAIN too many changes wait for the disk"));
+                return Err(Refusal::limit("TRYAGAIN too many changes wait for the disk"));
             }
             if self.table.is_frozen {
-                return Err(Refusal::of(
+                return Err(Refusal::limit(
                     "MISCONF the disk takes nothing for now: see `pyralog status`",
                 ));
             }
         }
         if command.effect == Effect::Grows {
             words.iter().try_for_each(|word| check_value(word.len()))?;
-            let reserve = std::mem::take(&mut self.reserve);
-            let made =
-                self.make_room(words.iter().map(|word| word.len() + 16).sum::<usize>() + reserve);
-            made.inspect_err(|_| self.reserve = reserve)?;
+            self.make_room(words.iter().map(|word| word.len() + 16).sum())?;
         }
         run(self, words)
     }
@@ -303,10 +294,16 @@ impl Owner {
         self.config = config;
     }
 
+    /// Sets whether a write that exceeds one batch becomes a transaction of the log, as it does by default. Without that, a crash may
+    /// keep a part of it.
+    pub fn use_markers(&mut self, is_allowed: bool) {
+        self.table.journal.may_use_markers = is_allowed;
+    }
+
     fn call<'c>(&'c mut self, asked: AskSpace, out: &'c mut Out) -> Call<'c> {
         let Self { table, channels, scripts, settings, config, place, waiters, answers } = self;
+        scripts.budget.reset();
         // Who waits for any change must hear of a key that expires.
-        scripts.watch.spent.take();
         table.fates = (!settings.events.is_empty() || waiters.len() > 0).then(Vec::new);
         Call {
             table,
@@ -320,15 +317,21 @@ impl Owner {
             waiters,
             answers,
             wait: None,
-            reserve: 0,
         }
     }
 
     /// Carries out the first commands of a request. Its [answer](Self::answers) comes now, or when its one command has waited.
-    pub fn run(&mut self, ticket: Ticket, asked: AskSpace, payload: &[u8]) {
+    /// `has_gone` returns whether a request was given up: no element is popped for that.
+    pub fn run(
+        &mut self,
+        ticket: Ticket,
+        asked: AskSpace,
+        payload: &[u8],
+        has_gone: &dyn Fn(Ticket) -> bool,
+    ) {
         let mut words = Vec::with_capacity((payload.len() / 8).min(3 * STEP_COMMANDS_MAX));
         let all = request::read_all(payload, &mut words, STEP_COMMANDS_MAX);
-        let until = (all.len() > 1).then(|| (self.scripts.watch.clock)() + STEP_TIME);
+        let until = (all.len() > 1).then(|| (self.scripts.budget.clock)() + STEP_TIME);
         if all.len() > 1 {
             self.table.warm(all.iter().filter_map(|(of, _)| words[of.clone()].get(1).copied()));
         }
@@ -341,8 +344,8 @@ impl Owner {
             call.run(&words[of], false);
             wait = call.wait.filter(|_| (commands, end) == (1, payload.len()) && asked.client != 0);
             version = version.max(self.table.take_seen());
-            self.settle();
-            let is_late = until.is_some_and(|until| (self.scripts.watch.clock)() > until);
+            self.settle(has_gone);
+            let is_late = until.is_some_and(|until| (self.scripts.budget.clock)() > until);
             if is_late || out.bytes.len() >= STEP_BYTES || self.table.journal.is_behind() {
                 break;
             }
@@ -366,12 +369,15 @@ impl Owner {
     }
 
     /// After a command: those that wait for what it has changed are tried again.
-    fn settle(&mut self) {
+    fn settle(&mut self, has_gone: &dyn Fn(Ticket) -> bool) {
         while let Some(key) = self.waiters.changed.pop_front() {
             for client in self.waiters.by_key.get(&key).cloned().unwrap_or_default() {
-                let Some(Waiter { asked, wait, .. }) = self.waiters.all.get(&client) else {
+                let Some(Waiter { ticket, asked, wait, .. }) = self.waiters.all.get(&client) else {
                     continue;
                 };
+                if has_gone(*ticket) {
+                    continue;
+                }
                 if wait
                     .kind
                     .is_some_and(|kind| self.table.about(&key).is_none_or(|it| it.kind != kind))
@@ -422,7 +428,7 @@ impl Owner {
         let is_behind = call.table.journal.is_behind();
         let has_more = is_behind || call.table.tidy();
         call.tell_fates();
-        self.settle();
+        self.settle(&has_gone);
         self.table.take_seen();
         if has_more { Some(is_behind.into()) } else { self.next_deadline() }
     }

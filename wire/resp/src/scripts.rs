@@ -1,9 +1,9 @@
 //! Scripts in Lua 5.1, which job queues and locks are made of. Each partition has an interpreter from its first script on.
 
+mod budget;
 mod libraries;
 mod patterns;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::rc::Rc;
@@ -12,54 +12,34 @@ use std::time::Duration;
 use mlua::{
     Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, Variadic, VmState,
 };
-use pyralog_wire::message::{AskSpace, Eviction};
+use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::{DEPTH_MAX, Reply};
 
 use crate::commands::{Command, Done, Keys, Merge, Way, reads};
-use crate::limits::{
-    COMMAND_BYTES_MAX, REPLY_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_MAX,
-};
-
+use crate::limits::{COMMAND_BYTES_MAX, REPLY_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPTS_MAX};
 use crate::owner::Call;
 use crate::reply::Out;
 use crate::words::{Refusal, Words, integer, lower, refuse};
+use budget::{ScriptBudget, is_out_of_memory, out_of_memory};
 
 /// What a script calls is judged then.
 pub(crate) const COMMANDS: &[Command] = &[
-    reads("eval", -3, Keys::Counted(2), |call, words| run(call, words, false, true)),
-    reads("evalsha", -3, Keys::Counted(2), |call, words| run(call, words, true, true)),
+    reads("eval", -3, Keys::Counted(2), |call, words| {
+        call.atomically(words, |call, words| run(call, words, false, true))
+    }),
+    reads("evalsha", -3, Keys::Counted(2), |call, words| {
+        call.atomically(words, |call, words| run(call, words, true, true))
+    }),
     reads("eval_ro", -3, Keys::Counted(2), |call, words| run(call, words, false, false)),
     reads("evalsha_ro", -3, Keys::Counted(2), |call, words| run(call, words, true, false)),
     reads("script", -2, Keys::None, manage).goes(Way::Everywhere(Merge::Any)),
 ];
 
-/// What a script may add to a space that refuses when it is full, and be sure to end.
-const RESERVE_BYTES: usize = 1 << 20;
-
 const NESTED: Refusal = Refusal::of("ERR This command is not allowed from script");
 
-/// What one look at the clock counts at most: a machine that was paused is not to end a script halfway.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
-
 pub(crate) struct Scripts {
-    pub(crate) watch: Rc<Stopwatch>,
+    pub(crate) budget: Rc<ScriptBudget>,
     interpreter: Option<Interpreter>,
-}
-
-/// How long the scripts of the current command have run.
-pub(crate) struct Stopwatch {
-    pub(crate) clock: fn() -> Duration,
-    pub(crate) spent: Cell<Duration>,
-    last: Cell<Duration>,
-}
-
-impl Stopwatch {
-    fn is_late(&self) -> bool {
-        let now = (self.clock)();
-        let passed = now.saturating_sub(self.last.replace(now));
-        self.spent.update(|spent| spent + passed.min(PAUSE_MAX));
-        self.spent.get() > SCRIPT_TIME_MAX
-    }
 }
 
 struct Interpreter {
@@ -72,6 +52,9 @@ struct Interpreter {
 
 impl From<mlua::Error> for Refusal {
     fn from(error: mlua::Error) -> Self {
+        if is_out_of_memory(&error) {
+            return out_of_memory();
+        }
         let text = error.to_string();
         Self::because(format_args!(
             "Error running script: {:.1000}",
@@ -90,14 +73,19 @@ fn sha1(text: &[u8]) -> String {
 
 impl Scripts {
     pub(crate) fn new(clock: fn() -> Duration) -> Self {
-        let (spent, last) = Default::default();
-        Self { watch: Rc::new(Stopwatch { clock, spent, last }), interpreter: None }
+        Self { budget: Rc::new(ScriptBudget::new(clock)), interpreter: None }
     }
 
     /// Compiles a script unless it is known. Returns its SHA-1.
     fn load(&mut self, text: &[u8]) -> Result<String, Refusal> {
+        self.budget.start();
+        let loaded = self.compile(text);
+        self.budget.outcome().and(loaded)
+    }
+
+    fn compile(&mut self, text: &[u8]) -> Result<String, Refusal> {
         if self.interpreter.is_none() {
-            self.interpreter = Some(Interpreter::new(&self.watch)?);
+            self.interpreter = Some(Interpreter::new(&self.budget)?);
         }
         let (Interpreter { lua, environment, known, .. }, name) =
             (self.interpreter.as_mut().expect("it was just made"), sha1(text));
@@ -118,8 +106,11 @@ impl Scripts {
                 .into_function();
             known.insert(
                 name.clone(),
-                script.map_err(|error| {
-                    Refusal::because(format_args!("Error compiling script: {error}"))
+                script.map_err(|error| match error {
+                    mlua::Error::SyntaxError { .. } => {
+                        Refusal::because(format_args!("Error compiling script: {error}"))
+                    }
+                    error => error.into(),
                 })?,
             );
         }
@@ -136,11 +127,20 @@ impl Scripts {
 }
 
 impl Interpreter {
-    fn new(watch: &Rc<Stopwatch>) -> mlua::Result<Self> {
+    fn new(budget: &Rc<ScriptBudget>) -> mlua::Result<Self> {
         let lua =
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
-        let (native, asked, hooked) = (libraries::all(&lua)?, Rc::clone(watch), Rc::clone(watch));
-        native.set("is_late", lua.create_function(move |_, ()| Ok(asked.is_late()))?)?;
+        let native = libraries::all(&lua, budget)?;
+        let [aborted, inspected, hooked] = [budget; 3].map(Rc::clone);
+        let abort =
+            move |_: &Lua, text: String| Err::<(), _>(aborted.exceed(Refusal::exceeded(text)));
+        native.set("abort", lua.create_function(abort)?)?;
+        let inspect = move |_: &Lua, error: Value| {
+            inspected.inspect(&error);
+            inspected.check()
+        };
+        native.set("inspect", lua.create_function(inspect)?)?;
+        native.set("seed", (budget.clock)().subsec_nanos())?;
         native
             .set("sha1", lua.create_function(|_, text: LuaString| Ok(sha1(&text.as_bytes())))?)?;
         let ends_soon =
@@ -159,13 +159,9 @@ impl Interpreter {
         let (environment, runner) =
             lua.load(include_str!("scripts/sandbox.lua")).set_name("@sandbox").call(native)?;
         lua.set_memory_limit(SCRIPT_BYTES_MAX)?;
-        lua.set_hook(HookTriggers::new().every_nth_instruction(200), move |_, _| {
-            if hooked.is_late() {
-                Err(mlua::Error::runtime("too long"))
-            } else {
-                Ok(VmState::Continue)
-            }
-        })?;
+        // A library call counts as one instruction however long it takes, so each return checks the budget too.
+        let triggers = HookTriggers::new().every_nth_instruction(100).on_returns();
+        lua.set_global_hook(triggers, move |_, _| hooked.check().map(|()| VmState::Continue))?;
         Ok(Self { lua, environment, runner, known: BTreeMap::new() })
     }
 }
@@ -210,15 +206,19 @@ fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -
         ..
     } = call;
     let scripts = scripts.as_deref_mut().ok_or(NESTED)?;
-    scripts.watch.last.set((scripts.watch.clock)());
+    scripts.budget.start();
+    // Lua 5.1 does not collect garbage when an allocation fails.
+    if let Some(Interpreter { lua, .. }) = &scripts.interpreter
+        && lua.used_memory() > SCRIPT_BYTES_MAX / 4
+    {
+        lua.gc_collect().map_err(Refusal::exceeded)?;
+    }
     let name = if is_named { words[1].to_vec() } else { scripts.load(words[1])?.into_bytes() };
     let (interpreter, script) =
         scripts.find(&name).ok_or(Refusal::of("NOSCRIPT No matching script. Please use EVAL."))?;
     let Interpreter { lua, runner, .. } = interpreter;
     let (mut replies, asked) =
         (Out::default(), AskSpace { may_write: may_write && asked.may_write, ..*asked });
-    let reserve =
-        if config.evict == Eviction::Refuse { (table.budget / 16).min(RESERVE_BYTES) } else { 0 };
     let mut inner = Call {
         table,
         out: &mut replies,
@@ -231,35 +231,35 @@ fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -
         waiters,
         answers,
         wait: None,
-        reserve,
     };
     let list = |words: Words<'_>| {
         lua.create_sequence_from(words.iter().map(|word| mlua::BString::from(*word)))
     };
     let ended = lua.scope(|scope| {
-        let dispatch = scope
-            .create_function_mut(|lua, words: Variadic<Value>| dispatch(lua, &mut inner, &words))?;
+        let dispatch = scope.create_function_mut(|lua, words: Variadic<Value>| {
+            dispatch(lua, &mut inner, &scripts.budget, &words)
+        })?;
         runner.call::<(bool, Value)>((script, list(keys)?, list(arguments)?, dispatch))
     });
-    let is_late = scripts.watch.is_late();
-    match ended {
-        Ok((true, value) | (false, value @ Value::Table(_))) => write(out, &value, DEPTH_MAX - 1),
-        _ if is_late => refuse(format_args!(
-            "the script was ended after {SCRIPT_TIME_MAX:?}; what it has changed stays changed"
-        )),
-        Ok((false, Value::Error(error))) => Err((*error).into()),
-        Ok((false, other)) => refuse(format_args!("{:.1000}", other.to_string()?)),
-        Err(error) => Err(error.into()),
-    }
+    let done = ended.map_err(Refusal::from).and_then(|ended| match ended {
+        (true, value) | (false, value @ Value::Table(_)) => write(out, &value, DEPTH_MAX - 1),
+        (false, Value::Error(error)) => Err((*error).into()),
+        (false, other) => refuse(format_args!("{:.1000}", other.to_string()?)),
+    });
+    scripts.budget.outcome().and(done)
 }
 
 /// `redis.pcall`.
-fn dispatch(lua: &Lua, call: &mut Call<'_>, values: &[Value]) -> mlua::Result<Value> {
+fn dispatch(
+    lua: &Lua,
+    call: &mut Call<'_>,
+    budget: &ScriptBudget,
+    values: &[Value],
+) -> mlua::Result<Value> {
     let bytes = values.iter().filter_map(Value::as_string).map(|text| text.as_bytes().len());
     if bytes.sum::<usize>() > COMMAND_BYTES_MAX {
-        return Err(mlua::Error::runtime(format!(
-            "a command has at most {COMMAND_BYTES_MAX} bytes"
-        )));
+        let text = format_args!("a command has at most {COMMAND_BYTES_MAX} bytes");
+        return Err(budget.exceed(Refusal::exceeded(text)));
     }
     let words = values.iter().map(|value| match value {
         Value::String(text) => Some(text.as_bytes().to_vec()),
@@ -269,7 +269,12 @@ fn dispatch(lua: &Lua, call: &mut Call<'_>, values: &[Value]) -> mlua::Result<Va
     });
     call.out.bytes.clear();
     match words.collect::<Option<Vec<_>>>().filter(|words| !words.is_empty()) {
-        Some(words) => call.run(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), true),
+        Some(words) => {
+            let words: Vec<_> = words.iter().map(Vec::as_slice).collect();
+            if let Some(limit) = call.run(&words, true) {
+                return Err(budget.exceed(limit));
+            }
+        }
         None => call.out.error("ERR Lua redis lib command arguments must be strings or integers"),
     }
     to_lua(lua, Reply::read(&mut &call.out.bytes[..]).unwrap_or(Reply::Null))
@@ -304,7 +309,7 @@ fn write(out: &mut Out, value: &Value, depth: usize) -> Done {
             (_, Value::String(text)) => out.status(&text.to_string_lossy()),
             _ => {
                 let depth =
-                    depth.checked_sub(1).ok_or(Refusal::of("ERR reached lua stack limit"))?;
+                    depth.checked_sub(1).ok_or(Refusal::limit("ERR reached lua stack limit"))?;
                 let len = (1..=REPLY_BYTES_MAX)
                     .take_while(|at| table.raw_get::<Value>(*at).is_ok_and(|it| !it.is_nil()))
                     .count();

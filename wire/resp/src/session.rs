@@ -26,7 +26,7 @@ use crate::commands::{self, ALL, Command, Done, Effect, Keys, SPREAD, Way, serve
 use crate::limits::{DATABASES_MADE_MAX, PATIENCE, STEP_KEYS_MAX};
 use crate::reply::Out;
 use crate::request::{self, Unread};
-use crate::words::{Refusal, Words, integer, lower, refuse, shown};
+use crate::words::{Refusal, Words, check_names, check_value, integer, lower, refuse, shown};
 use round::Round;
 use subscriber::Subscriber;
 use transaction::Transaction;
@@ -125,8 +125,8 @@ pub struct Session {
     /// Keys, each followed by the version that it had.
     watched: Vec<Vec<u8>>,
     subscriber: Subscriber,
-    /// The command that waits, and where.
-    blocked: Option<(AskSpace, LocalBoxFuture<'static, Replies>)>,
+    /// The blocking command. Dropping it cancels the wait.
+    blocked: Option<LocalBoxFuture<'static, Replies>>,
     is_over: bool,
 }
 
@@ -143,7 +143,7 @@ impl From<ErrorReply> for Refusal {
         } else {
             ""
         };
-        Self(format!("{code} {}{doubt}", error.message).into())
+        Self::coded(format!("{code} {}{doubt}", error.message))
     }
 }
 
@@ -208,6 +208,12 @@ impl Session {
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.is_over && self.round.len() == 0
+    }
+
+    /// Returns whether a blocking command awaits its reply.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.blocked.is_some()
     }
 
     /// Carries out the first commands of `input`. Returns their bytes, and how many must follow before it is worth calling again.
@@ -317,7 +323,7 @@ impl Session {
             Ok(command) => self.route(command, bytes, words),
             Err(refusal) => Err(refusal),
         };
-        if let Err(Refusal(text)) = done {
+        if let Err(Refusal(text, _)) = done {
             self.transaction.iter_mut().for_each(|transaction| transaction.has_failed |= is_queued);
             self.round.here(self.out.is_resp3, |out| out.error(&text));
         }
@@ -399,7 +405,7 @@ impl Session {
             send(&self.core, AskSpace { is_resp3: false, ..self.asked(partition) }, command(words))
                 .await?;
         match Reply::read(&mut &replies[..]) {
-            Some(Reply::Error(text)) => Err(Refusal(text.into())),
+            Some(Reply::Error(text)) => Err(Refusal::coded(text)),
             reply => Ok(reply.unwrap_or(Reply::Null)),
         }
     }
@@ -411,6 +417,9 @@ impl Session {
             (Err(refusal), Way::Split(merge), Keys::At(_, _, step))
                 if refusal == SPREAD && (words.len() - 1).is_multiple_of(step.into()) =>
             {
+                // One partition must not refuse its part after another has executed its own.
+                check_names(found.keys(words))?;
+                words.iter().try_for_each(|word| check_value(word.len()))?;
                 let part = |part: Words<'_>| {
                     (
                         self.asked(partition_of(part[0], partitions)),
@@ -437,8 +446,9 @@ impl Session {
             (partition, ..) => partition?.unwrap_or(0),
         };
         if found.way == Way::Blocking {
-            let asked = AskSpace { client: self.id, ..self.asked(partition) };
-            self.blocked = Some((asked, Box::pin(send(&self.core, asked, bytes.to_vec().into()))));
+            let may_write = found.effect > Effect::Reads;
+            let asked = AskSpace { client: self.id, may_write, ..self.asked(partition) };
+            self.blocked = Some(Box::pin(send(&self.core, asked, bytes.to_vec().into())));
         } else {
             self.round.there(self.asked(partition), bytes);
         }
@@ -557,9 +567,9 @@ impl Session {
     /// Resolves when a command that waited has its reply, or messages have come. Dropping it loses nothing.
     pub async fn wait(&mut self) {
         poll_fn(|context| {
-            match self.blocked.as_mut().map(|(_, replies)| replies.as_mut().poll(context)) {
+            match self.blocked.as_mut().map(|replies| replies.as_mut().poll(context)) {
                 Some(Poll::Ready(Ok((_, replies)))) => self.out.bytes.extend_from_slice(&replies),
-                Some(Poll::Ready(Err(Refusal(text)))) => self.out.error(&text),
+                Some(Poll::Ready(Err(Refusal(text, _)))) => self.out.error(&text),
                 _ => return self.poll_mail(context),
             }
             self.blocked = None;
@@ -570,13 +580,8 @@ impl Session {
 
     /// The client has gone: nothing is to be taken or kept for it any more.
     pub async fn leave(&mut self) {
-        for asked in self
-            .blocked
-            .take()
-            .map(|(asked, _)| asked)
-            .into_iter()
-            .chain(self.subscriber.hub.take())
-        {
+        self.blocked = None;
+        if let Some(asked) = self.subscriber.hub.take() {
             // Where this fails, its space is gone too.
             send(&self.core, asked, command(&["unblock", &self.id.to_string(), "gone"])).await.ok();
         }

@@ -16,6 +16,7 @@ mod room;
 mod sorted;
 mod store;
 pub(crate) mod stream;
+mod undo;
 mod value;
 
 use std::marker::PhantomData;
@@ -82,6 +83,8 @@ pub(crate) struct Table {
     pub(crate) journal: Journal,
     room: room::Room,
     loading: Option<load::Loading>,
+    /// Present during a transaction or script.
+    undo: Option<Box<undo::UndoLog>>,
     pub(crate) budget: usize,
     pub(crate) evict: Eviction,
     pub(crate) ttl_ms: u64,
@@ -106,9 +109,10 @@ impl Table {
         let first = milliseconds(now).saturating_sub(YEAR_2026_MS) * VERSIONS_PER_MS + 1;
         let mut table = Self {
             store: Store::new(random.u64(..)),
-            journal: Journal::new(keeps, first),
+            journal: Journal::new(keeps, first, random.u64(1..)),
             room: room::Room::default(),
             loading: (keeps == Keeps::Everything).then(|| load::Loading::new(first)),
+            undo: None,
             budget: usize::MAX,
             evict: Eviction::Refuse,
             ttl_ms: 0,
@@ -232,6 +236,7 @@ impl Table {
     }
 
     fn put(&mut self, old: Option<(Place, Head)>, key: &[u8], new: New<'_>, expiry: u64) {
+        self.save(key);
         self.seen = match &new {
             New::Text(text) => self.journal.key(key, Some((text, None)), expiry),
             New::Collection(id, value) => {
@@ -250,6 +255,7 @@ impl Table {
     /// Has a key expire at a millisecond, or with 0 never. `false` if there is no such key.
     pub(crate) fn expire(&mut self, key: &[u8], expiry: u64) -> bool {
         let Some((place, head)) = self.find(key) else { return false };
+        self.save(key);
         self.seen = match self.store.value(place) {
             Ok(text) => self.journal.key(key, Some((text, None)), expiry),
             Err(number) => {
@@ -271,6 +277,7 @@ impl Table {
 
     /// Makes way for a new collection. The log keeps the old value until [`Self::end_replacing`], so that a crash leaves one of them.
     pub(crate) fn begin_replacing(&mut self, key: &[u8]) -> Replaced {
+        self.save(key);
         Replaced(self.find(key).and_then(|(place, _)| self.store.remove(place)))
     }
 
@@ -283,6 +290,10 @@ impl Table {
     }
 
     fn take(&mut self, place: Place) -> Option<Box<Object>> {
+        if self.is_in_transaction() {
+            let key = self.store.key(place).to_vec();
+            self.save(&key);
+        }
         self.seen = self.journal.key(self.store.key(place), None, 0);
         self.last_removal = self.seen;
         self.store.remove(place)
@@ -341,6 +352,7 @@ impl Table {
             return Ok(result);
         };
         let number = self.store.value(place).err().ok_or(WrongType)?;
+        self.save(key);
         let (result, has_changed) =
             self.store.change_object(number, |Object { id, value, .. }| {
                 let mut log = self.journal.elements(key, *id);
@@ -348,7 +360,8 @@ impl Table {
                 Ok((result, log.has_changed))
             })?;
         if self.store.object(number).value.is_gone() {
-            self.take(place);
+            let emptied = self.take(place);
+            self.discard(emptied);
             self.note(Fate::Emptied, key);
         } else if has_changed {
             self.journal.version += 1;

@@ -12,8 +12,17 @@ use crate::table::WrongType;
 pub(crate) type Words<'w> = &'w [&'w [u8]];
 
 /// The error that a command is answered with: a code, and a sentence.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Refusal(pub(crate) Cow<'static, str>);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Refusal(pub(crate) Cow<'static, str>, pub(crate) Cause);
+
+/// The kind of a [`Refusal`], which decides what happens to the enclosing transaction or script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Redis reports this error too. The other commands keep their effects.
+    Command,
+    /// A limit of this server, which a program written for Redis does not expect halfway. Everything is rolled back.
+    Limit,
+}
 
 pub(crate) const SYNTAX: Refusal = Refusal::of("ERR syntax error");
 pub(crate) const NO_INTEGER: Refusal = Refusal::of("ERR value is not an integer or out of range");
@@ -23,12 +32,30 @@ pub(crate) const NEGATIVE: &str = "value is out of range, must be positive";
 
 impl Refusal {
     pub(crate) const fn of(text: &'static str) -> Self {
-        Self(Cow::Borrowed(text))
+        Self(Cow::Borrowed(text), Cause::Command)
+    }
+
+    pub(crate) const fn limit(text: &'static str) -> Self {
+        Self(Cow::Borrowed(text), Cause::Limit)
+    }
+
+    /// Takes a text that begins with its code.
+    pub(crate) fn coded(text: String) -> Self {
+        Self(text.into(), Cause::Command)
+    }
+
+    /// Reports an exceeded limit with the usual code.
+    pub(crate) fn exceeded(text: impl std::fmt::Display) -> Self {
+        Self(format!("ERR {text}").into(), Cause::Limit)
+    }
+
+    pub(crate) fn is_limit(&self) -> bool {
+        self.1 == Cause::Limit
     }
 
     /// One with the usual code.
     pub(crate) fn because(text: impl std::fmt::Display) -> Self {
-        Self(format!("ERR {text}").into())
+        Self::coded(format!("ERR {text}"))
     }
 
     pub(crate) fn arity(name: &str) -> Self {
@@ -55,10 +82,15 @@ pub(crate) fn refuse<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
     Err(Refusal::because(text))
 }
 
+/// Refuses because of a [limit](Cause::Limit), with the usual code.
+pub(crate) fn exceed<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
+    Err(Refusal::exceeded(text))
+}
+
 /// A word that is to be [matched](matches) with others.
 pub(crate) fn pattern(word: &[u8]) -> Result<&[u8], Refusal> {
     if word.len() > PATTERN_BYTES_MAX {
-        return refuse(format_args!("a pattern may have {PATTERN_BYTES_MAX} bytes"));
+        return exceed(format_args!("a pattern may have {PATTERN_BYTES_MAX} bytes"));
     }
     Ok(word)
 }
@@ -157,7 +189,7 @@ pub(crate) fn check_names<'s, 'w: 's>(
     names: impl IntoIterator<Item = &'s &'w [u8]>,
 ) -> Result<(), Refusal> {
     match names.into_iter().find(|name| name.len() > KEY_BYTES_MAX) {
-        Some(name) => refuse(format_args!(
+        Some(name) => exceed(format_args!(
             "a key, field or member has {} bytes, and may have {KEY_BYTES_MAX}",
             name.len()
         )),
@@ -168,7 +200,7 @@ pub(crate) fn check_names<'s, 'w: 's>(
 /// Refuses a value of this length if it is too long.
 pub(crate) fn check_value(len: usize) -> Result<(), Refusal> {
     if len > VALUE_BYTES_MAX {
-        return refuse(format_args!(
+        return exceed(format_args!(
             "string exceeds maximum allowed size ({VALUE_BYTES_MAX} bytes): store it in parts"
         ));
     }

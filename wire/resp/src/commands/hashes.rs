@@ -9,7 +9,8 @@ use crate::limits::WORDS_MAX;
 use crate::owner::Call;
 use crate::table::{Fields, Hashes, Type};
 use crate::words::{
-    NO_FLOAT, Options, Refusal, Words, check_names, decimal_sum, float, integer, refuse, size,
+    NO_FLOAT, Options, Refusal, Words, check_names, decimal_sum, exceed, float, integer, refuse,
+    size,
 };
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -159,7 +160,7 @@ pub(super) fn sample_size(words: Words<'_>, option: &str) -> Result<(Option<i64>
     let has_values = !option.is_empty() && options.take(option);
     options.end()?;
     if count.is_some_and(|count| count < 0 && size(count) > WORDS_MAX) {
-        return refuse(format_args!("value is out of range: at most {WORDS_MAX} may be repeated"));
+        return exceed(format_args!("value is out of range: at most {WORDS_MAX} may be repeated"));
     }
     Ok((count, has_values))
 }

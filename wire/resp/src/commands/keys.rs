@@ -7,8 +7,8 @@ use crate::limits::STEP_KEYS_MAX;
 use crate::owner::Call;
 use crate::table::{HASH_BITS, Lists, ORDERED_MAX, Sets, SortedSets};
 use crate::words::{
-    NO_KEY, Options, Refusal, SYNTAX, Words, float, integer, lower, matches, pattern, refuse,
-    shown, size,
+    NO_KEY, Options, Refusal, SYNTAX, Words, exceed, float, integer, lower, matches, pattern,
+    refuse, shown, size,
 };
 
 const SUMMED: Way = Way::Split(Merge::Sum);
@@ -173,7 +173,7 @@ fn copy(call: &mut Call<'_>, words: Words<'_>) -> Done {
             b"replace" => replaces = true,
             b"db" if Some(integer(options.value()?)?) == call.config.database.map(i64::from) => {}
             b"db" => {
-                return refuse(
+                return exceed(
                     "Copying to another database is not supported: each is a space of its own",
                 );
             }
@@ -350,7 +350,7 @@ fn sort(call: &mut Call<'_>, words: Words<'_>) -> Done {
             b"store" if to.is_none() => to = Some(options.value()?),
             b"limit" => limit = (integer(options.value()?)?, integer(options.value()?)?),
             b"by" | b"get" => {
-                return refuse("SORT with BY or GET is not supported: sort in a script");
+                return exceed("SORT with BY or GET is not supported: sort in a script");
             }
             _ => return Err(SYNTAX),
         }

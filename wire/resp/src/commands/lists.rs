@@ -1,6 +1,8 @@
 //! Lists, and waiting for their elements.
 
-use super::{Command, Done, FIRST, Keys, TWO, Way, fitting, grows, reads, timeout, writes};
+use super::{
+    Command, Done, FIRST, Keys, TWO, Way, fitting, grows, pop_room, reads, timeout, writes,
+};
 use crate::owner::Call;
 use crate::table::{List, Lists, Type as _};
 use crate::words::{
@@ -79,11 +81,12 @@ fn take(
     count: usize,
     end: End,
 ) -> Result<Option<Vec<Box<[u8]>>>, Refusal> {
+    let room = pop_room(call);
     let taken = call.table.change::<Lists, _>(key, |list, log| {
         let count = if end == Left {
-            fitting(list.iter().take(count))
+            fitting(room, list.iter().take(count))
         } else {
-            fitting(list.iter().rev().take(count))
+            fitting(room, list.iter().rev().take(count))
         };
         let is_there = list.len() > 0;
         let next = |_| list.remove(log, if end == Left { 0 } else { list.len() - 1 });

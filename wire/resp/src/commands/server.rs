@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pyralog_wire::message::Eviction;
 
-use super::{Command, Done, Effect, Keys, Merge, Way, reads};
+use super::{Command, Done, Keys, Merge, Way, reads};
 use crate::owner::Call;
 use crate::reply::Out;
 use crate::request;
@@ -22,9 +22,6 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("unblock", -2, Keys::None, unblock).goes(Way::Internal),
 ];
 
-/// New pages that the keys of a transaction may open.
-const PAGES_BYTES: usize = 64 << 10;
-
 /// Letters of the events that `A` stands for.
 const USUAL_EVENTS: &str = "g$lshzxetd";
 
@@ -38,6 +35,7 @@ const TUNINGS: [&str; 5] = [
 ];
 
 /// What `CONFIG SET` has said, until the partition is loaded again.
+#[derive(Clone)]
 pub(crate) struct Settings {
     /// The letters of the events that are published.
     pub(crate) events: Vec<u8>,
@@ -186,26 +184,16 @@ fn commit(call: &mut Call<'_>, words: Words<'_>) -> Done {
             return Ok(());
         }
     }
-    let (mut inner, mut bytes) = (Vec::new(), 0);
-    let all = request::read_all(words[1], &mut inner, usize::MAX);
-    for (of, _) in &all {
-        if super::find(&inner[of.clone()], false)?.effect == Effect::Grows {
-            bytes += inner[of.clone()].iter().map(|word| word.len() + 256).sum::<usize>();
-        }
-    }
-    // All or nothing, also in a space that is nearly full.
-    if bytes > 0
-        && call.config.evict == Eviction::Refuse
-        && let Err(Refusal(full)) = call.make_room(bytes + PAGES_BYTES)
-    {
-        return Err(Refusal(format!("EXECABORT Transaction discarded because of: {full}").into()));
-    }
-    call.out.list(all.len());
-    for (of, _) in all {
-        call.run(&inner[of], true);
-    }
+    let done = call.atomically(words, |call, words| {
+        let mut inner = Vec::new();
+        let all = request::read_all(words[1], &mut inner, usize::MAX);
+        call.out.list(all.len());
+        all.into_iter().find_map(|(of, _)| call.run(&inner[of], true)).map_or(Ok(()), Err)
+    });
     call.wait = None;
-    Ok(())
+    done.map_err(|Refusal(limit, _)| {
+        Refusal::coded(format!("EXECABORT Transaction discarded because of: {limit}"))
+    })
 }
 
 /// `UNBLOCK client [ERROR | GONE]`: ends the wait of a client, and with `GONE` its subscriptions.

@@ -3,7 +3,7 @@
 use indexmap::IndexSet;
 
 use super::hashes::{any, count, has, remove, sample, scan};
-use super::{ALL, Command, Done, FIRST, Keys, TWO, fitting, grows, reads, writes};
+use super::{ALL, Command, Done, FIRST, Keys, TWO, fitting, grows, pop_room, reads, writes};
 use crate::owner::Call;
 use crate::table::{Fields, Sets, Table};
 use crate::words::{NEGATIVE, Options, Refusal, Words, at_least, check_names, refuse};
@@ -72,12 +72,13 @@ fn has_some(call: &mut Call<'_>, words: Words<'_>) -> Done {
 fn pop(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Options(words.get(3..).unwrap_or_default()).end()?;
     let count = words.get(2).map(|word| at_least(word, 0, NEGATIVE)).transpose()?;
-    let mut random = call.table.random.fork();
+    let (mut random, room) = (call.table.random.fork(), pop_room(call));
     let popped = call.table.change::<Sets, _>(words[1], |set, log| {
         let numbers =
             sample(&mut random, set.len(), count.map_or(1, |it| it.try_into().unwrap_or(i64::MAX)));
         let members = numbers.iter().map(|number| set.nth(*number).0);
-        let members: Vec<_> = members.clone().take(fitting(members)).map(<[u8]>::to_vec).collect();
+        let members: Vec<_> =
+            members.clone().take(fitting(room, members)).map(<[u8]>::to_vec).collect();
         for member in &members {
             set.remove(log, member);
         }

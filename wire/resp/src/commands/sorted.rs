@@ -9,7 +9,9 @@ use super::hashes::{sample, sample_size};
 use super::keys::Scan;
 use super::lists::{WITH_TIMEOUT, many};
 use super::sets::Combine::{All, Common, Rest};
-use super::{Command, Done, FIRST, Keys, TWO, Way, fitting, grows, reads, timeout, writes};
+use super::{
+    Command, Done, FIRST, Keys, TWO, Way, fitting, grows, pop_room, reads, timeout, writes,
+};
 use crate::owner::Call;
 use crate::reply::Out;
 use crate::table::{Sorted, SortedSets, Type as _};
@@ -264,13 +266,14 @@ fn take_end(
     count: usize,
     is_top: bool,
 ) -> Result<Members, Refusal> {
+    let room = pop_room(call);
     let mut taken = take(call, key, if is_top { "zpopmax" } else { "zpopmin" }, |set| {
         let (len, count) = (set.len(), count.min(set.len()));
         let name = |(member, _)| member;
         if is_top {
-            len - fitting(set.range(len - count..len).rev().map(name))..len
+            len - fitting(room, set.range(len - count..len).rev().map(name))..len
         } else {
-            0..fitting(set.range(0..count).map(name))
+            0..fitting(room, set.range(0..count).map(name))
         }
     })?;
     if is_top {

@@ -26,11 +26,12 @@ pub(super) const COMMANDS: &[Command] = &[
     writes("xtrim", -4, FIRST, trim),
     writes("xsetid", -3, FIRST, set_last),
     reads("xread", -4, Keys::Streams, read).goes(Way::Blocking),
-    writes("xreadgroup", -7, Keys::Streams, groups::read).goes(Way::Blocking),
+    writes("xreadgroup", -7, Keys::Streams, |call, words| call.atomically(words, groups::read))
+        .goes(Way::Blocking),
     writes("xgroup", -2, BEHIND_SUBCOMMAND, groups::manage),
     writes("xack", -4, FIRST, groups::acknowledge),
-    writes("xclaim", -6, FIRST, groups::claim),
-    writes("xautoclaim", -6, FIRST, groups::claim_idle),
+    writes("xclaim", -6, FIRST, |call, words| call.atomically(words, groups::claim)),
+    writes("xautoclaim", -6, FIRST, |call, words| call.atomically(words, groups::claim_idle)),
     reads("xpending", -3, FIRST, describe::pending),
     reads("xinfo", -2, BEHIND_SUBCOMMAND, describe::info),
 ];

@@ -7,8 +7,8 @@ use super::{ALL, Command, Done, FIRST, Keys, Merge, TWO, Way, grows, reads, writ
 use crate::owner::Call;
 use crate::table::Expiry;
 use crate::words::{
-    NO_FLOAT, Options, Refusal, SYNTAX, Words, at_least, check_value, decimal_sum, float, integer,
-    refuse, size, span,
+    NO_FLOAT, Options, Refusal, SYNTAX, Words, at_least, check_value, decimal_sum, exceed, float,
+    integer, refuse, size, span,
 };
 
 const PAIRS: Keys = Keys::At(1, -1, 2);
@@ -374,7 +374,7 @@ fn common_part(call: &mut Call<'_>, words: Words<'_>) -> Done {
 fn common_runs(first: &[u8], second: &[u8]) -> Result<Vec<(usize, usize, usize)>, Refusal> {
     let width = second.len() + 1;
     if (first.len() + 1) * width > COMPARISON_MAX {
-        return refuse(format_args!(
+        return exceed(format_args!(
             "the product of the lengths of the strings may be {COMPARISON_MAX}"
         ));
     }

@@ -1,13 +1,57 @@
 //! `cjson`, `cmsgpack` and `bit`, as far as scripts use them. Both encodings go by way of one tree of values.
 
+use std::io::Read;
+use std::rc::Rc;
+
 use mlua::{Error, Lua, LuaString, Result, Table, Value, Variadic};
 use pyralog_wire::resp::DEPTH_MAX;
 use rmpv::Value as Tree;
 use serde_json::Value as Json;
 
-use crate::limits::VALUE_BYTES_MAX;
+use super::budget::ScriptBudget;
+use crate::limits::{SCRIPT_VALUES_MAX, VALUE_BYTES_MAX};
+use crate::words::Refusal;
+
+/// Values that one call can return: the size of Lua's C stack in Redis.
+const UNPACKED_MAX: usize = 8000;
 
 type Fold = fn(i32, i32) -> i32;
+
+/// What is left for one conversion. Its tree is outside the interpreter's memory limit.
+struct Allowance<'b> {
+    budget: &'b ScriptBudget,
+    bytes: usize,
+    values: usize,
+}
+
+impl<'b> Allowance<'b> {
+    fn new(budget: &'b ScriptBudget) -> Self {
+        Self { budget, bytes: VALUE_BYTES_MAX, values: SCRIPT_VALUES_MAX }
+    }
+
+    fn spend(&mut self, values: usize, bytes: usize) -> Result<()> {
+        let left = self.values.checked_sub(values).zip(self.bytes.checked_sub(bytes));
+        (self.values, self.bytes) = left.ok_or_else(|| self.exceed())?;
+        if self.values.is_multiple_of(1024) { self.budget.check() } else { Ok(()) }
+    }
+
+    fn exceed(&self) -> Error {
+        self.budget.exceed(Refusal::exceeded(format_args!(
+            "cjson and cmsgpack take {VALUE_BYTES_MAX} bytes, {SCRIPT_VALUES_MAX} values and {DEPTH_MAX} levels of nesting"
+        )))
+    }
+}
+
+/// Input of the `MessagePack` decoder, which reads the type of each value as a single byte.
+struct Packed<'p, 'b>(&'p [u8], Allowance<'b>);
+
+impl Read for Packed<'_, '_> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let values = usize::from(buffer.len() == 1);
+        self.1.spend(values, 0).or(Err(std::io::ErrorKind::OutOfMemory))?;
+        self.0.read(buffer)
+    }
+}
 
 #[expect(clippy::cast_possible_truncation, reason = "a fraction is cut off, as in Redis")]
 pub(super) fn whole(number: f64) -> i64 {
@@ -15,22 +59,18 @@ pub(super) fn whole(number: f64) -> i64 {
 }
 
 /// A table with all of them.
-pub(super) fn all(lua: &Lua) -> Result<Table> {
+pub(super) fn all(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table> {
     let (cjson, cmsgpack, bit) = (lua.create_table()?, lua.create_table()?, lua.create_table()?);
     cjson.set("null", Value::NULL)?;
-    cjson.set(
-        "encode",
-        lua.create_function(|_, value: Value| {
-            Ok(json(tree(&value, DEPTH_MAX, &mut { VALUE_BYTES_MAX })?)?.to_string())
-        })?,
-    )?;
-    let decode = |lua: &Lua, text: LuaString| {
-        let json = serde_json::from_slice(&bounded(&text)?).map_err(Error::runtime)?;
-        value(lua, from_json(json), &Value::NULL)
+    let [encoding, decoding, packing, unpacking] = [budget; 4].map(Rc::clone);
+    let encode = move |_: &Lua, value: Value| {
+        Ok(json(tree(&value, DEPTH_MAX, &mut Allowance::new(&encoding))?)?.to_string())
     };
-    cjson.set("decode", lua.create_function(decode)?)?;
-    cmsgpack.set("pack", lua.create_function(pack)?)?;
-    cmsgpack.set("unpack", lua.create_function(|lua, packed| unpack(lua, &packed))?)?;
+    cjson.set("encode", lua.create_function(encode)?)?;
+    cjson.set("decode", lua.create_function(move |lua, text| decode(lua, &text, &decoding))?)?;
+    cmsgpack.set("pack", lua.create_function(move |lua, all| pack(lua, all, &packing))?)?;
+    cmsgpack
+        .set("unpack", lua.create_function(move |lua, text| unpack(lua, &text, &unpacking))?)?;
     let word = |number: f64| {
         i32::from_le_bytes(*whole(number).to_le_bytes().first_chunk().expect("it has eight"))
     };
@@ -55,42 +95,57 @@ pub(super) fn all(lua: &Lua) -> Result<Table> {
     lua.create_table_from([("cjson", cjson), ("cmsgpack", cmsgpack), ("bit", bit)])
 }
 
-fn bounded(text: &LuaString) -> Result<Vec<u8>> {
-    let bytes = text.as_bytes();
-    if bytes.len() > VALUE_BYTES_MAX {
-        Err(Error::runtime("the text is longer than a value"))
-    } else {
-        Ok(bytes.to_vec())
+fn decode(lua: &Lua, text: &LuaString, budget: &ScriptBudget) -> Result<Value> {
+    let (text, mut allowance) = (text.as_bytes(), Allowance::new(budget));
+    allowance.spend(1, text.len())?;
+    // Counts the values before the parser allocates them.
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    for byte in text.iter() {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_quoted = !is_quoted,
+            b',' | b':' | b'[' | b'{' if !is_quoted => allowance.spend(1, 0)?,
+            _ => {}
+        }
     }
+    let json = serde_json::from_slice(&text).map_err(|error| {
+        let is_too_deep = error.to_string().starts_with("recursion limit");
+        if is_too_deep { allowance.exceed() } else { Error::runtime(error) }
+    })?;
+    value(lua, from_json(json), &Value::NULL)
 }
 
-fn pack(lua: &Lua, values: Variadic<Value>) -> Result<LuaString> {
-    let (mut packed, mut room) = (Vec::new(), VALUE_BYTES_MAX);
+fn pack(lua: &Lua, values: Variadic<Value>, budget: &ScriptBudget) -> Result<LuaString> {
+    let (mut packed, mut allowance) = (Vec::new(), Allowance::new(budget));
     for value in values {
-        rmpv::encode::write_value(&mut packed, &tree(&value, DEPTH_MAX, &mut room)?)
+        rmpv::encode::write_value(&mut packed, &tree(&value, DEPTH_MAX, &mut allowance)?)
             .map_err(Error::runtime)?;
     }
     lua.create_string(packed)
 }
 
-fn unpack(lua: &Lua, packed: &LuaString) -> Result<Variadic<Value>> {
-    let packed = bounded(packed)?;
-    let (mut rest, mut values) = (&packed[..], Variadic::new());
-    while !rest.is_empty() && values.len() < 1000 {
-        let tree = rmpv::decode::read_value_with_max_depth(&mut rest, 2 * DEPTH_MAX)
-            .map_err(Error::runtime)?;
+fn unpack(lua: &Lua, packed: &LuaString, budget: &ScriptBudget) -> Result<Variadic<Value>> {
+    let (packed, mut values) = (packed.as_bytes(), Variadic::new());
+    let mut rest = Packed(&packed, Allowance::new(budget));
+    rest.1.spend(1, packed.len())?;
+    while !rest.0.is_empty() {
+        let tree = match rmpv::decode::read_value_with_max_depth(&mut rest, 2 * DEPTH_MAX) {
+            Err(rmpv::decode::Error::DepthLimitExceeded) => return Err(rest.1.exceed()),
+            tree => tree.map_err(Error::runtime)?,
+        };
+        if values.len() == UNPACKED_MAX {
+            return Err(Error::runtime("too many return values"));
+        }
         values.push(value(lua, tree, &Value::Nil)?);
     }
     Ok(values)
 }
 
-/// A table may contain itself, or another one many times: `room` is what is left of the size of a value.
-fn tree(value: &Value, depth: usize, room: &mut usize) -> Result<Tree> {
-    let size = value.as_string().map_or(1, |text| text.as_bytes().len() + 1);
-    let (Some(left), Some(depth)) = (room.checked_sub(size), depth.checked_sub(1)) else {
-        return Err(Error::runtime("the value is too large or too deep to be encoded"));
-    };
-    *room = left;
+/// Converts a value. A table may contain itself, or another table many times.
+fn tree(value: &Value, depth: usize, room: &mut Allowance<'_>) -> Result<Tree> {
+    room.spend(1, value.as_string().map_or(1, |text| text.as_bytes().len() + 1))?;
+    let depth = depth.checked_sub(1).ok_or_else(|| room.exceed())?;
     Ok(match value {
         Value::Boolean(is_so) => Tree::from(*is_so),
         Value::Integer(number) => Tree::from(*number),
@@ -102,7 +157,12 @@ fn tree(value: &Value, depth: usize, room: &mut usize) -> Result<Tree> {
             let mut pairs = Vec::new();
             for pair in table.pairs::<Value, Value>() {
                 let (key, value) = pair?;
-                pairs.push((tree(&key, depth, room)?, tree(&value, depth, room)?));
+                // The index of an array is not a value of the document.
+                let key = match key {
+                    Value::Integer(index) => Tree::from(index),
+                    key => tree(&key, depth, room)?,
+                };
+                pairs.push((key, tree(&value, depth, room)?));
             }
             let len = pairs.len() as u64;
             if !pairs.iter().all(|(key, _)| key.as_u64().is_some_and(|at| (1..=len).contains(&at)))

@@ -1,4 +1,4 @@
--- What a script may use. It cannot load code, change what the next script sees, or outlive its time by catching the error.
+-- What a script may use. It cannot load code, change what the next script sees, or catch the error of a limit.
 local native = ...
 local dispatch
 local sealed = {}
@@ -13,12 +13,14 @@ local function seal(content)
   return proxy
 end
 
-local function in_time(...)
-  if native.is_late() then error("the script took too long", 0) end
-  return ...
+local function inspected(ok, ...)
+  if not ok then native.inspect((...)) end
+  return ok, ...
 end
 
-local function guarded(...) return in_time(pcall(...)) end
+local function guarded(...) return inspected(pcall(...)) end
+
+-- The budget is checked between instructions and at each return. The wrappers below bound the library calls that could run long in between.
 
 -- Lua's matcher calls itself for each item of a pattern, and no clock stops it.
 for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
@@ -33,8 +35,12 @@ for _, name in ipairs({ "find", "match", "gmatch", "gfind", "gsub" }) do
     else
       is_too_slow = pattern_len > 256 or not native.ends_soon(text, pattern, math.floor(first), name)
     end
-    if is_too_slow then error("pattern too complex", 2) end
-    return in_time(plain(text, pattern, ...))
+    -- Each match walks the replacement, and an empty capture in it uses no memory that would end the call.
+    if name == "gsub" and type((...)) == "string" and len * #(...) > 2 ^ 28 then
+      is_too_slow = is_too_slow or len * select(2, plain((...), "%%", "")) > 2 ^ 27
+    end
+    if is_too_slow then native.abort("pattern too complex") end
+    return plain(text, pattern, ...)
   end
 end
 -- These move every place between a position and the end, however empty the table is.
@@ -43,9 +49,26 @@ for name, count in pairs({ insert = 2, remove = 1 }) do
   table[name] = function(list, ...)
     if select("#", ...) < count then return plain(list, ...) end
     local at = tonumber((...)) or #list
-    if not (math.abs(at) < 2 ^ 22 and #list < 2 ^ 22) then error("position out of bounds", 2) end
-    return in_time(plain(list, ...))
+    if not (math.abs(at) < 2 ^ 22 and #list < 2 ^ 22) then native.abort("position out of bounds") end
+    return plain(list, ...)
   end
+end
+-- Without a Lua comparator nothing interrupts a sort. It is left alone only if it is short: the input is small, and shuffled because
+-- quicksort is quadratic for some orders. Equal numbers and strings are indistinguishable, so the shuffle does not change the result.
+local sort, random = table.sort, native.seed + 1
+local function less(a, b) return a < b end
+table.sort = function(list, compare)
+  local kind = compare == nil and type(list) == "table" and type(rawget(list, 1))
+  if kind ~= "number" and kind ~= "string" then return sort(list, compare) end
+  local len, bytes = #list, 0
+  if len > 2 ^ 18 or getmetatable(list) then return sort(list, less) end
+  for at = 1, len do
+    random = random * 48271 % 2147483647
+    local item, other = list[at], random % at + 1
+    list[at], list[other] = list[other], item
+    if kind == "string" and type(item) == kind then bytes = bytes + #item end
+  end
+  return sort(list, bytes > 2 ^ 23 and less or nil)
 end
 local rep = string.rep
 string.rep = function(text, count) return text == "" and "" or rep(text, count) end
@@ -53,9 +76,9 @@ string.dump = nil
 getmetatable("").__metatable = false
 
 local redis = seal({
-  pcall = function(...) return in_time(dispatch(...)) end,
+  pcall = function(...) return dispatch(...) end,
   call = function(...)
-    local reply = in_time(dispatch(...))
+    local reply = dispatch(...)
     if type(reply) == "table" and reply.err then error(reply, 0) end
     return reply
   end,
@@ -63,6 +86,7 @@ local redis = seal({
   status_reply = function(text) return { ok = text } end,
   sha1hex = native.sha1,
   log = function() end, LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  setresp = function(version) if version ~= 2 then native.abort("redis.setresp supports only version 2") end end,
   replicate_commands = function() return true end,
 })
 
@@ -83,12 +107,15 @@ local globals = {
   end,
 }
 setmetatable(globals, {
-  __index = function(_, name) error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2) end,
+  __index = function(_, name)
+    if name == "struct" then native.abort("the library struct is not supported") end
+    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+  end,
 })
 local environment = seal(globals)
 globals._G = environment
 
 return environment, function(script, keys, arguments, call)
   globals.KEYS, globals.ARGV, dispatch = keys, arguments, call
-  return pcall(script)
+  return guarded(script)
 end

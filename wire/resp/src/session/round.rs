@@ -55,7 +55,7 @@ impl Group {
                 commands.drain(..commands.len().min(answered.bytes as usize));
                 (self.unsent.min(answered.commands as usize), replies)
             }
-            Err(Refusal(text)) => {
+            Err(Refusal(text, _)) => {
                 let mut error = Out::default();
                 error.error(&text);
                 self.commands = Rc::default();
@@ -163,13 +163,15 @@ impl Round {
         (merge, partitions): (Merge, &[u32]),
     ) {
         let (mut merged, mut sum, mut error) = (Out::default(), 0, None);
+        let mut has_success = false;
         for partition in partitions {
             let group = self.groups.get_mut(partition).expect("it has commands");
             group.fill(core).await;
             let reply = group.take(1).0;
             let mut rest = reply;
+            has_success |= !reply.starts_with(b"-");
             match (read_line(&mut rest), merge) {
-                (Some((b'-', _)), _) => error = Some(reply.to_vec()),
+                (Some((b'-', text)), _) => error = Some(String::from_utf8_lossy(text).into_owned()),
                 (Some((_, line)), Merge::Sum) => sum += integer(line).unwrap_or(0),
                 (_, Merge::Join) => merged.raw(rest),
                 (Some((b'_', _) | (b'$', b"-1")), _) if !merged.bytes.is_empty() => {}
@@ -177,7 +179,10 @@ impl Round {
             }
         }
         match (error, merge) {
-            (Some(error), _) => out.bytes.extend(error),
+            (Some(error), _) if has_success => {
+                out.error(&format!("{error}; other partitions have executed their part"));
+            }
+            (Some(error), _) => out.error(&error),
             _ if merged.is_too_long() => out.error("ERR the reply is too long: ask for fewer keys"),
             (None, Merge::Sum) => out.integer(sum),
             (None, Merge::Join) => {

@@ -78,7 +78,8 @@ impl Session {
             return refuse("this connection has too many subscriptions");
         }
         channels::check(kind, wanted)?;
-        let hub = self.subscriber.hub.unwrap_or(AskSpace { client: self.id, ..self.asked(0) });
+        let first = AskSpace { client: self.id, may_write: false, ..self.asked(0) };
+        let hub = self.subscriber.hub.unwrap_or(first);
         let head = [
             if joins { "join" } else { "leave" },
             prefix,

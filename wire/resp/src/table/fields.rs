@@ -42,6 +42,13 @@ impl Fields {
     /// Returns whether the field is new.
     pub(crate) fn set(&mut self, log: &mut Elements<'_>, field: &[u8], value: &[u8]) -> bool {
         log.set(&[field], Some(value));
+        if let Some(inverses) = log.inverses() {
+            let (field, old) = (field.to_vec(), self.map.get(field).cloned());
+            inverses.push(move |fields: &mut Self, log| match old {
+                Some(old) => drop(fields.insert(&field, &old)),
+                None => drop(fields.remove(log, &field)),
+            });
+        }
         self.insert(field, value)
     }
 
@@ -60,14 +67,25 @@ impl Fields {
     /// Returns whether the field was there.
     pub(crate) fn remove(&mut self, log: &mut Elements<'_>, field: &[u8]) -> bool {
         let map = &mut self.map;
+        let (len, is_ordered) = (map.len(), map.len() <= ORDERED_MAX);
         let removed =
-            if map.len() <= ORDERED_MAX { map.shift_remove(field) } else { map.swap_remove(field) };
-        let Some(value) = removed else { return false };
+            if is_ordered { map.shift_remove_full(field) } else { map.swap_remove_full(field) };
+        let Some((index, name, value)) = removed else { return false };
         if map.len() * 8 + 16 < map.capacity() {
             map.shrink_to(map.len() * 2);
         }
         self.bytes -= allocated(field.len()) + allocated(value.len());
         log.set(&[field], None);
+        if let Some(inverses) = log.inverses() {
+            inverses.push(move |fields: &mut Self, _| {
+                fields.insert(&name, &value);
+                if is_ordered {
+                    fields.map.move_index(len - 1, index);
+                } else {
+                    fields.map.swap_indices(len - 1, index);
+                }
+            });
+        }
         true
     }
 }

@@ -9,13 +9,20 @@
 //!
 //! A key that begins with `FF`, as no text does, has `FF 'k'` in front. Elements belong to an id, so renaming or deleting a collection is
 //! one record; the tombstones of its elements follow at leisure.
+//!
+//! A crash keeps all of a batch or none. The records of a command that fill more than one batch are written as a transaction of the log:
+//! transactional batches, then a commit marker. Readers and compaction ignore them without the marker.
 
 use std::collections::VecDeque;
 
-use pyralog_formats::batch::{BuilderConfig, PushError, Record, RowsBuilder};
-use pyralog_formats::ids::Timestamp;
+use pyralog_formats::batch::{
+    BuilderConfig, Flags, Outcome, PushError, Record, RowsBuilder, Session, marker, reflag,
+};
+use pyralog_formats::ids::{SessionId, Timestamp};
 use pyralog_formats::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX};
 use pyralog_wire::resp::{ELEMENT, FLUSH_KEY, record_key};
+
+use super::undo::{CHANGE_OVERHEAD_BYTES, Inverses, Staged};
 
 pub(super) const EXPIRES: &str = "expires";
 pub(super) const TYPE: &str = "type";
@@ -25,6 +32,8 @@ const SMALL_BATCH_BYTES: usize = 4 << 10;
 
 /// With one more key, this is less than the small log of a space in memory takes at once.
 const KEYS_BATCH_BYTES: usize = 128 << 10;
+
+type Headers<'h> = &'h [(&'static str, Option<&'h [u8]>)];
 
 /// What is written down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +53,18 @@ pub struct Changes {
     pub version: u64,
     /// Whether it says that all keys are gone, so that no record before that is needed.
     pub has_flush: bool,
+    /// Whether the batch is a transaction marker. It takes effect only when it is synced.
+    pub is_marker: bool,
+}
+
+impl Changes {
+    /// Returns the marker that ends a transaction in the log of a space.
+    #[must_use]
+    pub fn marker(session: SessionId, outcome: Outcome, now: Timestamp) -> Self {
+        // No coordinator is involved. The highest coordinator epoch is never fenced.
+        let batch = marker(session, 0, outcome, (u32::MAX, now));
+        Self { batch, version: 0, has_flush: false, is_marker: true }
+    }
 }
 
 pub(crate) struct Journal {
@@ -58,6 +79,14 @@ pub(crate) struct Journal {
     full: VecDeque<Changes>,
     /// Of those.
     pub(crate) waiting_bytes: usize,
+    /// Present during a transaction or script, whose records wait here.
+    pub(super) staged: Option<Staged>,
+    /// Whether every node that may load the log reads transactional batches.
+    pub(crate) may_use_markers: bool,
+    /// The producer session of the next transactional batch.
+    session: Session,
+    /// Whether the current command has filled a transactional batch.
+    needs_marker: bool,
 }
 
 /// Where a collection says what it has changed.
@@ -69,7 +98,7 @@ pub(crate) struct Elements<'j> {
 }
 
 impl Journal {
-    pub(super) fn new(keeps: Keeps, version: u64) -> Self {
+    pub(super) fn new(keeps: Keeps, version: u64, session: u64) -> Self {
         let config = BuilderConfig { batch_bytes_max: BATCH_BYTES_MAX, ..BuilderConfig::default() };
         let (builder, full) = (RowsBuilder::new(config), VecDeque::new());
         Self {
@@ -81,6 +110,10 @@ impl Journal {
             has_flush: false,
             waiting_bytes: 0,
             full,
+            staged: None,
+            may_use_markers: true,
+            session: Session { id: SessionId::new(session), epoch: 0, first_sequence: 0 },
+            needs_marker: false,
         }
     }
 
@@ -98,6 +131,9 @@ impl Journal {
             let headers = headers.into_iter().filter(|(_, value)| value.is_some());
             let headers: Vec<_> = headers.map(|(name, it)| (name, it.map(str::as_bytes))).collect();
             let value = value.map(|(value, _)| if self.keeps == Keeps::Keys { &[] } else { value });
+            if let Some(staged) = &mut self.staged {
+                staged.supersede(key, value.map_or(0, <[u8]>::len));
+            }
             self.push(&record_key(key), value, &headers);
         }
         self.version
@@ -108,7 +144,6 @@ impl Journal {
         self.version += 1;
         if self.keeps != Keeps::Nothing {
             self.push(FLUSH_KEY, Some(&[]), &[]);
-            self.has_flush = self.keeps == Keeps::Everything;
         }
         self.version
     }
@@ -117,7 +152,10 @@ impl Journal {
         Elements { journal: self, key, id, has_changed: false }
     }
 
-    fn push(&mut self, key: &[u8], value: Option<&[u8]>, headers: &[(&str, Option<&[u8]>)]) {
+    pub(super) fn push(&mut self, key: &[u8], value: Option<&[u8]>, headers: Headers<'_>) {
+        if let Some(staged) = &mut self.staged {
+            return staged.push(key, value, headers);
+        }
         let record = Record { key: Some(key), value, create_time: self.now, headers };
         if self.keeps == Keeps::Keys && self.builder.bytes() >= KEYS_BATCH_BYTES {
             self.cut();
@@ -127,24 +165,49 @@ impl Journal {
         }
         let mut pushed = self.builder.push(&record);
         if pushed == Err(PushError::Full) {
-            self.cut();
+            self.cut_within_command();
             pushed = self.builder.push(&record);
         }
         pushed.expect("commands refuse what no record takes");
+        self.has_flush |= key == FLUSH_KEY && self.keeps == Keeps::Everything;
+    }
+
+    fn queue(&mut self, changes: Changes) {
+        self.waiting_bytes += changes.batch.len();
+        self.full.push_back(changes);
     }
 
     fn cut(&mut self) {
         if let Ok(batch) = self.builder.finish(None) {
-            self.waiting_bytes += batch.len();
             let has_flush = std::mem::take(&mut self.has_flush);
-            self.full.push_back(Changes { batch, version: self.settled, has_flush });
+            self.queue(Changes { batch, version: self.settled, has_flush, is_marker: false });
+        }
+    }
+
+    /// Ends a batch that must not count without the rest of the current command. Earlier commands in it wait for the marker too.
+    fn cut_within_command(&mut self) {
+        if !self.may_use_markers || self.keeps != Keeps::Everything {
+            return self.cut();
+        }
+        let records = self.builder.len() as u64;
+        if let Ok(mut batch) = self.builder.finish(Some(self.session)) {
+            reflag(&mut batch, Flags::TRANSACTIONAL).expect("the batch was just built");
+            self.session.first_sequence += records;
+            self.needs_marker = true;
+            self.queue(Changes { batch, version: 0, has_flush: false, is_marker: false });
         }
     }
 
     /// A command has ended. Batches end here if they can, because a crash takes all of one or nothing.
     pub(crate) fn settle(&mut self) {
         self.settled = self.version;
-        if self.builder.bytes() >= BATCH_BYTES_DEFAULT {
+        if self.needs_marker {
+            self.cut_within_command();
+            self.needs_marker = false;
+            let marker = Changes::marker(self.session.id, Outcome::Committed, self.now);
+            let has_flush = std::mem::take(&mut self.has_flush);
+            self.queue(Changes { version: self.version, has_flush, ..marker });
+        } else if self.builder.bytes() >= BATCH_BYTES_DEFAULT {
             self.cut();
         }
     }
@@ -160,8 +223,8 @@ impl Journal {
 
     /// The oldest records, between two commands.
     pub(crate) fn take(&mut self) -> Option<Changes> {
+        self.settle();
         if self.full.is_empty() {
-            self.settled = self.version;
             self.cut();
         }
         self.full.pop_front().inspect(|changes| self.waiting_bytes -= changes.batch.len())
@@ -174,10 +237,18 @@ impl Elements<'_> {
         self.write(name, value, &[]);
     }
 
+    /// Returns where to register the inverse of a change, if a rollback would need it.
+    pub(super) fn inverses(&mut self) -> Option<Inverses<'_>> {
+        let staged = self.journal.staged.as_mut().filter(|it| it.existing.contains(&self.id));
+        staged.map(|staged| Inverses(staged, self.id))
+    }
+
     /// An element has another name now. Both records are in one batch.
     pub(super) fn rename(&mut self, old: &[u8], new: &[u8], value: &[u8]) {
-        if self.journal.builder.bytes() + value.len() + SMALL_BATCH_BYTES > BATCH_BYTES_MAX {
-            self.journal.cut();
+        let is_full =
+            self.journal.builder.bytes() + value.len() + SMALL_BATCH_BYTES > BATCH_BYTES_MAX;
+        if is_full && self.journal.staged.is_none() {
+            self.journal.cut_within_command();
         }
         self.set(&[new], Some(value));
         self.set(&[old], None);
@@ -185,16 +256,21 @@ impl Elements<'_> {
 
     /// A stream has a new entry. `readable` gives its id as text, and its value.
     pub(super) fn entry(&mut self, name: &[&[u8]], readable: impl FnOnce() -> (String, Vec<u8>)) {
-        self.has_changed = true;
         if self.journal.keeps == Keeps::Everything {
             let (id, value) = readable();
             let headers = [("stream", Some(self.key)), ("id", Some(id.as_bytes()))];
             self.write(name, Some(&value), &headers);
+        } else {
+            self.write(name, None, &[]);
         }
     }
 
-    fn write(&mut self, name: &[&[u8]], value: Option<&[u8]>, headers: &[(&str, Option<&[u8]>)]) {
+    fn write(&mut self, name: &[&[u8]], value: Option<&[u8]>, headers: Headers<'_>) {
         self.has_changed = true;
+        if let Some(staged) = &mut self.journal.staged {
+            let parts = name.iter().copied().chain(value);
+            staged.bytes += parts.map(<[u8]>::len).sum::<usize>() + CHANGE_OVERHEAD_BYTES;
+        }
         if self.journal.keeps == Keeps::Everything {
             let mut key = Vec::with_capacity(64);
             for part in [ELEMENT, &self.id.to_be_bytes()].iter().chain(name) {

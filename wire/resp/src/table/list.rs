@@ -44,6 +44,9 @@ impl List {
         log.set(&[&label.to_be_bytes()], Some(value));
         self.bytes += allocated(value.len());
         self.elements.insert(at, (label, value.into()));
+        if let Some(inverses) = log.inverses() {
+            inverses.push(move |list: &mut Self, log| drop(list.remove(log, at)));
+        }
     }
 
     fn free_label(&self, at: usize) -> Option<u64> {
@@ -75,7 +78,11 @@ impl List {
         for (at, new) in down.into_iter().chain(up.into_iter().rev()) {
             let (label, value) = &mut self.elements[at];
             if *label != new {
-                log.rename(&std::mem::replace(label, new).to_be_bytes(), &new.to_be_bytes(), value);
+                let old = std::mem::replace(label, new);
+                log.rename(&old.to_be_bytes(), &new.to_be_bytes(), value);
+                if let Some(inverses) = log.inverses() {
+                    inverses.push(move |list: &mut Self, _| list.elements[at].0 = old);
+                }
             }
         }
     }
@@ -83,8 +90,11 @@ impl List {
     pub(crate) fn set(&mut self, log: &mut Elements<'_>, at: usize, value: &[u8]) {
         let (label, old) = &mut self.elements[at];
         self.bytes = self.bytes + allocated(value.len()) - allocated(old.len());
-        *old = value.into();
+        let old = std::mem::replace(old, value.into());
         log.set(&[&label.to_be_bytes()], Some(value));
+        if let Some(inverses) = log.inverses() {
+            inverses.push(move |list: &mut Self, log| list.set(log, at, &old));
+        }
     }
 
     pub(crate) fn remove(&mut self, log: &mut Elements<'_>, at: usize) -> Box<[u8]> {
@@ -94,6 +104,13 @@ impl List {
         }
         self.bytes -= allocated(value.len());
         log.set(&[&label.to_be_bytes()], None);
+        if let Some(inverses) = log.inverses() {
+            let value = value.clone();
+            inverses.push(move |list: &mut Self, _| {
+                list.bytes += allocated(value.len());
+                list.elements.insert(at, (label, value));
+            });
+        }
         value
     }
 
@@ -101,6 +118,16 @@ impl List {
     pub(crate) fn remove_all(&mut self, log: &mut Elements<'_>, numbers: &[usize]) {
         if let [only] = numbers {
             return drop(self.remove(log, *only));
+        }
+        if let Some(inverses) = log.inverses().filter(|_| !numbers.is_empty()) {
+            let removed: Vec<_> = numbers.iter().map(|at| self.elements[*at].clone()).collect();
+            let bytes = self.bytes;
+            inverses.push(move |list: &mut Self, _| {
+                list.bytes = bytes;
+                list.elements.extend(removed);
+                // Merges the two sorted runs.
+                list.elements.make_contiguous().sort_by_key(|(label, _)| *label);
+            });
         }
         let (mut numbers, mut number) = (numbers.iter().peekable(), 0);
         self.elements.retain(|(label, value)| {

@@ -4,6 +4,7 @@ use pyralog_wire::message::Eviction;
 
 use super::cells::{Head, Place};
 use super::store::{Object, Store};
+use super::value::Value;
 use super::{Fate, Table};
 use crate::limits::{KEYS_MAX, STEP_KEYS_MAX};
 
@@ -68,22 +69,34 @@ impl Table {
 
     /// Frees what a key had, a large collection later.
     pub(super) fn discard(&mut self, object: Option<Box<Object>>) {
-        if let Some(object) = object {
-            self.room.bytes += object.bytes();
-            self.room.orphans.push(*object);
-            self.shed_orphan();
+        let Some(object) = object.filter(|it| !matches!(it.value, Value::Text(_))) else { return };
+        if let Some(undo) = &mut self.undo {
+            return undo.detached.push(*object);
         }
+        self.room.bytes += object.bytes();
+        self.room.orphans.push(*object);
+        self.shed_orphan();
+    }
+
+    /// Frees a store without keys, a little at a time.
+    pub(super) fn discard_store(&mut self, store: Store) {
+        self.room.bytes += store.bytes();
+        self.room.flushed.push(store);
+        self.shed();
     }
 
     /// `false` if there was none.
     fn shed_orphan(&mut self) -> bool {
         let Some(mut object) = self.room.orphans.pop() else { return false };
         self.room.bytes -= object.bytes();
+        // An orphan is older than any open transaction, so its tombstones are not part of that.
+        let staged = self.journal.staged.take();
         let mut log = self.journal.elements(&[], object.id);
         if (0..STEP_KEYS_MAX).all(|_| object.value.shed(&mut |name, _| log.set(name, None))) {
             self.room.bytes += object.bytes();
             self.room.orphans.push(object);
         }
+        self.journal.staged = staged;
         true
     }
 
@@ -103,9 +116,10 @@ impl Table {
         self.seen = self.journal.flush();
         self.last_removal = self.seen;
         let store = std::mem::replace(&mut self.store, Store::new(self.random.u64(..)));
-        self.room.bytes += store.bytes();
-        self.room.flushed.push(store);
-        self.shed();
+        match &mut self.undo {
+            Some(undo) if undo.flushed.is_none() => undo.flushed = Some(store),
+            _ => self.discard_store(store),
+        }
     }
 
     /// Makes room for so many more bytes. `false` if that cannot be. After the budget was lowered, it frees only its share.

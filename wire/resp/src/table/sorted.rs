@@ -81,6 +81,13 @@ impl Sorted {
 
     pub(crate) fn set(&mut self, log: &mut Elements<'_>, member: &[u8], score: f64) {
         log.set(&[member], Some(&score.to_le_bytes()));
+        if let Some(inverses) = log.inverses() {
+            let (member, old) = (member.to_vec(), self.score(member));
+            inverses.push(move |set: &mut Self, log| match old {
+                Some(old) => set.insert(&member, old),
+                None => drop(set.remove(log, &member)),
+            });
+        }
         self.insert(member, score);
     }
 
@@ -119,13 +126,19 @@ impl Sorted {
 
     /// Returns whether it was a member.
     pub(crate) fn remove(&mut self, log: &mut Elements<'_>, member: &[u8]) -> bool {
-        let Some(score) = self.scores.swap_remove(member) else { return false };
+        let Some((index, name, score)) = self.scores.swap_remove_full(member) else { return false };
         if self.len() * 8 + 16 < self.scores.capacity() {
             self.scores.shrink_to(self.len() * 2);
         }
         self.unrank(member, score);
         self.bytes -= cost(member);
         log.set(&[member], None);
+        if let Some(inverses) = log.inverses() {
+            inverses.push(move |set: &mut Self, _| {
+                set.insert(&name, score);
+                set.scores.swap_indices(set.len() - 1, index);
+            });
+        }
         true
     }
 }

@@ -145,7 +145,10 @@ impl Stream {
     }
 
     pub(crate) fn set_counts(&mut self, log: &mut Elements<'_>, counts: Counts) {
-        self.counts = counts;
+        let old = std::mem::replace(&mut self.counts, counts);
+        if let Some(inverses) = log.inverses() {
+            inverses.push(move |stream: &mut Self, _| stream.counts = old);
+        }
         log.set(&[b"m"], Some(&counts.value()));
     }
 
@@ -160,6 +163,9 @@ impl Stream {
         let readable = || (id.to_string(), as_json(fields).unwrap_or_else(|| packed.clone()));
         log.entry(&[b"e", &id.bytes()], readable);
         self.insert(id, packed);
+        if let Some(inverses) = log.inverses() {
+            inverses.push(move |stream: &mut Self, log| _ = stream.remove(log, id));
+        }
         let added = self.counts.added.saturating_add(1);
         self.set_counts(log, Counts { last: id, added, ..self.counts });
     }
@@ -174,6 +180,9 @@ impl Stream {
         let Some(packed) = self.entries.remove(&id) else { return false };
         self.bytes -= ENTRY_COST + allocated(packed.len());
         log.set(&[b"e", &id.bytes()], None);
+        if let Some(inverses) = log.inverses() {
+            inverses.push(move |stream: &mut Self, _| stream.insert(id, packed.into()));
+        }
         true
     }
 
@@ -193,6 +202,14 @@ impl Stream {
         last: Id,
         read: Option<u64>,
     ) {
+        if let Some(inverses) = log.inverses() {
+            let (old, group) =
+                (self.groups.get(group).map(|it| (it.last, it.read)), group.to_vec());
+            inverses.push(move |stream: &mut Self, log| match old {
+                Some((last, read)) => stream.position(log, &group, last, read),
+                None => drop(stream.remove_group(log, &group)),
+            });
+        }
         let found = self.group(group);
         (found.last, found.read) = (last, read);
         log.set(&[&name(b'G', group, &[])], Some(&found.value()));
@@ -201,6 +218,13 @@ impl Stream {
     /// Returns whether the group was there.
     pub(crate) fn remove_group(&mut self, log: &mut Elements<'_>, group: &[u8]) -> bool {
         let was_there = self.groups.contains_key(group);
+        if let (Some(inverses), Some(old)) = (log.inverses(), self.groups.get(group)) {
+            let (group, old, bytes) = (Box::from(group), old.clone(), self.bytes);
+            inverses.push(move |stream: &mut Self, _| {
+                stream.groups.insert(group, old);
+                stream.bytes = bytes;
+            });
+        }
         while self.shed_of(group, &mut |name, _| log.set(name, None)) {}
         was_there
     }
@@ -230,7 +254,9 @@ impl Stream {
         has_got: bool,
     ) -> bool {
         let consumers = &mut self.group(group).consumers;
-        let is_new = !consumers.contains_key(consumer);
+        let old = consumers.get(consumer).map(|it| (it.seen, it.active));
+        let is_new = old.is_none();
+        Self::save_consumer(log, (group, consumer), old);
         let state = consumers.entry(consumer.into()).or_default();
         (state.seen, state.active) = (now, if has_got { now } else { state.active });
         if is_new || has_got {
@@ -240,16 +266,45 @@ impl Stream {
         is_new
     }
 
+    /// Has a rollback restore the times `seen` and `active` of a consumer, or remove one that had none.
+    fn save_consumer(
+        log: &mut Elements<'_>,
+        (group, consumer): (&[u8], &[u8]),
+        old: Option<(u64, u64)>,
+    ) {
+        let Some(inverses) = log.inverses() else { return };
+        let (group, consumer) = (group.to_vec(), consumer.to_vec());
+        inverses.push(move |stream: &mut Self, log| match old {
+            Some((seen, active)) => {
+                stream.meet(log, (&group, &consumer), active, true);
+                stream.meet(log, (&group, &consumer), seen, false);
+            }
+            None => drop(stream.remove_consumer(log, (&group, &consumer))),
+        });
+    }
+
+    /// Has a rollback restore whether and with which consumer an entry is pending.
+    fn save_pending(&self, log: &mut Elements<'_>, group: &[u8], id: Id) {
+        let Some(inverses) = log.inverses() else { return };
+        let old = self.groups.get(group).and_then(|it| it.pending.get(&id)).cloned();
+        let group = group.to_vec();
+        inverses.push(move |stream: &mut Self, log| match old {
+            Some(old) => stream.assign(log, &group, id, old),
+            None => drop(stream.acknowledge(log, &group, id)),
+        });
+    }
+
     /// Returns how many entries were pending with the consumer, if it was there.
     pub(crate) fn remove_consumer(
         &mut self,
         log: &mut Elements<'_>,
         (group, consumer): (&[u8], &[u8]),
     ) -> Option<usize> {
-        let Consumer { pending, .. } = self.group(group).consumers.remove(consumer)?;
+        let Consumer { pending, seen, active } = self.group(group).consumers.remove(consumer)?;
         for id in &pending {
             self.acknowledge(log, group, *id);
         }
+        Self::save_consumer(log, (group, consumer), Some((seen, active)));
         self.bytes -= MEMBER_COST + consumer.len();
         log.set(&[&name(b'c', group, consumer)], None);
         Some(pending.len())
@@ -263,6 +318,7 @@ impl Stream {
         id: Id,
         pending: Pending,
     ) {
+        self.save_pending(log, group, id);
         log.set(&[&name(b'p', group, &id.bytes())], Some(&pending.value()));
         if self.group(group).assign(id, pending) {
             self.bytes += PENDING_COST;
@@ -271,6 +327,7 @@ impl Stream {
 
     /// Returns whether the entry was pending.
     pub(crate) fn acknowledge(&mut self, log: &mut Elements<'_>, group: &[u8], id: Id) -> bool {
+        self.save_pending(log, group, id);
         let was_pending = self.groups.get_mut(group).is_some_and(|group| group.release(id));
         if was_pending {
             self.bytes -= PENDING_COST;

@@ -1,5 +1,6 @@
 //! The types of values, and what a table does with any of them.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 
 use super::fields::Fields;
@@ -55,6 +56,10 @@ macro_rules! types {
 
             pub(super) fn bytes(&self) -> usize {
                 match self { Self::Text(text) => allocated(text.len()), $(Self::$type(it) => it.bytes(),)+ }
+            }
+
+            pub(super) fn as_any(&mut self) -> &mut dyn Any {
+                match self { Self::Text(text) => text, $(Self::$type(it) => it,)+ }
             }
 
             pub(super) fn is_gone(&self) -> bool {

@@ -2,15 +2,27 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod atomic;
 mod memory;
 mod recovery;
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use pyralog_formats::ids::Timestamp;
 use pyralog_resp::{Owner, Place};
 use pyralog_wire::message::{AskSpace, SpaceConfig};
 use pyralog_wire::resp::{Reply, write_command};
+
+thread_local! {
+    /// The time that passes each time a script reads the clock.
+    static TICK: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static ELAPSED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+fn clock() -> Duration {
+    ELAPSED.replace(ELAPSED.get() + TICK.get())
+}
 
 /// An owner, its clock, and its log.
 struct Partition {
@@ -28,7 +40,7 @@ impl Partition {
     fn with_log(config: SpaceConfig, is_lasting: bool, ms: i64, log: Vec<Vec<u8>>) -> Self {
         let (place, now) = (Place { partition: 0, partitions: 1 }, Timestamp::new(ms * 1000));
         // Each start needs a seed of its own: ids of collections come from it.
-        let mut owner = Owner::new(place, is_lasting, (now, log.len() as u64), || Duration::ZERO);
+        let mut owner = Owner::new(place, is_lasting, (now, log.len() as u64), clock);
         owner.prepare(config, now, false);
         Self { owner, config, ms, log }
     }
@@ -53,7 +65,7 @@ impl Partition {
         let (log, partition, mut command) = (1.into(), 0.into(), Vec::new());
         write_command(&mut command, words);
         let asked = AskSpace { log, partition, client: 0, may_write: true, is_resp3: false };
-        self.owner.run(0, asked, &command);
+        self.owner.run(0, asked, &command, &|_| false);
         self.append();
         let [answer] = self.owner.answers().try_into().unwrap();
         let mut rest = &answer.replies[..];

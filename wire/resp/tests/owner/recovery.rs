@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
-use pyralog_formats::batch::{Batch, Decoder, RecordView};
+use pyralog_formats::batch::{Batch, Decoder, Flags, RecordView};
 use pyralog_wire::message::SpaceConfig;
 use pyralog_wire::resp::{FLUSH_KEY, Reply};
 
@@ -11,7 +11,7 @@ use super::{NOW_MS, Partition, seeds};
 
 /// A line of commands for each type. A capital letter stands for a word that [`word`] chooses.
 const COMMANDS: &str = include_str!("../commands.txt");
-const KEYS: [&[u8]; 6] = [b"a", b"b", b"c", b"", b"\xFFe", b"\xFFf"];
+pub(super) const KEYS: [&[u8]; 6] = [b"a", b"b", b"c", b"", b"\xFFe", b"\xFFf"];
 const ODD: &str = "-9223372036854775808 9223372036854775807 18446744073709551615-18446744073709551615 4294967296 -1 0 inf -inf nan 1e308 ( [ (1 * ~ $ > + - 0-* \
                    count limit block streams withscores byscore bylex rev force idle match withvalues full";
 
@@ -32,7 +32,7 @@ fn word(pattern: &str, rng: &mut Rng, step: usize) -> Vec<u8> {
 }
 
 /// Mostly of one type for a while, so that collections grow.
-fn command(rng: &mut Rng, step: usize) -> Vec<Vec<u8>> {
+pub(super) fn command(rng: &mut Rng, step: usize) -> Vec<Vec<u8>> {
     let types: Vec<_> = COMMANDS.lines().collect();
     let line = if rng.u8(..8) == 0 { rng.usize(..2) } else { step / 150 % types.len() };
     let pattern = rng.choice(types[line].split('|').collect::<Vec<_>>()).unwrap();
@@ -49,7 +49,7 @@ fn forget_when_seen(reply: &mut Reply) {
 }
 
 /// Everything that commands can tell of the keys.
-fn contents(partition: &mut Partition) -> Vec<Reply> {
+pub(super) fn contents(partition: &mut Partition) -> Vec<Reply> {
     let questions = "pexpiretime K|get K|hgetall K|smembers K|lrange K 0 -1|zrange K 0 -1 withscores|xinfo stream K full count 0";
     let mut replies = Vec::new();
     for (key, question) in KEYS.iter().flat_map(|key| questions.split('|').map(move |it| (key, it)))
@@ -74,9 +74,12 @@ fn contents(partition: &mut Partition) -> Vec<Reply> {
 
 fn records(log: &[Vec<u8>], mut each: impl FnMut(usize, &RecordView<'_>)) {
     let (mut decoder, mut number) = (Decoder::new(), 0);
-    for batch in log {
-        let batch = Batch::parse(batch).unwrap();
-        for record in decoder.rows(&batch).unwrap().iter() {
+    let batches: Vec<_> = log.iter().map(|batch| Batch::parse(batch).unwrap()).collect();
+    // A transaction without a marker can only be at the end.
+    let committed = batches.iter().rposition(|it| it.header().flags != Flags::TRANSACTIONAL);
+    let batches = &batches[..committed.map_or(0, |last| last + 1)];
+    for batch in batches.iter().filter(|it| it.header().outcome().is_none()) {
+        for record in decoder.rows(batch).unwrap().iter() {
             each(number, &record);
             number += 1;
         }
@@ -84,7 +87,7 @@ fn records(log: &[Vec<u8>], mut each: impl FnMut(usize, &RecordView<'_>)) {
 }
 
 /// The partition after a restart. With `is_compacted` its log has only the newest record of each key.
-fn loaded(old: &Partition, is_compacted: bool) -> Partition {
+pub(super) fn loaded(old: &Partition, is_compacted: bool) -> Partition {
     let (mut newest, mut new) =
         (BTreeMap::new(), Partition::with_log(old.config, true, old.ms, old.log.clone()));
     records(&old.log, |number, record| {
@@ -102,7 +105,7 @@ fn loaded(old: &Partition, is_compacted: bool) -> Partition {
     new
 }
 
-fn empty() -> Partition {
+pub(super) fn empty() -> Partition {
     loaded(&Partition::new(SpaceConfig::default(), true, NOW_MS), false)
 }
 
@@ -205,8 +208,9 @@ fn a_string_is_served_while_the_log_is_read_and_older_records_do_not_undo_that()
 }
 
 #[test]
-fn a_crash_between_the_batches_of_a_command_loses_nothing_that_was_there() {
+fn without_markers_a_crash_within_a_command_loses_nothing_that_was_there() {
     let (mut partition, large) = (empty(), "v".repeat(1 << 20));
+    partition.owner.use_markers(false);
     for element in 0..12 {
         partition.line(&format!("sadd set {element}"));
         partition.line(&format!("rpush list {element}"));

@@ -3,13 +3,15 @@
 use std::rc::Rc;
 
 use super::{Found, Reading, behind, bound, entries, id, ids, reply};
-use crate::commands::{Done, fitting};
+use crate::commands::{Done, POP_BYTES_MAX, fitting};
 use crate::limits::KEY_BYTES_MAX;
 use crate::owner::Call;
 use crate::reply::Out;
 use crate::table::stream::{Group, Id, Pending, Stream};
 use crate::table::{Streams, Table};
-use crate::words::{Options, Refusal, SYNTAX, Words, at_least, integer, lower, refuse, shown};
+use crate::words::{
+    Options, Refusal, SYNTAX, Words, at_least, exceed, integer, lower, refuse, shown,
+};
 
 /// A group and one of its consumers.
 type Member<'w> = (&'w [u8], &'w [u8]);
@@ -24,27 +26,19 @@ pub(super) fn find<'t>(
     let found =
         table.view::<Streams>(key)?.and_then(|stream| Some((stream, stream.groups().get(group)?)));
     found.ok_or_else(|| {
-        Refusal(
-            format!(
-                "NOGROUP No such key '{}' or consumer group '{}'{more}",
-                shown(key),
-                shown(group)
-            )
-            .into(),
-        )
+        let (key, group) = (shown(key), shown(group));
+        Refusal::coded(format!("NOGROUP No such key '{key}' or consumer group '{group}'{more}"))
     })
 }
 
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> Refusal {
-    Refusal(
-        format!("NOGROUP No such consumer group '{}' for key name '{}'", shown(group), shown(key))
-            .into(),
-    )
+    let (key, group) = (shown(key), shown(group));
+    Refusal::coded(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 
 fn check((group, consumer): Member<'_>) -> Done {
     if group.len() + consumer.len() > KEY_BYTES_MAX {
-        return refuse(format_args!(
+        return exceed(format_args!(
             "the names of a group and a consumer may have {KEY_BYTES_MAX} bytes together"
         ));
     }
@@ -219,7 +213,8 @@ pub(super) fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
         // What is handed out must fit into the reply, behind what it has.
         let parts = chosen.iter().map(|(_, packed)| packed.unwrap_or_default());
         let chosen =
-            &chosen[..fitting([&found.0.bytes[..]].into_iter().chain(parts)).saturating_sub(1)];
+            &chosen[..fitting(POP_BYTES_MAX, [&found.0.bytes[..]].into_iter().chain(parts))
+                .saturating_sub(1)];
         if history.is_some() || !chosen.is_empty() {
             found.add(key, chosen.iter().copied());
         }

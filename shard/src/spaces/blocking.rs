@@ -1,0 +1,64 @@
+//! Blocking commands, seen from the core of their client.
+//!
+//! The owner of a partition pops an element for a waiting command without knowing whether the client is still connected and logged in.
+//! This core knows, and cancels the wait as soon as that changes. If a pop wins the race, its reply is delivered, never dropped.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use pyralog_resp::limits::PATIENCE;
+use pyralog_runtime::time;
+use pyralog_wire::message::AskSpace;
+use pyralog_wire::resp::write_command;
+use pyralog_wire::{ErrorCode, ErrorReply};
+
+use crate::access;
+use crate::service::asking::ask;
+use crate::service::{CoreReply, PendingRequest};
+use crate::shard::Phase;
+
+/// The interval at which a cancellation is repeated: it may overtake a command that waits for a leader.
+const CANCEL_RETRY: Duration = Duration::from_millis(100);
+
+/// Executes an authorized command that may wait, for as long as its client may receive the reply.
+pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec<u8>) {
+    let mut answer = ask(pending.shard(), asked.into(), command).await;
+    let ended = match select(&mut answer, pin!(until_ended(&pending, asked))).await {
+        Either::Left((outcome, _)) => Ok(outcome),
+        Either::Right((reason, _)) => Err(reason),
+    };
+    let reason = match ended {
+        Ok(outcome) => return pending.answer(outcome),
+        Err(reason) => reason,
+    };
+    let (mut cancel, deadline) = (Vec::new(), time::now() + PATIENCE);
+    write_command(&mut cancel, &["unblock", &asked.client.to_string(), "gone"]);
+    let outcome = loop {
+        let _cancelling = ask(pending.shard(), asked.into(), cancel.clone()).await;
+        match time::timeout(CANCEL_RETRY, &mut answer).await {
+            Ok(Ok(reply)) if !asked.may_write || is_null(&reply) => break Err(reason),
+            Ok(outcome) => break outcome,
+            Err(_) if pending.is_leaving() && time::now() >= deadline => break Err(reason),
+            Err(_) => {}
+        }
+    };
+    pending.answer(outcome);
+}
+
+/// Resolves when the client has left or lost its permission, or the node stops.
+async fn until_ended(pending: &PendingRequest, asked: AskSpace) -> ErrorReply {
+    let shard = pending.shard();
+    while !pending.is_leaving() && shard.phase() < Phase::Quiet {
+        let changed = shard.access.changed.listen();
+        match access::reauthorize(pending, &asked.into()) {
+            Ok(valid) => pending.wait_for(changed, time::now() + valid).await,
+            Err(denied) => return denied,
+        }
+    }
+    ErrorCode::ShuttingDown.into()
+}
+
+fn is_null(reply: &CoreReply) -> bool {
+    matches!(reply.payload.pieces().next(), Some(b"*-1\r\n" | b"_\r\n"))
+}

@@ -1,0 +1,55 @@
+//! Makes transactions and scripts all-or-nothing with respect to the limits of this server.
+
+use super::Call;
+use crate::channels::Deferred;
+use crate::commands::{Done, Run};
+use crate::limits::{REPLY_BYTES_MAX, TRANSACTION_BYTES_MAX};
+use crate::words::{Cause, Refusal, Words, exceed};
+
+impl Call<'_> {
+    /// Executes `run`, and rolls back its changes and messages if it exceeds a [limit](Cause::Limit). After any other error they stay, as
+    /// in Redis. A nested call is part of the outer one, which its caller must fail with the same limit.
+    pub(crate) fn atomically(&mut self, words: Words<'_>, run: Run) -> Done {
+        if self.table.is_in_transaction() {
+            return run(self, words);
+        }
+        self.tell_fates();
+        let settings = self.settings.clone();
+        self.table.begin();
+        self.channels.deferred = Some(Deferred::default());
+        let done = run(self, words);
+        match self.check_limits(done) {
+            Err(Refusal(text, Cause::Limit)) => {
+                self.table.roll_back();
+                (*self.settings, self.channels.deferred, self.wait) = (settings, None, None);
+                Err(Refusal(format!("{text}; nothing was changed").into(), Cause::Limit))
+            }
+            done => {
+                self.table.commit();
+                self.channels.publish_deferred();
+                done
+            }
+        }
+    }
+
+    /// Returns the outcome of a command, or the limit that its reply or its changes exceed.
+    #[inline]
+    pub(super) fn check_limits(&self, done: Done) -> Done {
+        if done.as_ref().is_err_and(Refusal::is_limit) {
+            return done;
+        }
+        if self.out.is_too_long() {
+            return exceed(format_args!(
+                "the reply is longer than {REPLY_BYTES_MAX} bytes: ask for a range, or scan"
+            ));
+        }
+        if let Some(deferred) = &self.channels.deferred
+            && deferred.bytes + self.table.staged_bytes() > TRANSACTION_BYTES_MAX
+        {
+            return exceed(format_args!(
+                "a transaction or script may write and publish {TRANSACTION_BYTES_MAX} bytes: split it"
+            ));
+        }
+        done
+    }
+}

@@ -1,0 +1,80 @@
+//! The limits of a running script. Once one is exceeded, every further step of the script fails, so `pcall` cannot catch it.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use crate::commands::Done;
+use crate::limits::{SCRIPT_BYTES_MAX, SCRIPT_TIME_MAX};
+use crate::words::Refusal;
+
+/// The time left to the scripts of the current command or transaction, and the first limit that they have exceeded.
+pub(crate) struct ScriptBudget {
+    pub(crate) clock: fn() -> Duration,
+    deadline: Cell<Option<Duration>>,
+    exceeded: RefCell<Option<Refusal>>,
+}
+
+impl ScriptBudget {
+    pub(super) fn new(clock: fn() -> Duration) -> Self {
+        Self { clock, deadline: Cell::new(None), exceeded: RefCell::new(None) }
+    }
+
+    /// Prepares for the next command of a client.
+    pub(crate) fn reset(&self) {
+        if self.deadline.take().is_some() {
+            self.exceeded.take();
+        }
+    }
+
+    /// Starts the clock, unless an earlier script of the transaction has.
+    pub(super) fn start(&self) {
+        self.deadline
+            .update(|deadline| deadline.or_else(|| Some((self.clock)() + SCRIPT_TIME_MAX)));
+    }
+
+    /// Records an exceeded limit, and returns an error that unwinds the script.
+    pub(super) fn exceed(&self, limit: Refusal) -> mlua::Error {
+        self.exceeded.borrow_mut().get_or_insert(limit);
+        mlua::Error::runtime("a limit was exceeded")
+    }
+
+    /// Fails once the script has to stop.
+    pub(super) fn check(&self) -> mlua::Result<()> {
+        let is_late = self.deadline.get().is_some_and(|deadline| (self.clock)() > deadline);
+        if is_late || self.exceeded.borrow().is_some() {
+            let text = format_args!("the script was ended after {SCRIPT_TIME_MAX:?}");
+            return Err(self.exceed(Refusal::exceeded(text)));
+        }
+        Ok(())
+    }
+
+    /// Returns the limit that was exceeded, if any.
+    pub(super) fn outcome(&self) -> Done {
+        self.exceeded.borrow().clone().map_or(Ok(()), Err)
+    }
+
+    /// Inspects an error that a script has caught or ended with: Lua reports a failed allocation as an ordinary error.
+    pub(super) fn inspect(&self, error: &mlua::Value) {
+        let is_memory = match error {
+            mlua::Value::String(text) => *text.as_bytes() == *b"not enough memory",
+            mlua::Value::Error(error) => is_out_of_memory(error),
+            _ => false,
+        };
+        if is_memory {
+            self.exceed(out_of_memory());
+        }
+    }
+}
+
+pub(super) fn is_out_of_memory(error: &mlua::Error) -> bool {
+    match error {
+        mlua::Error::CallbackError { cause, .. } | mlua::Error::BadArgument { cause, .. } => {
+            is_out_of_memory(cause)
+        }
+        error => matches!(error, mlua::Error::MemoryError(_)),
+    }
+}
+
+pub(super) fn out_of_memory() -> Refusal {
+    Refusal::exceeded(format_args!("the script needs more than {SCRIPT_BYTES_MAX} bytes of memory"))
+}
