@@ -104,7 +104,7 @@ impl Copies {
 
     /// Removes the copies of what the log has no more, and what a crash has left.
     pub(crate) fn clean(&mut self, snapshot: &[Range<u64>]) -> io::Result<()> {
-        fs::create_dir_all(&self.folder)?;
+        create_private_dir(&self.folder)?;
         for entry in fs::read_dir(&self.folder)? {
             let path = entry?.path();
             if path.extension().is_some_and(|ending| ending == "part") {
@@ -155,9 +155,15 @@ pub(crate) fn room(folder: &Path) -> u64 {
     COPIES_BYTES_MAX.saturating_sub(bytes)
 }
 
+/// Creates a folder and its missing parents for their owner alone, because they will hold records.
+pub(crate) fn create_private_dir(folder: &Path) -> io::Result<()> {
+    use std::os::unix::fs::DirBuilderExt as _;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)
+}
+
 /// The right to make copies in a folder: one process has it at a time.
 pub(crate) fn lock(folder: &Path) -> io::Result<Option<File>> {
-    fs::create_dir_all(folder)?;
+    create_private_dir(folder)?;
     let file =
         OpenOptions::new().create(true).truncate(false).write(true).open(folder.join("lock"))?;
     Ok(file.try_lock().is_ok().then_some(file))
@@ -232,7 +238,7 @@ impl Session {
         let Some(lock) = lock(&folder).map_err(unusable)?.map(Arc::new) else {
             return answer_count(sink, 0); // Another process makes them.
         };
-        fs::create_dir_all(folder.join(&log.identity)).map_err(unusable)?;
+        create_private_dir(&folder.join(&log.identity)).map_err(unusable)?;
         clean(&log.client, &folder).await?;
         let missing = copies.missing(&log.snapshot);
         let threads = self.settings().threads.min(missing.len());

@@ -87,7 +87,7 @@ impl Recall {
 
 /// Writes another file and renames it, so that no reader gets half of one.
 fn write(path: &Path, shape: &Shape) -> std::io::Result<()> {
-    std::fs::create_dir_all(path.parent().unwrap_or(path))?;
+    crate::copies::create_private_dir(path.parent().unwrap_or(path))?;
     let part = path.with_extension(format!("{}.part", std::process::id()));
     let text = serde_json::to_vec(&Kept { version: VERSION, shape: shape.clone() })?;
     std::fs::File::create(&part)?.write_all(&text)?;

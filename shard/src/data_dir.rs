@@ -344,6 +344,7 @@ impl DataDir {
         if !blocking::exists(&path.join(NODE_FILE)).unwrap_or(false) {
             refuse_foreign(path)?;
         }
+        make_private(path);
         let lock = take_lock(path)?;
         let (identity, format) = if let Some(found) = read_node_file(path)? {
             found
@@ -421,6 +422,7 @@ impl Foundation {
             return Err(DataDirError::Taken { path: path.into() });
         }
         refuse_foreign(path)?;
+        make_private(path);
         let lock = take_lock(path)?;
         Ok(Self { path: path.into(), lock })
     }
@@ -479,6 +481,12 @@ pub(crate) fn failed(path: &Path, source: io::Error) -> DataDirError {
         }
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => DataDirError::Full { path },
         _ => DataDirError::Io { path, source },
+    }
+}
+
+fn make_private(path: &Path) {
+    if let Some(message) = blocking::make_private(path) {
+        tracing::warn!("{message}");
     }
 }
 

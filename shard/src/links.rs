@@ -60,7 +60,7 @@ impl Member {
         let path = folder.join("key");
         let opened = match NodeIdentity::open(&path) {
             Err(error) if error.kind() == IoErrorKind::NotFound => {
-                blocking::create_private_dir(&folder).map_err(|source| failed(&folder, source))?;
+                blocking::create_dir_all(&folder).map_err(|source| failed(&folder, source))?;
                 NodeIdentity::create(&path)
             }
             opened => opened,

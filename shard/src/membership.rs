@@ -250,7 +250,7 @@ fn text_of(first: &First) -> Vec<u8> {
 fn write(data: &Path, first: &First) -> Result<(), DataDirError> {
     let folder = folder(data);
     // Who has the token can join, and it is in this file and among what the nodes agreed on.
-    blocking::create_private_dir(&folder).map_err(|source| failed(&folder, source))?;
+    blocking::create_dir_all(&folder).map_err(|source| failed(&folder, source))?;
     let path = folder.join(FILE);
     blocking::write_atomic(&path, FILE_NEW, &text_of(first)).map_err(|source| failed(&path, source))
 }

@@ -170,6 +170,15 @@ impl Location {
                 (Scheme::Azure, _) => Arc::new(azure(config, calls).build().map_err(failed)?),
             })
         };
+        let is_open = |path: &&std::path::PathBuf| {
+            path.metadata().is_ok_and(|it| std::os::unix::fs::MetadataExt::mode(&it) & 0o007 != 0)
+        };
+        if let Some(path) = directory.as_ref().filter(is_open) {
+            let path = path.display();
+            tracing::warn!(
+                "all users of this machine can read the records in {path}: run `chmod 700` on it"
+            );
+        }
         let (short, is_remote) = (client(Calls::Short)?, scheme.variables().is_some());
         let uploads = if is_remote { client(Calls::Uploads)? } else { Arc::clone(&short) };
         let unread = scheme.variables().map(|prefix| environment::unread(config, prefix));

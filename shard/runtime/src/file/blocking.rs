@@ -68,7 +68,7 @@ pub fn list_dir(path: &Path) -> io::Result<Vec<Entry>> {
     host::list(path)
 }
 
-/// Makes a directory and those above it, durably, and makes durable the one that the first of them
+/// Makes a directory and those above it, private to their owner and durably, and makes durable the one that the first of them
 /// is made in. Nothing happens if it is there: then it may have been made by a process that ended
 /// before it had synced the name; who depends on it syncs the directory above.
 ///
@@ -102,18 +102,21 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a directory that other users can neither read nor enter, durably; those above it as [`create_dir_all`] does. Nothing
-/// happens if it is there.
-///
-/// # Errors
-/// As of [`create_dir_all`].
-pub fn create_private_dir(path: &Path) -> io::Result<()> {
-    create_dir_all(&parent(path))?;
-    match host::create_private_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !is_dir(path)? => Err(error),
-        Err(_there) => Ok(()),
-        Ok(()) => sync_name(path),
-    }
+/// Closes an existing directory, and so everything in it, if every local user has access to it. Access for its group alone is
+/// taken to be deliberate. Returns a message for the operator if its contents were or remain exposed.
+#[must_use]
+pub fn make_private(path: &Path) -> Option<String> {
+    mode_of_others(path).ok().filter(|mode| mode & 0o007 != 0)?;
+    let shown = path.display();
+    Some(match host::restrict_dir(path) {
+        Ok(()) if list_dir(path).is_ok_and(|entries| entries.is_empty()) => return None,
+        Ok(()) => format!(
+            "{shown} was open to all users of this machine, and is now private to its owner"
+        ),
+        Err(error) => {
+            format!("all users of this machine can read {shown}: run `chmod 700` on it ({error})")
+        }
+    })
 }
 
 /// Makes the name `path` durable, if the directory that it is in may be read.

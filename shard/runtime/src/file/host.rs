@@ -57,13 +57,13 @@ impl HostFile {
             return opened.map(Self::Simulated);
         }
         let mut options = OpenOptions::new();
-        options.read(true);
+        options.read(true).mode(0o600);
         match access {
             Access::Read => {}
             Access::Append => _ = options.append(true).create(true),
             Access::Write => _ = options.write(true),
             Access::CreateNew => _ = options.write(true).create_new(true),
-            Access::CreatePrivate => _ = options.append(true).create_new(true).mode(0o600),
+            Access::CreatePrivate => _ = options.append(true).create_new(true),
         }
         options.open(path).map(Self::System)
     }
@@ -195,14 +195,14 @@ pub(crate) fn list(path: &Path) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Makes one directory, which must not be there.
+/// Makes one directory for its owner alone. It must not be there.
 pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
-    files::create_dir(path).unwrap_or_else(|| fs::create_dir(path))
+    files::create_dir(path).unwrap_or_else(|| DirBuilder::new().mode(0o700).create(path))
 }
 
-/// Same, for its owner alone.
-pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
-    files::create_dir(path).unwrap_or_else(|| DirBuilder::new().mode(0o700).create(path))
+/// Leaves a directory of the real file system to its owner alone.
+pub(crate) fn restrict_dir(path: &Path) -> io::Result<()> {
+    fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700))
 }
 
 /// Renames, replacing what has the new name.

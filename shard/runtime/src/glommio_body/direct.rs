@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -145,7 +145,7 @@ async fn close(file: DmaFile) -> io::Result<()> {
 
 /// Opens a file as everybody does, to hold on to it whatever becomes of its name.
 fn hold(path: &Path, create: bool) -> io::Result<File> {
-    std::fs::OpenOptions::new().read(true).write(true).create_new(create).open(path)
+    std::fs::OpenOptions::new().read(true).write(true).create_new(create).mode(0o600).open(path)
 }
 
 /// Another handle of a file that is held open.
