@@ -19,10 +19,12 @@ use std::time::Duration;
 
 use pyralog_client::blocking::Producer;
 use pyralog_client::{ClientError, Codec, PartitionId, Partitioner, ProducerConfig, Record};
+use pyralog_http::json_record::InRecord;
 use pyralog_http::lines::Lines;
+use pyralog_log::ids::Timestamp;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::args::{Compression, ProduceArgs};
+use crate::args::{Compression, InputFormat, ProduceArgs};
 use crate::connect::{connect, explain};
 use crate::exit::{Failure, Status};
 use crate::output::Output;
@@ -53,6 +55,13 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 /// # Errors
 /// If the input cannot be read, a record is refused, or the server cannot be reached.
 pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> {
+    if args.format == InputFormat::Json
+        && (args.key_field.is_some() || args.key_separator.is_some())
+    {
+        return Err(Failure::usage(
+            "--format json takes the key of each line: leave out --key-field and --key-separator",
+        ));
+    }
     let sources = Source::all(&args.files)?;
     let layout = Layout::of(args);
     for source in sources.iter().filter(|source| source.is_file()) {
@@ -63,13 +72,10 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
     let config = producer_config(args)?;
     let client = connected.client.with_acks(args.acks.into());
     let producer = client.producer(&args.log, config).map_err(|error| explain(&error))?;
-    let headers =
-        args.headers.iter().map(|(name, value)| (&**name, value.as_deref().map(str::as_bytes)));
     let mut work = Work {
         args,
         output: session.output,
         producer,
-        headers: headers.collect(),
         pace: args.rate.map(Pace::new),
         progress: Progress::start(session.output, "produce", total_bytes, args.quiet),
         watch: Stopwatch::start(),
@@ -142,7 +148,6 @@ struct Work<'a> {
     args: &'a ProduceArgs,
     output: Output,
     producer: Producer,
-    headers: Vec<(&'a str, Option<&'a [u8]>)>,
     pace: Option<Pace>,
     progress: Progress,
     watch: Stopwatch,
@@ -163,7 +168,7 @@ impl Work<'_> {
     /// Sends every record of `source`. A failure says where reading stopped.
     fn pour(&mut self, source: Source, layout: &Layout) -> Result<(), Failure> {
         let name = source.name().to_owned();
-        let mut lines = Lines::new(pyralog_log::limits::RECORD_BYTES_MAX);
+        let mut lines = Lines::new(layout.line_bytes_max());
         let mut done = 0;
         let Err(stop) = self.pour_lines(source, layout.clone(), &mut lines, &mut done) else {
             return Ok(());
@@ -230,17 +235,27 @@ impl Work<'_> {
 
     /// Sends the record of a line, if it is one, when its time has come.
     fn take(&mut self, layout: &Layout, line: &[u8]) -> Result<(), Stop> {
-        let Parsed::Record { key, value } = layout.parse(line).map_err(bad_line)? else {
-            self.blank += 1;
-            return Ok(());
+        let (args, parsed) = (self.args, layout.parse(line).map_err(bad_line)?);
+        let (record, own) = match &parsed {
+            Parsed::Blank => {
+                self.blank += 1;
+                return Ok(());
+            }
+            Parsed::Record { key, value } => {
+                (Record { key: key.as_deref(), value: *value, ..Record::default() }, &[][..])
+            }
+            Parsed::Whole(InRecord { time_us, key, value, headers }) => {
+                let (key, value, create_time) =
+                    (key.as_deref(), value.as_deref(), time_us.map(Timestamp::new));
+                (Record { key, value, create_time, ..Record::default() }, &headers[..])
+            }
         };
-        let headers = std::mem::take(&mut self.headers);
-        let record = Record { key: key.as_deref(), value, headers: &headers, ..Record::default() };
-        let sent = self.send(record);
-        self.headers = headers;
-        sent?;
+        let own = own.iter().map(|(name, value)| (&**name, value.as_deref()));
+        let added =
+            args.headers.iter().map(|(name, value)| (&**name, value.as_deref().map(str::as_bytes)));
+        self.send(Record { headers: &own.chain(added).collect::<Vec<_>>(), ..record })?;
         self.sent += 1;
-        self.keyless += u64::from(key.is_none());
+        self.keyless += u64::from(record.key.is_none());
         while let Some(pace) = self.pace
             && let Some(wait) = pace.wait(self.sent, self.watch.elapsed())
         {

@@ -20,6 +20,8 @@ pub(crate) enum InputFormat {
     Lines,
     /// One JSON document per line, checked; blank lines are skipped
     Ndjson,
+    /// The output of `consume --format json`: keeps keys, headers, tombstones and create times
+    Json,
 }
 
 /// How batches are compressed.
@@ -64,6 +66,7 @@ Examples:
   pyralog produce access access.log access.log.1
   tail -F access.log | pyralog produce access
   pyralog produce orders --format ndjson --key-field customer.id < orders.ndjson
+  pyralog consume old --format json | pyralog produce new --format json
   echo alice= | pyralog produce users --key-separator = --tombstones
   pyralog produce people people.tsv --key-separator '\\t' --header source=crm
   pyralog produce notes windows.txt --text --encoding windows-1252

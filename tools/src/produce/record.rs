@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use memchr::memmem;
 use pyralog_http::json_line::{self, JsonRecord, KeyPath};
+use pyralog_http::json_record::{InRecord, read_record};
+use pyralog_log::limits::RECORD_BYTES_MAX;
 
 use super::input::Charset;
 use crate::args::{InputFormat, ProduceArgs};
@@ -31,6 +33,8 @@ pub(super) enum Parsed<'a> {
         /// `None` deletes the key.
         value: Option<&'a [u8]>,
     },
+    /// A record with its own headers and create time.
+    Whole(InRecord),
     /// Nothing but white space. Only lines that are taken as they are keep such a one, as an empty value.
     Blank,
 }
@@ -54,12 +58,18 @@ impl Layout {
 
     /// Whether whole lines are text, their values too.
     pub(super) fn is_text(&self) -> bool {
-        self.text || self.format == InputFormat::Ndjson
+        self.text || self.format != InputFormat::Lines
     }
 
     /// Whether something in a line has a meaning here.
     pub(super) fn interprets(&self) -> bool {
         self.is_text() || self.key_separator.is_some()
+    }
+
+    /// Returns the length of the longest line that can be a record.
+    pub(super) fn line_bytes_max(&self) -> usize {
+        // JSON escapes a control character with six bytes.
+        RECORD_BYTES_MAX * if self.format == InputFormat::Json { 7 } else { 1 }
     }
 
     /// Takes a line apart.
@@ -88,6 +98,11 @@ impl Layout {
         let value = if self.is_text() { clean } else { line };
         if self.interprets() && line.trim_ascii().is_empty() {
             return Ok(Parsed::Blank);
+        }
+        if self.format == InputFormat::Json {
+            return read_record(line).map(Parsed::Whole).map_err(|problem| {
+                format!("not a record of `consume --format json`: {problem}; --format ndjson stores any JSON document")
+            });
         }
         let Some(separator) = &self.key_separator else {
             return Ok(Parsed::Record { key: None, value: Some(value) });

@@ -218,3 +218,30 @@ fn a_file_that_is_missing_is_noticed_before_anything_is_sent() {
     assert_eq!(served.run(&["consume", "x"]).text(), "");
     served.run(&["produce", "nothing", &there]).failed(1);
 }
+
+#[test]
+fn the_json_format_copies_a_log_without_loss() {
+    let served = Served::fresh();
+    let large = format!(r#""key":null,"value":"{}""#, r"\u0000".repeat(1 << 20));
+    let records = [
+        r#""key":"a","value":"two\nlines","headers":[{"name":"h","value_base64":"/w=="},{"name":"h","value":null}]"#,
+        r#""key_base64":"/wA=","value_base64":"/g==""#,
+        r#""key":"a","value":null"#,
+        r#""key":"","value":"""#,
+        &large,
+    ];
+    let timed = (2001..)
+        .zip(records)
+        .map(|(year, rest)| format!("\"time\":\"{year}-02-03T04:05:06.000007Z\",{rest}}}\n"));
+    let expected: Vec<_> = timed.collect();
+    let mut lines = ["{".to_owned(), expected.join("{")].concat();
+    for log in ["old", "new"] {
+        served.run(&["log", "create", log, "--partitions", "1"]).text();
+        served.run_with(&["produce", log, "--format", "json"], lines.as_bytes()).text();
+        lines = served.run(&["consume", log, "--format", "json"]).text();
+    }
+    let copied = lines.split_inclusive('\n').map(|line| &line[line.find("\"time\"").unwrap()..]);
+    assert!(copied.eq(&expected));
+    let refused = served.run_with(&["produce", "new", "--format", "json"], b"{\"key\":\"a\"}\n");
+    assert!(refused.failed(1).contains("--format ndjson"));
+}

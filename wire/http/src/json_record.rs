@@ -1,9 +1,12 @@
-//! A record as one line of JSON: how `consume` and the HTTP listener show it.
+//! A record as one line of JSON: how `consume` and the HTTP listener show it, and how `produce` reads it back.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use pyralog_formats::scarab::ScarabId;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 
-use crate::moment::rfc3339;
+use crate::moment::{from_rfc3339, rfc3339};
 
 /// A record on its way out.
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +74,72 @@ pub fn write_record(record: &OutRecord<'_>, json: JsonValue, out: &mut Vec<u8>) 
     out.extend_from_slice(b"}\n");
 }
 
+/// A record that [`write_record`] has written with [`JsonValue::Text`], read back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InRecord {
+    /// Its create time in microseconds since the Unix epoch, if the line has one.
+    pub time_us: Option<i64>,
+    /// Its key, if it has one.
+    pub key: Option<Vec<u8>>,
+    /// Its value; `None` is a tombstone.
+    pub value: Option<Vec<u8>>,
+    /// Its headers in order.
+    pub headers: Vec<(String, Option<Vec<u8>>)>,
+}
+
+type Object = serde_json::Map<String, Value>;
+
+/// Reads a line of [`write_record`]. The partition, offset and id are ignored: a log assigns its own.
+///
+/// # Errors
+/// If the line is anything else. An unknown field or a missing value is an error, so that no other JSON becomes a tombstone.
+pub fn read_record(line: &[u8]) -> Result<InRecord, String> {
+    let mut object: Object = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+    if !object.contains_key("value") && !object.contains_key("value_base64") {
+        return Err("it has no field `value`".to_owned());
+    }
+    let time_us = match object.remove("time") {
+        None | Some(Value::Null) => None,
+        Some(time) => {
+            Some(time.as_str().and_then(from_rfc3339).ok_or("`time` is not an RFC 3339 time")?)
+        }
+    };
+    let headers: Vec<Object> = match object.remove("headers") {
+        None | Some(Value::Null) => Vec::new(),
+        Some(all) => serde_json::from_value(all).or(Err("`headers` is not a list of objects"))?,
+    };
+    let header = |mut header: Object| {
+        let Some(Value::String(name)) = header.remove("name") else {
+            return Err("a header has no `name`".to_owned());
+        };
+        let value = take_bytes(&mut header, "value")?;
+        refuse_unknown(&header, &[]).map(|()| (name, value))
+    };
+    let headers = headers.into_iter().map(header).collect::<Result<_, _>>()?;
+    let (key, value) = (take_bytes(&mut object, "key")?, take_bytes(&mut object, "value")?);
+    refuse_unknown(&object, &["partition", "offset", "id"])?;
+    Ok(InRecord { time_us, key, value, headers })
+}
+
+/// Removes a field that [`bytes_field`] has written.
+fn take_bytes(object: &mut Object, name: &str) -> Result<Option<Vec<u8>>, String> {
+    match (object.remove(name), object.remove(&format!("{name}_base64"))) {
+        (None | Some(Value::Null), None) => Ok(None),
+        (Some(Value::String(text)), None) => Ok(Some(text.into_bytes())),
+        (None, Some(Value::String(text))) => {
+            STANDARD.decode(text).map(Some).map_err(|error| format!("`{name}_base64`: {error}"))
+        }
+        _ => Err(format!(
+            "`{name}` must be a string or null, or be replaced by the string `{name}_base64`"
+        )),
+    }
+}
+
+fn refuse_unknown(rest: &Object, ignored: &[&str]) -> Result<(), String> {
+    let unknown = rest.keys().find(|name| !ignored.contains(&name.as_str()));
+    unknown.map_or(Ok(()), |name| Err(format!("unknown field `{name:.100}`")))
+}
+
 fn is_json(value: &[u8]) -> bool {
     serde_json::from_slice::<IgnoredAny>(value).is_ok() && std::str::from_utf8(value).is_ok()
 }
@@ -87,7 +156,7 @@ pub fn bytes_field(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) {
         }
         Some((bytes, Err(_))) => {
             out.extend_from_slice(b"_base64\":\"");
-            base64(bytes, out);
+            out.extend_from_slice(STANDARD.encode(bytes).as_bytes());
             out.push(b'"');
         }
     }
@@ -95,23 +164,6 @@ pub fn bytes_field(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) {
 
 fn json_text(text: &str, out: &mut Vec<u8>) {
     serde_json::to_writer(out, text).expect("a Vec takes every write and text is valid JSON");
-}
-
-/// RFC 4648, with padding.
-fn base64(bytes: &[u8], out: &mut Vec<u8>) {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    for chunk in bytes.chunks(3) {
-        let byte = |index: usize| u32::from(chunk.get(index).copied().unwrap_or(0));
-        let group = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for index in 0..4_usize {
-            let symbol = if index <= chunk.len() {
-                ALPHABET[(group >> (18 - 6 * index) & 63) as usize]
-            } else {
-                b'='
-            };
-            out.push(symbol);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -169,13 +221,41 @@ mod tests {
     }
 
     #[test]
-    fn base64_pads_as_the_standard_says() {
-        for (bytes, text) in
-            [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foobar", "Zm9vYmFy")]
-        {
-            let mut out = Vec::new();
-            base64(bytes.as_bytes(), &mut out);
-            assert_eq!(out, text.as_bytes());
+    fn a_line_is_read_back_without_loss() {
+        let values: [Option<&[u8]>; 5] =
+            [None, Some(b""), Some(b"null"), Some(b"\"a\"\r\n\0"), Some(b"\xff\0")];
+        let headers = values.map(|value| ("same name", value));
+        let times = [
+            0,
+            -1,
+            1_700_000_000_123_456,
+            400_000_000_000_000_000,
+            -400_000_000_000_000_000,
+            i64::MIN,
+        ];
+        for (value, time_us) in values.into_iter().cycle().zip(times) {
+            let record = OutRecord { time_us, key: value, value, headers: &headers, ..RECORD };
+            let owned = value.map(Vec::from);
+            let headers =
+                headers.map(|(name, value)| (name.to_owned(), value.map(Vec::from))).into();
+            let expected =
+                InRecord { time_us: Some(time_us), key: owned.clone(), value: owned, headers };
+            assert_eq!(read_record(written(JsonValue::Text, &record).as_bytes()), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn other_json_is_no_record() {
+        for line in [
+            r#"{"key":"a"}"#,
+            r#"{"value":{"a":1}}"#,
+            r#"{"value":"a","price":3}"#,
+            r#"{"value":"a","value_base64":"YQ=="}"#,
+            r#"{"value_base64":"?"}"#,
+            r#"{"value":"a","time":"noon"}"#,
+            r#"{"value":"a","headers":[{"value":"b"}]}"#,
+        ] {
+            assert!(read_record(line.as_bytes()).is_err(), "{line}");
         }
     }
 }

@@ -77,6 +77,12 @@ pub fn rfc3339(time_us: i64) -> String {
     )
 }
 
+/// The inverse of [`rfc3339`].
+pub(crate) fn from_rfc3339(text: &str) -> Option<i64> {
+    let time = text.parse::<DateTime<chrono::Utc>>().map(|time| time.timestamp_micros());
+    time.ok().or_else(|| text.parse().ok())
+}
+
 /// Seconds, milliseconds, microseconds or nanoseconds since 1970, whichever is plain.
 fn plain_number(text: &str) -> Option<i64> {
     let number: i64 = text.parse().ok()?;
