@@ -1,5 +1,7 @@
 //! Connections of Redis' clients, each one task on the core that accepted it: receive, have the [`Session`] answer, send.
 
+mod topology;
+
 use std::cell::RefCell;
 use std::io::IoSlice;
 use std::net::SocketAddr;
@@ -10,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_log::durability::Durability;
 use pyralog_resp::limits::BACKLOG_BYTES_MAX;
-use pyralog_resp::{Answered, Core, Session};
+use pyralog_resp::{Answered, Core, Session, Topology};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
 use pyralog_runtime::{rng, spawn, time, yield_if_needed};
 use pyralog_wire::message::{CreateSpace, SpaceConfig, SpaceInfo};
@@ -21,7 +23,6 @@ use crate::access::{self, Visitor};
 use crate::config::DataConfig;
 use crate::connection::Port;
 use crate::metrics::Counter;
-use crate::ownership;
 use crate::service::Payload;
 use crate::service::asking::ask_for;
 use crate::shard::{Phase, Shard};
@@ -109,10 +110,8 @@ impl Core for Here {
         ask(&self.shard, None, create.into(), Rc::default())
     }
 
-    fn node_of(&self, space: &SpaceInfo, partition: u32) -> SocketAddr {
-        let core = ownership::owner(space.log, partition.into(), self.shard.shards);
-        let own = self.shard.listening.borrow().for_redis.get(core).copied();
-        SocketAddr::new(self.reached.ip().to_canonical(), own.unwrap_or(self.reached.port()))
+    fn topology(&self, space: &SpaceInfo) -> Topology {
+        topology::of(&self.shard, space, self.reached)
     }
 
     fn is_cluster(&self) -> bool {

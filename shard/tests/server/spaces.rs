@@ -4,11 +4,14 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use pyralog_client::blocking::{Client, Space};
 use pyralog_client::{
     ClientConfig, ClientError, ConsumerConfig, CreateSpace, Durability, ErrorCode, KeyChange,
     Reply, SpaceConfig, Stop,
 };
+use pyralog_log::batch::{BuilderConfig, Flags, Record, RowsBuilder, Session};
+use pyralog_log::ids::SessionId;
 use pyralog_shard::{RedisConfig, Server, ServerConfig};
 use pyralog_wire::resp::write_command;
 
@@ -289,14 +292,25 @@ fn entries_of_a_stream_are_records_of_a_log_that_only_the_server_writes() {
 }
 
 #[test]
-fn a_write_of_several_batches_is_there_after_a_restart() {
+fn a_restart_keeps_a_write_of_several_batches_only_if_it_has_its_commit_marker() {
     let (data, large) = (tempfile::tempdir().unwrap(), "v".repeat(3 << 20));
-    let (server, _client) = serve(durable_config(1, data.path()));
+    let (server, client) = serve(durable_config(1, data.path()));
     Redis::connect(&server)
         .expect(&format!("mset a {large} b {large} c {large} -> OK\nset d 1 -> OK"));
+    // The first batch of a write that a crash has interrupted.
+    let mut builder =
+        RowsBuilder::new(BuilderConfig { flags: Flags::TRANSACTIONAL, ..BuilderConfig::default() });
+    builder.push(&Record { key: Some(b"d"), value: Some(b"2"), ..Record::default() }).unwrap();
+    let session = Session { id: SessionId::new(7), epoch: 0, first_sequence: 0 };
+    let request = append(client.list_spaces().unwrap()[0].log, 0, None).into();
+    let mut appended = server.service().call(request, builder.finish(Some(session)).unwrap());
+    (0..u32::MAX).find_map(|_| (&mut appended).now_or_never()).unwrap().unwrap();
     server.shutdown().unwrap();
-    let (server, _client) = serve(durable_config(1, data.path()));
-    Redis::connect(&server).expect("strlen a -> 3145728\ndbsize -> 4");
+    for counted in ["incr d -> 2", "incr d -> 3"] {
+        let (server, _client) = serve(durable_config(1, data.path()));
+        Redis::connect(&server).expect(&format!("{counted}\nstrlen a -> 3145728\ndbsize -> 4"));
+        server.shutdown().unwrap();
+    }
 }
 
 #[test]

@@ -18,5 +18,5 @@ mod table;
 mod words;
 
 pub use owner::{Answer, Owner, Place, Ticket};
-pub use session::{Answered, Core, Session};
+pub use session::{Answered, Core, RedisNode, Session, Topology};
 pub use table::{Changes, Foreign};

@@ -10,7 +10,6 @@ mod subscriber;
 mod transaction;
 
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -27,6 +26,7 @@ use crate::limits::{DATABASES_MADE_MAX, PATIENCE, STEP_KEYS_MAX};
 use crate::reply::Out;
 use crate::request::{self, Unread};
 use crate::words::{Refusal, Words, check_names, check_value, integer, lower, refuse, shown};
+pub use cluster::{RedisNode, Topology};
 use round::Round;
 use subscriber::Subscriber;
 use transaction::Transaction;
@@ -99,8 +99,8 @@ pub trait Core {
     /// Creates the space of a database in the server's name.
     fn create(&self, name: &str, database: u16) -> Answered;
 
-    /// The address at which the client reaches the core that has a partition.
-    fn node_of(&self, space: &SpaceInfo, partition: u32) -> SocketAddr;
+    /// Returns the nodes at which the client reaches the partitions of a space.
+    fn topology(&self, space: &SpaceInfo) -> Topology;
 
     /// Whether each core has a port of its own.
     fn is_cluster(&self) -> bool;

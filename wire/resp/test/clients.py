@@ -3,10 +3,13 @@
 import json
 import subprocess
 import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import redis
-from served import Served, pyralog
+from served import Served, pyralog, three_nodes
 
 
 def command_line(served: Served, program: str, *arguments: str, given: str = "") -> str:
@@ -67,6 +70,39 @@ def cluster(served: Served) -> None:
     assert command_line(served, "redis-cli", "-c", "get", "key:7") == "7\n"
 
 
+def eventually(check: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 120
+    while True:
+        with suppress(redis.RedisError, redis.exceptions.RedisClusterException):
+            if check():
+                return
+        assert time.monotonic() < deadline
+
+
+def failover(program: str) -> None:
+    with three_nodes(program) as nodes:
+        first = next(iter(nodes.values()))[0]
+        eventually(lambda: first.run("cluster", "status", "--json").replace(" ", "").count('"voter":true') == 3)
+        first.run("kv", "create", "s", "--durability", "synced", "--partitions", "3", "--database", "0")
+        plain: Any = redis.Redis(port=first.port)
+
+        def is_spread() -> bool:
+            ranges = [[node[1] for node in entry[2:]] for entry in plain.execute_command("cluster", "slots")]
+            return {ports[0] for ports in ranges} == set(nodes) and all(set(ports) == set(nodes) for ports in ranges)
+
+        eventually(is_spread)
+        ids = {command_line(served, "redis-cli", "cluster", "myid").strip() for served, _ in nodes.values()}
+        assert ids == {line.split()[0] for line in command_line(first, "redis-cli", "cluster", "nodes").splitlines()}
+        client: Any = redis.RedisCluster(host="127.0.0.1", port=first.port, decode_responses=True)
+        assert len(client.cluster_shards()) == 3
+        keys = {f"key:{key}": str(key) for key in range(30)}
+        eventually(lambda: all(client.set(key, value) for key, value in keys.items()))
+        nodes.pop(first.port)[1].kill()
+        eventually(lambda: [client.get(key) for key in keys] == list(keys.values()))
+        for served, _ in nodes.values():
+            assert command_line(served, "redis-cli", "-c", "get", "key:7") == "7\n"
+
+
 def accounts(served: Served) -> None:
     password = json.loads(served.run("user", "add", "ann", "--json"))["password"]
     token, authority = served.run("token", "add", "web").strip(), f"{served.data}/data/tls/ca.pem"
@@ -85,4 +121,5 @@ with pyralog(sys.argv[1], has_tls=True) as one:
     accounts(one)
 with pyralog(sys.argv[1], "--set", "redis.core_ports=true") as one:
     cluster(one)
+failover(sys.argv[1])
 print("redis-py, redis-cli and redis-benchmark work")

@@ -4,7 +4,7 @@ import json
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 
@@ -22,22 +22,41 @@ class Served:
 
 
 @contextmanager
+def process(program: str, home: str, *flags: str) -> Iterator[tuple[Served, subprocess.Popen[bytes]]]:
+    ports = ["--listen", "127.0.0.1:0", "--http", "off", "--kafka", "off", "--redis", "127.0.0.1:0"]
+    modest = ["--shards", "2", "--set", "server.pin=false", "--set", "server.spin=0s", "--log-level", "warn"]
+    with subprocess.Popen([program, "serve", "--json", *ports, *modest, *flags], stdout=subprocess.PIPE) as server:
+        try:
+            assert server.stdout
+            ready = json.loads(server.stdout.readline())
+            yield Served(program, ready["listen"], int(ready["redis"].rpartition(":")[2]), home), server
+        finally:
+            server.kill()
+
+
+@contextmanager
 def pyralog(program: str, *flags: str, has_tls: bool = False) -> Iterator[Served]:
     with tempfile.TemporaryDirectory() as home:
         data = ["--data-dir", f"{home}/data"]
         if has_tls:
             subprocess.run([program, "tls", "init", *data], check=True, capture_output=True)
-        ports = ["--listen", "127.0.0.1:0", "--http", "off", "--kafka", "off", "--redis", "127.0.0.1:0"]
-        modest = ["--shards", "2", "--set", "server.pin=false", "--set", "server.spin=0s", "--log-level", "warn"]
-        with subprocess.Popen(
-            [program, "serve", "--json", *data, *ports, *modest, *flags], stdout=subprocess.PIPE
-        ) as server:
-            try:
-                assert server.stdout
-                ready = json.loads(server.stdout.readline())
-                yield Served(program, ready["listen"], int(ready["redis"].rpartition(":")[2]), home)
-            finally:
-                server.kill()
+        with process(program, home, *data, *flags) as (served, _):
+            yield served
+
+
+@contextmanager
+def three_nodes(program: str) -> Iterator[dict[int, tuple[Served, subprocess.Popen[bytes]]]]:
+    """Gives the members of a cluster with their processes, by Redis port."""
+    with tempfile.TemporaryDirectory() as home, ExitStack() as stack:
+        nodes: list[tuple[Served, subprocess.Popen[bytes]]] = []
+        begin = [program, "cluster", "init", "--json", "--data-dir", f"{home}/0"]
+        token = json.loads(subprocess.run(begin, check=True, stdout=subprocess.PIPE).stdout)["token"]
+        for number in range(3):
+            own = ["--data-dir", f"{home}/{number}", "--set", f"server.node_name=n{number}"]
+            if nodes:
+                nodes[0][0].run("cluster", "join", "--token", token, *own)
+            nodes.append(stack.enter_context(process(program, home, *own, "--set", "cluster.listen=127.0.0.1:0")))
+        yield {node[0].port: node for node in nodes}
 
 
 @contextmanager

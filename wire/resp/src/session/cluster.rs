@@ -1,78 +1,210 @@
-//! The cores of a server as the nodes of a cluster, so that a client can go straight to the owner of a key.
+//! The `CLUSTER` command, which lets Redis Cluster clients go straight to the leader of a key and find other nodes when one fails.
+//!
+//! Every node executes every command and forwards it if necessary, so there are no redirections, and an outdated map only costs a hop.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 
 use pyralog_wire::resp::{SLOTS, slot};
 
 use super::Session;
 use crate::commands::Done;
+use crate::reply::Out;
 use crate::words::{Refusal, Words, lower};
 
-/// The first and last slot of each partition of a core.
-type Nodes = BTreeMap<SocketAddr, Vec<[u32; 2]>>;
+/// The servers of a space, as the nodes of a Redis Cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Topology {
+    /// Each server, or each core if the cores have their own ports.
+    pub nodes: Vec<RedisNode>,
+    /// The index of the node that the client is connected to.
+    pub myself: usize,
+    /// By partition, the indexes of its replicas. The first one is alive and takes the commands.
+    pub partitions: Vec<Vec<usize>>,
+}
 
-fn id(node: SocketAddr) -> String {
-    format!("{:040x}", node.port())
+/// A node of a [`Topology`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RedisNode {
+    /// The id of its server.
+    pub server: u64,
+    /// Its core, or 0 if the cores share a port.
+    pub core: usize,
+    /// The IP address or DNS name at which clients reach it.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// Whether it responds.
+    pub is_alive: bool,
+}
+
+impl RedisNode {
+    fn id(&self) -> String {
+        format!("{:016x}{:024x}", self.server, self.core)
+    }
+}
+
+impl Topology {
+    /// Returns the first and the last slot of each partition, with its replicas.
+    fn ranges(&self) -> impl Iterator<Item = ([u32; 2], &[usize])> {
+        let count = u32::try_from(self.partitions.len()).expect("a log has few partitions");
+        let first = move |partition: u32| (partition * SLOTS).div_ceil(count);
+        (0..)
+            .zip(&self.partitions)
+            .map(move |(at, nodes)| ([first(at), first(at + 1) - 1], &nodes[..]))
+    }
+
+    fn led_by(&self, node: usize) -> impl Iterator<Item = ([u32; 2], &[usize])> {
+        self.ranges().filter(move |(_, nodes)| nodes[0] == node)
+    }
+
+    /// Returns the master of a node that leads nothing. Redis gives a node one role, although ours may lead one partition and follow another.
+    fn master_of(&self, node: usize) -> Option<usize> {
+        let followed = self.partitions.iter().find(|nodes| nodes.contains(&node));
+        followed.filter(|_| self.led_by(node).next().is_none()).map(|nodes| nodes[0])
+    }
+
+    fn masters(&self) -> impl Iterator<Item = usize> {
+        (0..self.nodes.len()).filter(|node| self.master_of(*node).is_none())
+    }
+
+    fn write_info(&self, out: &mut Out) {
+        let size = self.masters().filter(|node| self.led_by(*node).next().is_some()).count();
+        out.verbatim(&format!(
+            "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\ncluster_slots_pfail:0\r\n\
+             cluster_slots_fail:0\r\ncluster_known_nodes:{}\r\ncluster_size:{size}\r\ncluster_current_epoch:1\r\ncluster_my_epoch:1\r\n",
+            self.nodes.len()
+        ));
+    }
+
+    fn write_slots(&self, out: &mut Out) {
+        out.list(self.partitions.len());
+        for ([first, last], nodes) in self.ranges() {
+            let live: Vec<_> =
+                nodes.iter().map(|at| &self.nodes[*at]).filter(|it| it.is_alive).collect();
+            out.list(2 + live.len());
+            out.integer(first);
+            out.integer(last);
+            for node in live {
+                out.list(3);
+                out.bulk(&node.host);
+                out.integer(node.port);
+                out.bulk(node.id());
+            }
+        }
+    }
+
+    fn write_nodes(&self, out: &mut Out) {
+        let mut text = String::new();
+        for (at, node) in self.nodes.iter().enumerate() {
+            let own = if at == self.myself { "myself," } else { "" };
+            let (role, master) = self
+                .master_of(at)
+                .map_or(("master", "-".to_owned()), |it| ("slave", self.nodes[it].id()));
+            let (failed, link) =
+                if node.is_alive { ("", "connected") } else { (",fail", "disconnected") };
+            let (id, RedisNode { host, port, .. }) = (node.id(), node);
+            write!(text, "{id} {host}:{port}@0 {own}{role}{failed} {master} 0 0 1 {link}")
+                .expect("a string takes all");
+            for ([first, last], _) in self.led_by(at) {
+                write!(text, " {first}-{last}").expect("a string takes all");
+            }
+            text.push('\n');
+        }
+        out.verbatim(&text);
+    }
+
+    /// Writes a shard for each master: its slots, and the nodes that have replicas of all of them.
+    fn write_shards(&self, out: &mut Out) {
+        out.list(self.masters().count());
+        for master in self.masters() {
+            let led: Vec<_> = self.led_by(master).collect();
+            let is_replica = |node: &usize| {
+                let follows =
+                    !led.is_empty() && led.iter().all(|(_, nodes)| nodes[1..].contains(node));
+                follows || self.master_of(*node) == Some(master)
+            };
+            let replicas: Vec<_> = (0..self.nodes.len()).filter(is_replica).collect();
+            out.map(2);
+            out.field("slots").list(2 * led.len());
+            led.iter().flat_map(|(slots, _)| *slots).for_each(|slot| out.integer(slot));
+            out.field("nodes").list(1 + replicas.len());
+            for at in [master].into_iter().chain(replicas) {
+                let node = &self.nodes[at];
+                out.map(7);
+                out.field("id").bulk(node.id());
+                out.field("port").integer(node.port);
+                out.field("ip").bulk(&node.host);
+                out.field("endpoint").bulk(&node.host);
+                out.field("role").bulk(if at == master { "master" } else { "replica" });
+                out.field("replication-offset").integer(0);
+                out.field("health").bulk(if node.is_alive { "online" } else { "fail" });
+            }
+        }
+    }
 }
 
 impl Session {
-    fn nodes(&self) -> Nodes {
-        let (mut nodes, Some((space, _))) = (Nodes::new(), &self.space) else {
-            return Nodes::new();
-        };
-        let first = |partition: u32| (partition * SLOTS).div_ceil(space.partitions);
-        for partition in 0..space.partitions {
-            let slots = [first(partition), first(partition + 1) - 1];
-            nodes.entry(self.core.node_of(space, partition)).or_default().push(slots);
-        }
-        nodes
-    }
-
     pub(super) fn cluster(&mut self, words: Words<'_>) -> Done {
-        let (nodes, out) = (self.nodes(), &mut self.out);
+        let (space, _) = self.space.as_ref().expect("the command was admitted");
+        let (topology, out) = (|| self.core.topology(space), &mut self.out);
         match (&*lower(words[1]), &words[2..]) {
             (b"keyslot", [key]) => out.integer(slot(key)),
-            (b"info", []) => out.verbatim(&format!(
-                "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_known_nodes:{}\r\n",
-                nodes.len()
-            )),
-            (b"slots", []) => {
-                out.list(nodes.values().map(Vec::len).sum());
-                for (node, runs) in nodes {
-                    for run in runs {
-                        out.list(3);
-                        for slot in run {
-                            out.integer(slot);
-                        }
-                        out.list(3);
-                        out.shown(node.ip());
-                        out.integer(node.port());
-                        out.bulk(id(node));
-                    }
-                }
-            }
-            (b"nodes", []) => {
-                let mut text = String::new();
-                for (place, (node, runs)) in nodes.into_iter().enumerate() {
-                    // Clients need one that is the node which they ask. Each of them answers for all.
-                    let (ip, port, own) =
-                        (node.ip(), node.port(), if place == 0 { "myself," } else { "" });
-                    let runs: Vec<_> =
-                        runs.iter().map(|[first, last]| format!("{first}-{last}")).collect();
-                    writeln!(
-                        text,
-                        "{} {ip}:{port}@0 {own}master - 0 0 1 connected {}",
-                        id(node),
-                        runs.join(" ")
-                    )
-                    .expect("a string takes all");
-                }
-                out.verbatim(&text);
+            (b"info", []) => topology().write_info(out),
+            (b"slots", []) => topology().write_slots(out),
+            (b"nodes", []) => topology().write_nodes(out),
+            (b"shards", []) => topology().write_shards(out),
+            (b"myid", []) => {
+                let Topology { nodes, myself, .. } = topology();
+                out.bulk(nodes[myself].id());
             }
             _ => return Err(Refusal::subcommand(words)),
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_a_master_if_it_leads_and_a_failed_one_serves_no_slots() {
+        let node = |server| RedisNode {
+            server,
+            core: 0,
+            host: format!("h{server}"),
+            port: 1,
+            is_alive: server != 3,
+        };
+        let nodes: Vec<_> = (1..=3).map(node).collect();
+        let topology =
+            Topology { nodes, myself: 1, partitions: vec![vec![0, 1, 2], vec![1, 2, 0]] };
+        let written = |write: fn(&Topology, &mut Out)| {
+            let mut out = Out::default();
+            write(&topology, &mut out);
+            assert!(pyralog_wire::resp::Reply::read(&mut &out.bytes[..]).is_some());
+            let text = String::from_utf8(out.bytes).unwrap();
+            let text =
+                (1..=3).fold(text, |text, at| text.replace(&node(at).id(), &format!("n{at}")));
+            text.split("\r\n")
+                .filter(|it| !it.starts_with(['$', '*']))
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        assert_eq!(
+            written(Topology::write_slots),
+            ":0 :8191 h1 :1 n1 h2 :1 n2 :8192 :16383 h2 :1 n2 h1 :1 n1 "
+        );
+        assert_eq!(
+            written(Topology::write_nodes),
+            "n1 h1:1@0 master - 0 0 1 connected 0-8191\nn2 h2:1@0 myself,master - 0 0 1 connected 8192-16383\n\
+             n3 h3:1@0 slave,fail n1 0 0 1 disconnected\n "
+        );
+        let shards = written(Topology::write_shards);
+        assert!(
+            shards.contains("slots :8192 :16383 nodes id n2 port :1 ip h2 endpoint h2 role master"),
+            "{shards}"
+        );
+        assert_eq!(shards.matches("health fail").count(), 2);
     }
 }

@@ -1,0 +1,81 @@
+//! Describes the members of the cluster, and the leaders and replicas of a space, for Redis Cluster clients.
+
+use std::net::SocketAddr;
+
+use pyralog_replication::ids::PartitionKey;
+use pyralog_resp::{RedisNode, Topology};
+use pyralog_wire::message::SpaceInfo;
+
+use crate::ownership;
+use crate::shard::Shard;
+
+/// Returns the topology for a client that has connected to `reached`.
+pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topology {
+    let (nodes, me) = (nodes(shard, reached), shard.identity.node_id);
+    let node_for = |server: u64, key: PartitionKey| {
+        let first = nodes.iter().position(|node| node.server == server)?;
+        let cores = nodes[first..].iter().take_while(|node| node.server == server).count();
+        Some(first + ownership::owner(key.log, key.partition, cores))
+    };
+    let partition = |number: u32| {
+        let key = PartitionKey { log: space.log, partition: number.into() };
+        let mut replicas: Vec<_> =
+            servers(shard, key).into_iter().filter_map(|it| node_for(it, key)).collect();
+        // Without a leader that the client can reach, another live node takes the commands and forwards them.
+        if let Some(live) = replicas.iter().position(|at| nodes[*at].is_alive) {
+            replicas[..=live].rotate_right(1);
+        } else {
+            replicas.insert(0, node_for(me, key).expect("this node is listed"));
+        }
+        replicas
+    };
+    let partitions = (0..space.partitions).map(partition).collect();
+    let own = |port: Option<u16>| {
+        nodes.iter().position(|node| node.server == me && port.is_none_or(|it| it == node.port))
+    };
+    let myself = own(Some(reached.port())).or(own(None)).expect("this node is listed");
+    Topology { nodes, myself, partitions }
+}
+
+/// Returns the nodes, those of one server in the order of its cores.
+fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
+    let (mut nodes, me) = (Vec::new(), shard.identity.node_id);
+    let endpoints = shard.directory.as_ref().map(|directory| directory.endpoints.borrow());
+    for (server, member) in endpoints.iter().flat_map(|all| all.iter()) {
+        nodes.extend(member.addresses.redis.iter().enumerate().map(|(core, address)| RedisNode {
+            server: server.get(),
+            core,
+            host: address.host.clone(),
+            port: address.port,
+            is_alive: member.is_alive(),
+        }));
+    }
+    // A server that is alone, or has published no address, is where this client has reached it.
+    if nodes.iter().all(|node| node.server == me) || nodes.iter().all(|node| node.server != me) {
+        nodes.retain(|node| node.server != me);
+        let (listening, shared) = (shard.listening.borrow(), [reached.port()]);
+        let ports = if listening.for_redis.is_empty() { &shared[..] } else { &listening.for_redis };
+        let host = reached.ip().to_canonical().to_string();
+        nodes.extend(ports.iter().enumerate().map(|(core, port)| RedisNode {
+            server: me,
+            core,
+            host: host.clone(),
+            port: *port,
+            is_alive: true,
+        }));
+    }
+    nodes
+}
+
+/// Returns the servers that have a replica of a partition, its leader first. There are none outside a cluster.
+fn servers(shard: &Shard, key: PartitionKey) -> Vec<u64> {
+    let Some(directory) = &shard.directory else { return Vec::new() };
+    let members = directory.members();
+    let mut replicas = match members.partition(key) {
+        Some(place) => place.order.clone(),
+        None => members.first().into_iter().collect(),
+    };
+    let leader = directory.leadership(key).map(|it| it.leader);
+    replicas.sort_by_key(|node| Some(*node) != leader);
+    replicas.into_iter().map(pyralog_replication::ids::NodeId::get).collect()
+}
