@@ -15,10 +15,12 @@ mod coordinator;
 mod counting;
 mod directory;
 pub(crate) mod endpoints;
+mod isolated;
 mod leading;
 mod machine;
 mod members;
 mod objects;
+pub(crate) mod restored;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -172,6 +174,7 @@ impl Cluster {
             Box::pin(Rc::clone(self).note_ids()),
         ];
         spawn(Rc::clone(self).track_endpoints()).detach(); // ends with the core
+        spawn(Rc::clone(self).replicate_restored_logs()).detach(); // ends with the core
         for task in tasks {
             spawn(task).detach(); // ends with the core
         }

@@ -431,7 +431,7 @@ pub(crate) fn mode_of(config: &CounterConfig) -> Mode {
     }
 }
 
-fn config_of(mode: Mode) -> CounterConfig {
+pub(crate) fn config_of(mode: Mode) -> CounterConfig {
     let plain = |mode| CounterConfig { mode, ..CounterConfig::default() };
     match mode {
         Mode::Always => plain(CounterMode::Always),

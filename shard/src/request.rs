@@ -16,6 +16,7 @@ use crate::shard::Shard;
 
 pub(crate) mod append;
 pub(crate) mod errors;
+mod export;
 mod fetch;
 mod keys;
 mod logs;
@@ -109,6 +110,7 @@ pub(crate) async fn of_node(
             let assigned = Box::pin(members::heartbeat(&broker(shard), heartbeat)).await;
             assigned.map(Response::GroupHeartbeat)
         }
+        Request::ExportCatalog(export) => export::page(shard, &export).await,
         Request::Stats(_) => node::stats(shard).await,
         Request::Health(_) => node::health(shard).await,
         Request::DealIds(deal) => shard.deal_ids(deal).await,

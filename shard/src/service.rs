@@ -119,6 +119,7 @@ impl<'r> Subject<'r> {
             | Request::AlterLog(_)
             | Request::AddPartitions(_)
             | Request::DeleteLog(_)
+            | Request::ExportCatalog(_)
             | Request::ChangeAccount(_) => Self::Catalog,
             Request::Consensus(_)
             | Request::ReportEpochs(_)
@@ -487,6 +488,7 @@ impl Shard {
             // The leader takes it for the word of a member, which needs no proof. That of a stranger without one is refused here.
             Request::JoinCluster(join) => is_from_node || join.knows(directory.members().token()),
             Request::SetReplicas(_) | Request::ChangeMember(_) | Request::RenewToken(_) => true,
+            Request::ExportCatalog(_) => !self.cluster()?.is_isolated(),
             _ => matches!(Subject::of(request), Subject::Catalog) || self.may_be_behind(request),
         };
         if is_agreed {
@@ -534,7 +536,9 @@ impl Shard {
                 _ => self.node_for(request, pending.is_from_node()).unwrap_or(Location::Here),
             };
         };
-        let is_for_this_replica = request.level().is_for_replicas()
+        let is_for_this_replica = (request.level().is_for_replicas()
+            || matches!(request, Request::FetchEncrypted(_))
+                && self.is_cut_off_from(log, partition))
             && self.directory.as_ref().is_some_and(|directory| directory.keeps(log, partition));
         if kind.is_for_nodes() || is_for_this_replica {
             self.owner(log, partition)

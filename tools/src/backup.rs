@@ -6,6 +6,7 @@
 
 pub(crate) mod files;
 pub(crate) mod manifest;
+mod source;
 mod take;
 pub(crate) mod tree;
 mod verify;
@@ -15,7 +16,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use pyralog_client::{ClientError, ErrorCode, Integrity, LogDescription, LogStorage, PartitionId};
+use pyralog_client::{Integrity, LogDescription, LogStorage, PartitionId};
 use pyralog_runtime::file::FileLock;
 use pyralog_runtime::file::blocking::{self, Locking};
 use pyralog_shard::catalog::{self, Command};
@@ -31,20 +32,17 @@ use crate::progress::interrupt::say_on_interrupt;
 use crate::progress::{Progress, rates};
 use crate::quantity::{bytes_human, counted, seconds_human};
 use crate::session::Session;
-use crate::stopwatch::{Stopwatch, pause};
 use files::{failed, name, parse_name};
 pub(crate) use verify::verified;
 
-use manifest::{CounterBackup, LogBackup, Manifest, to_hex};
+use manifest::{LogBackup, Manifest, PartitionBackup, to_hex};
+use source::{Source, SourceLog, require_grants};
 use take::{Copied, Tally, Target};
 use tree::Stated;
 
 /// The cluster that the directory is a backup of: there before the first manifest is.
 const CLUSTER_NAME: &str = "cluster";
 const LOCK_NAME: &str = "lock";
-
-/// Time between two questions about a log that is being created or deleted, which takes some milliseconds.
-const DESCRIBE_RETRY: Duration = Duration::from_millis(20);
 
 /// Runs the command.
 ///
@@ -59,62 +57,85 @@ pub(crate) fn run(session: &Session, args: &BackupArgs) -> Result<(), Failure> {
 }
 
 fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failure> {
-    let connected = connect(session, &args.client)?;
+    let (connected, output) = (connect(session, &args.client)?, session.output);
     let cluster = connected.client.server().cluster;
-    let (_lock, known) = open(dir, cluster)?;
+    let rights = require_grants(&connected.client, args)?;
+    let (_lock, known) = open(output, dir, cluster)?;
     let before =
         if known.is_some() { "is the backup that it was before" } else { "is no backup yet" };
     let next = format!("{} {before}; run the command again to complete it", dir.display());
-    say_on_interrupt(session.output, next)?;
+    say_on_interrupt(output, next)?;
     let taken_us = connected.client.now().get();
-    let logs = logs(&connected, &args.log)?;
-    let wanted: u64 =
-        logs.iter().flat_map(|log| &log.partitions).map(|one| one.high.since(one.low)).sum();
-    let progress = Progress::start(session.output, "backup", Some(wanted), args.quiet);
+    let source = Source::open(&connected, rights)?;
+    let logs = source.logs(&args.log)?;
+    let watermarks = logs.iter().flat_map(|log| log.watermarks.iter().flatten());
+    let wanted = watermarks.map(|(low, high)| high.saturating_sub(*low)).sum();
+    let progress = Progress::start(output, "backup", Some(wanted), args.quiet);
     let mut tally = Tally { copied: Copied::default(), progress };
-    let mut manifest =
-        Manifest { cluster, taken_us, ids_until_ms: 0, logs: Vec::new(), counters: Vec::new() };
+    let mut manifest = Manifest { cluster, taken_us, ..Manifest::default() };
     let age_us = taken_us.saturating_sub(begun_us(dir, known.as_ref()));
     for log in &logs {
-        let before = Before::of(log, known.as_ref(), age_us);
+        let LogDescription { id, name, .. } = &log.description;
+        let before = Before::of(&log.description, known.as_ref(), age_us);
         if before.log.is_some() && before.is_too_old {
-            session.output.note(&format!(
-                "{} is copied whole: compaction may have removed tombstones since the last backup, and deleted keys would come back",
-                log.name
+            output.note(&format!(
+                "{name} is copied whole: compaction may have removed tombstones since the last backup, and deleted keys would come back",
             ));
         }
-        match take_log(&connected, log, dir, before, &mut tally) {
+        match take_log(&source, log, dir, before, &mut tally) {
             Ok(taken) => manifest.logs.push(taken),
             Err(failure) => {
-                if describe(&connected, &log.name)?.is_some_and(|found| found.id == log.id) {
+                if source.is_isolated() || source.describe(name)?.is_some_and(|it| it.id == *id) {
                     return Err(failure);
                 }
-                session.output.note(&format!("{} was deleted meanwhile", log.name));
+                output.note(&format!("{name} was deleted meanwhile"));
             }
         }
     }
-    if let Some(known) = &known
-        && !args.log.is_empty()
-    {
-        // The others stay as they were, but for those that are gone: another log has their name.
-        let named: BTreeSet<&String> = logs.iter().map(|log| &log.name).collect();
-        let others = known.logs.iter().filter(|log| !named.contains(&log.name));
-        manifest.logs.extend(others.cloned());
+    manifest.counters = source.counters()?;
+    if source.rights.are_unlimited() && !args.no_accounts {
+        manifest.accounts = source.accounts()?;
+        if manifest.accounts.is_none() && !source.rights.account.is_empty() {
+            output.note("warning: the accounts are not copied, because the server is too old to export them");
+        }
     }
-    manifest.logs.sort_by_key(|log| log.id);
-    manifest.counters = counters(&connected)?;
+    // A grant that was revoked meanwhile may have hidden something.
+    require_grants(&connected.client, args)?;
     let now_ms = u64::try_from(connected.client.now().get() / 1000).unwrap_or_default();
-    let before = known.map_or(0, |known| known.ids_until_ms);
-    let issued_ms = issued_unix_ms(&connected).unwrap_or(now_ms).max(now_ms);
-    manifest.ids_until_ms = (issued_ms + BACKUP_ID_MARGIN_MS).max(tally.copied.id_ms).max(before);
+    let issued_ms = if source.is_isolated() { None } else { issued_unix_ms(&connected) };
+    let issued_ms = issued_ms.unwrap_or(now_ms).max(now_ms);
+    manifest.ids_until_ms = (issued_ms + BACKUP_ID_MARGIN_MS).max(tally.copied.id_ms);
+    // Only a complete and current list of logs proves that the others were deleted.
+    let has_seen_all = args.log.is_empty() && !source.is_isolated();
+    let seen: BTreeSet<u64> = logs.iter().map(|log| log.description.id.get()).collect();
+    manifest.keep(known.unwrap_or_default(), |log| {
+        !has_seen_all && !logs.iter().any(|it| it.description.name == log.name)
+    });
     manifest.write(dir)?;
     let elapsed = tally.progress.finish();
-    let left = leftovers(dir, &manifest, args.prune)?;
-    report(session.output, dir, &manifest, &Done { copied: tally.copied, elapsed, left })
+    let may_prune_all = has_seen_all || source.rights.are_unlimited() && !source.is_isolated();
+    let left = leftovers(dir, &manifest, args.prune, |log| may_prune_all || seen.contains(&log))?;
+    let done = Done { copied: tally.copied, elapsed, left, is_isolated: source.is_isolated() };
+    report(output, dir, &manifest, &done)?;
+    require_all_partitions(&logs)
+}
+
+/// Fails if partitions could not be copied, because no live node has them.
+fn require_all_partitions(logs: &[SourceLog]) -> Result<(), Failure> {
+    let missing = logs.iter().flat_map(|log| {
+        let numbers = log.watermarks.iter().enumerate().filter(|(_, marks)| marks.is_none());
+        numbers.map(|(number, _)| format!("{}/{number}", log.description.name))
+    });
+    let missing: Vec<_> = missing.collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("no live node has a replica of the partitions {}", missing.join(", ")))
+        .hint("the backup has all other partitions, and of these only what an earlier backup in the directory had"))
 }
 
 /// The directory, locked, and the manifest of the last backup that was completed in it.
-fn open(dir: &Path, cluster: u64) -> Result<(FileLock, Option<Manifest>), Failure> {
+fn open(output: Output, dir: &Path, cluster: u64) -> Result<(FileLock, Option<Manifest>), Failure> {
     blocking::create_dir_all(dir).map_err(|error| failed("make", dir, &error))?;
     let of = match blocking::read_start(&dir.join(CLUSTER_NAME), 32) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse::<u64>().ok(),
@@ -141,6 +162,9 @@ fn open(dir: &Path, cluster: u64) -> Result<(FileLock, Option<Manifest>), Failur
                 )));
             }
         }
+    }
+    if let Some(warning) = blocking::make_private(dir) {
+        output.note(&warning);
     }
     let path = dir.join(LOCK_NAME);
     let lock = match blocking::lock(&path, LOCK_BYTES_MAX)
@@ -202,94 +226,52 @@ fn begun_us(dir: &Path, known: Option<&Manifest>) -> i64 {
     begun.and_then(|begun| i64::try_from(begun.as_micros()).ok()).unwrap_or(0)
 }
 
-/// The logs to take, with the watermarks that the backup goes by.
-fn logs(connected: &Connected, wanted: &[String]) -> Result<Vec<LogDescription>, Failure> {
-    let client = &connected.client;
-    if !wanted.is_empty() {
-        let wanted: BTreeSet<&String> = wanted.iter().collect();
-        let unknown = |name: &String| explain(&ClientError::UnknownLog { name: name.clone() });
-        let described = wanted.into_iter().map(|name| {
-            let log = describe(connected, name)?;
-            log.ok_or_else(|| unknown(name))
-        });
-        return described.collect();
-    }
-    // A list names logs without their partitions.
-    let mut logs = Vec::new();
-    for listed in client.list_logs("").map_err(|error| explain(&error))? {
-        logs.extend(describe(connected, &listed.name)?); // None: deleted since it was listed.
-    }
-    Ok(logs)
-}
-
-/// The log of a name, if there is one. While it is being created or deleted, the server cannot describe it: that is over soon.
-fn describe(connected: &Connected, name: &str) -> Result<Option<LogDescription>, Failure> {
-    let watch = Stopwatch::start();
-    loop {
-        match connected.client.describe_log(name) {
-            Ok(log) => return Ok(Some(log)),
-            Err(ClientError::UnknownLog { .. }) => return Ok(None),
-            Err(ClientError::Server(reply))
-                if reply.is(ErrorCode::DeadlineExceeded)
-                    && watch.elapsed() < connected.config.request_timeout =>
-            {
-                pause(DESCRIBE_RETRY);
-            }
-            Err(error) => return Err(explain(&error)),
-        }
-    }
-}
-
 fn take_log(
-    connected: &Connected,
-    log: &LogDescription,
+    source: &Source<'_>,
+    SourceLog { description: log, space, replication, watermarks }: &SourceLog,
     dir: &Path,
     before: Before<'_>,
     tally: &mut Tally,
 ) -> Result<LogBackup, Failure> {
+    let (connected, is_isolated) = (source.connected, source.is_isolated());
     let key = connected.client.wrapped_key(&log.name, log.id).map_err(|error| explain(&error))?;
     let is_encrypted = key.is_some();
-    // Only logs that are compacted or in memory can be spaces.
-    let may_be_space = log.config.compaction.is_on || log.config.storage == LogStorage::Memory;
-    let spaces = may_be_space
-        .then(|| connected.client.list_spaces())
-        .transpose()
-        .map_err(|error| explain(&error))?;
-    let space =
-        spaces.into_iter().flatten().find(|space| space.log == log.id).map(|space| space.config);
-    let command = Command::create(log.name.clone(), log.config, log.created, key).of_space(space);
+    let command = Command::create(log.name.clone(), log.config, log.created, key).of_space(*space);
     let create = catalog::encode(&command).map_err(|error| Failure::failed(error.to_string()))?;
     let mut taken = LogBackup {
         id: log.id.get(),
         name: log.name.clone(),
         create: to_hex(&create),
+        replication: *replication,
         partitions: Vec::new(),
     };
     if log.config.storage == LogStorage::Memory {
         return Ok(taken);
     }
-    for partition in &log.partitions {
-        let number = partition.partition.get();
-        if partition.failed && partition.high == partition.low {
-            return Err(Failure::failed(format!(
-                "{} partition {number} has failed on the server",
-                log.name
-            ))
-            .hint("`pyralog log describe` shows it; a backup without it would look whole"));
-        }
-        let stated = stated(connected, log, partition.partition)?;
+    for (number, watermarks) in (0..).zip(watermarks) {
+        let mut known = before.log.iter().flat_map(|known| &known.partitions);
+        let known = known.find(|one| one.partition == number);
+        // A replica may be behind the last backup.
+        let is_useful =
+            |(_, high): &(u64, u64)| !is_isolated || known.is_none_or(|it| it.high <= *high);
+        let Some((low, high)) = watermarks.filter(is_useful) else {
+            let empty = || PartitionBackup { partition: number, ..PartitionBackup::default() };
+            taken.partitions.push(known.cloned().unwrap_or_else(empty));
+            continue;
+        };
+        // Only a leader signs checkpoints.
+        let stated = if is_isolated { None } else { stated(connected, log, number.into())? };
         let target = Target {
             log: log.id.get(),
             name: log.name.clone(),
             partition: number,
-            low: partition.low.get(),
+            low,
             // What the checkpoint holds is to be there, and may have come since the log was described.
-            high: partition.high.get().max(stated.as_ref().map_or(0, Stated::end)),
+            high: high.max(stated.as_ref().map_or(0, Stated::end)),
             is_copied_whole: before.is_too_old,
             is_encrypted,
+            has_leader: !is_isolated,
         };
-        let mut known = before.log.iter().flat_map(|known| &known.partitions);
-        let known = known.find(|one| one.partition == number);
         let mut copy = take::partition(&connected.client, &target, dir, known, tally)?;
         let known = known.and_then(|known| known.tree.as_ref());
         copy.tree = match &stated {
@@ -328,25 +310,6 @@ fn stated(
     }
 }
 
-/// The counters, by value. A node that has none says so by its role.
-fn counters(connected: &Connected) -> Result<Vec<CounterBackup>, Failure> {
-    let found = match connected.client.list_counters("") {
-        Ok(found) => found,
-        Err(error) if error.reply().is_some_and(|reply| reply.is(ErrorCode::WrongRole)) => {
-            Vec::new()
-        }
-        Err(error) => return Err(explain(&error)),
-    };
-    let counters = found.into_iter().map(|counter| CounterBackup {
-        name: counter.name,
-        mode: counter.config.mode.to_string(),
-        block: counter.config.block,
-        interval_ms: counter.config.interval_ms,
-        value: counter.durable.max(counter.last),
-    });
-    Ok(counters.collect())
-}
-
 /// Files that the manifest does not name.
 struct Leftovers {
     files: u64,
@@ -359,10 +322,17 @@ struct Done {
     copied: Copied,
     elapsed: Duration,
     left: Leftovers,
+    /// Whether the node had no quorum.
+    is_isolated: bool,
 }
 
-/// Finds the files that the manifest does not name, and removes them if that is wanted.
-fn leftovers(dir: &Path, manifest: &Manifest, prune: bool) -> Result<Leftovers, Failure> {
+/// Finds the files that the manifest does not name, and removes them if that is wanted. Looks only at the logs whose ids `is_known` accepts.
+fn leftovers(
+    dir: &Path,
+    manifest: &Manifest,
+    prune: bool,
+    is_known: impl Fn(u64) -> bool,
+) -> Result<Leftovers, Failure> {
     let mut named = BTreeSet::new();
     for log in &manifest.logs {
         for partition in &log.partitions {
@@ -381,7 +351,7 @@ fn leftovers(dir: &Path, manifest: &Manifest, prune: bool) -> Result<Leftovers, 
     };
     let (mut count, mut bytes) = (0, 0);
     let logs = dir.join("logs");
-    for log in list(&logs)? {
+    for log in list(&logs)?.into_iter().filter(|log| log.name.parse().is_ok_and(&is_known)) {
         for partition in list(&logs.join(&log.name))? {
             let folder = logs.join(&log.name).join(&partition.name);
             for entry in list(&folder)? {
@@ -402,7 +372,10 @@ fn leftovers(dir: &Path, manifest: &Manifest, prune: bool) -> Result<Leftovers, 
 }
 
 fn report(output: Output, dir: &Path, manifest: &Manifest, done: &Done) -> Result<(), Failure> {
-    let Done { copied, elapsed, left } = done;
+    let Done { copied, elapsed, left, is_isolated } = done;
+    if *is_isolated {
+        output.note("warning: the node has no quorum, so this is a backup of its own replicas: the newest records, accounts and counter values may be missing");
+    }
     let (bytes, records) = manifest.totals();
     let holes: u64 = manifest
         .logs
@@ -417,6 +390,8 @@ fn report(output: Output, dir: &Path, manifest: &Manifest, done: &Done) -> Resul
             "cluster": manifest.cluster,
             "logs": manifest.logs.len(),
             "counters": manifest.counters.len(),
+            "accounts": manifest.accounts.as_ref().map(Vec::len),
+            "has_quorum": !is_isolated,
             "records": records,
             "bytes": bytes,
             "copied_records": copied.records,
@@ -472,6 +447,18 @@ fn report(output: Output, dir: &Path, manifest: &Manifest, done: &Done) -> Resul
 }
 
 impl Manifest {
+    /// Takes over from the previous manifest what this backup did not copy: the logs that `is_kept` accepts, counters and accounts.
+    fn keep(&mut self, previous: Self, is_kept: impl Fn(&LogBackup) -> bool) {
+        self.logs.extend(previous.logs.into_iter().filter(is_kept));
+        self.logs.sort_by_key(|log| log.id);
+        // Counters are never deleted. The sort is stable, so the new value of each comes first.
+        self.counters.extend(previous.counters);
+        self.counters.sort_by(|a, b| a.name.cmp(&b.name));
+        self.counters.dedup_by(|old, new| old.name == new.name);
+        self.accounts = self.accounts.take().or(previous.accounts);
+        self.ids_until_ms = self.ids_until_ms.max(previous.ids_until_ms);
+    }
+
     fn log(&self, id: u64) -> Option<&LogBackup> {
         self.logs.iter().find(|log| log.id == id)
     }

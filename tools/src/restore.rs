@@ -6,6 +6,7 @@ use pyralog_shard::offline::restore::{
     RestoreCounter, RestoreLog, RestoreOrder, RestorePartition, RestoreTree, restore,
 };
 use pyralog_wire::message::CounterConfig;
+use pyralog_wire::name::is_internal;
 use serde_json::json;
 
 use crate::args::RestoreArgs;
@@ -13,7 +14,7 @@ use crate::backup::files::{folder, name};
 use crate::backup::manifest::{CounterBackup, LogBackup, Manifest};
 use crate::backup::{tree, verified};
 use crate::exit::Failure;
-use crate::output::Tone;
+use crate::output::{Output, Tone};
 use crate::progress::interrupt::say_on_interrupt;
 use crate::quantity::{bytes_human, counted, seconds_human};
 use crate::session::Session;
@@ -39,6 +40,7 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
         restore(&args.data_dir, order).map_err(|error| Failure::failed(error.to_string()))?;
     let restored = restored.map_err(|error| gone(error.to_string()))?;
     let (_, records) = manifest.totals();
+    report_catalog(output, &manifest);
     if output.json() {
         return output.document(&json!({
             "data_dir": args.data_dir.display().to_string(),
@@ -47,6 +49,7 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
             "cluster_before": manifest.cluster,
             "logs": manifest.logs.len(),
             "counters": manifest.counters.len(),
+            "accounts": manifest.accounts.as_ref().map(Vec::len),
             "records": records,
             "bytes": restored.bytes,
             "damaged_ranges": restored.damaged,
@@ -84,12 +87,32 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
     ))
 }
 
+/// Reports what becomes of the accounts and the replica counts.
+fn report_catalog(output: Output, manifest: &Manifest) {
+    let replicated =
+        manifest.logs.iter().filter_map(|log| log.replication.filter(|_| !is_internal(&log.name)));
+    let most = replicated.map(|it| it.replicas).max();
+    match manifest.accounts.as_ref().map(Vec::len) {
+        None => output.note(&format!(
+            "warning: the backup has no accounts{}: everybody who reaches the restored server may read and change everything until `pyralog user add` creates the first user",
+            if most.is_none() { " and no replica counts" } else { "" }
+        )),
+        Some(0) => {}
+        Some(_) if output.json() => {}
+        Some(count) => output.note(&format!("{} restored, with the passwords of the backup", counted(count as u64, "account"))),
+    }
+    if let Some(most) = most.filter(|_| !output.json()) {
+        output.note(&format!("logs have one replica now, and get up to {most} again when nodes join this server's cluster"));
+    }
+}
+
 fn order(dir: &std::path::Path, manifest: &Manifest) -> Result<RestoreOrder, Failure> {
     let logs: Result<Vec<_>, _> = manifest.logs.iter().map(|one| log(dir, one)).collect();
     let counters: Result<Vec<_>, _> = manifest.counters.iter().map(counter).collect();
     Ok(RestoreOrder {
         logs: logs.map_err(Failure::failed)?,
         counters: counters.map_err(Failure::failed)?,
+        accounts: manifest.account_changes().map_err(Failure::failed)?,
         ids_until_ms: manifest.ids_until_ms,
     })
 }
@@ -116,7 +139,10 @@ fn log(dir: &std::path::Path, log: &LogBackup) -> Result<RestoreLog, String> {
         })
     });
     let partitions = partitions.collect::<Result<_, String>>()?;
-    Ok(RestoreLog { entry, key, space: log.space(), partitions })
+    // Internal logs follow the size of the cluster.
+    let replicas =
+        log.replication.filter(|_| !is_internal(&log.name)).map(|it| (it.replicas, it.quorum));
+    Ok(RestoreLog { entry, key, space: log.space(), replicas, partitions })
 }
 
 fn counter(counter: &CounterBackup) -> Result<RestoreCounter, String> {

@@ -89,6 +89,8 @@ kinds! {
     RewrapKey = 45,
     /// The wrapped key of a log, if it has one.
     DescribeKey = 46,
+    /// A page of the catalog, for a backup.
+    ExportCatalog = 47,
     /// Takes a run of Scarab ids.
     DealIds = 48,
     /// Creates a key-value space.

@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod counters;
 pub mod data;
 pub mod encryption;
+pub mod export;
 pub mod groups;
 pub mod handshake;
 pub mod ids;
@@ -48,6 +49,7 @@ pub use data::{
 pub use encryption::{
     CreateEncryptedLog, DescribeKey, FetchEncrypted, KeyDescription, RewrapKey, WrappedKey,
 };
+pub use export::{CatalogExport, CatalogSection, ExportCatalog, ExportedCounter, ExportedLog};
 pub use groups::{GroupAssignment, GroupHeartbeat, GroupPosition, MemberIntent};
 pub use handshake::{ConnectionLimits, Hello, ShardAddress, Welcome};
 pub use ids::{DealIds, IdsDealt};
@@ -195,6 +197,7 @@ messages! {
     CreateEncryptedLog => CreateEncryptedLog, LogDescription;
     RewrapKey => RewrapKey, LogDescription;
     DescribeKey => DescribeKey, KeyDescription;
+    ExportCatalog => ExportCatalog, CatalogExport;
     CreateSpace => CreateSpace, LogDescription;
     AlterSpace => AlterSpace, LogDescription;
     ListSpaces => ListSpaces, SpaceList;

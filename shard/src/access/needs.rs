@@ -7,10 +7,11 @@ use pyralog_kafka::COORDINATOR_SESSIONS;
 use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
-    AccountKind, AddPartitions, AlterLog, AlterSpace, Append, ChangeAccount, CreateEncryptedLog,
-    CreateLog, CreateLogWith, CreateSpace, DeleteLog, DescribeKey, DescribeLog, DescribePartition,
-    FetchEncrypted, FindFile, FindOffset, FindReplicas, GetCheckpoint, ListReplicas, MeasureLogs,
-    Metadata, ProveConsistency, ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
+    AccountKind, AddPartitions, AlterLog, AlterSpace, Append, CatalogSection, ChangeAccount,
+    CreateEncryptedLog, CreateLog, CreateLogWith, CreateSpace, DeleteLog, DescribeKey, DescribeLog,
+    DescribePartition, FetchEncrypted, FindFile, FindOffset, FindReplicas, GetCheckpoint,
+    ListReplicas, MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree, Scrub,
+    SetReplicas, TruncateLog,
 };
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
 use pyralog_wire::positions::PositionKey;
@@ -159,6 +160,11 @@ impl Limited<'_> {
             Request::Stats(_) | Request::Health(_) | Request::DescribeCluster(_) => on_server(Read),
             Request::MoveLeader(_) | Request::ChangeMember(_) => on_server(Manage),
             Request::ChangeAccount(change) => self.changes(change),
+            Request::ExportCatalog(export) => match export.section {
+                CatalogSection::Logs => on_log(Read)("*"),
+                CatalogSection::Counters => rights.require(Read, Scope::Counter, "*"),
+                CatalogSection::Accounts => on_server(Admin),
+            },
             // Who chooses the master key decides whether destroying one destroys the log.
             Request::RewrapKey(rewrap) => on_log(Admin)(&rewrap.name),
             // The coordinator answers for any group and any transaction, and who has the token can become a node.

@@ -113,7 +113,32 @@ impl Accounts {
 
     /// Each account as the change that would add it.
     pub(super) fn save(&self) -> impl Iterator<Item = ChangeAccount> {
-        self.all.values().cloned().map(|it| ChangeAccount::Add(it.account, it.verifier))
+        self.export("")
+    }
+
+    /// As [`Accounts::save`], for the accounts whose names come after this one.
+    pub(crate) fn export(&self, name: &str) -> impl Iterator<Item = ChangeAccount> + use<'_> {
+        let after = self.all.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
+        after.map(|(_, it)| ChangeAccount::Add(it.account.clone(), it.verifier.clone()))
+    }
+
+    /// Orders exported accounts so that an empty catalog accepts them: roles, an admin, the other users, tokens.
+    ///
+    /// # Errors
+    /// If there is no such order, with the reason why an account is refused.
+    pub fn order_for_import(mut left: Vec<ChangeAccount>) -> Result<Vec<ChangeAccount>, String> {
+        let (mut accounts, mut ordered) = (Self::default(), Vec::new());
+        while let Some(first) = left.first() {
+            let (before, outcome) = (left.len(), accounts.check(first));
+            let accept = |change: &mut ChangeAccount| {
+                accounts.check(change).map(|()| accounts.apply(change)).is_ok()
+            };
+            ordered.extend(left.extract_if(.., accept));
+            if left.len() == before {
+                outcome?;
+            }
+        }
+        Ok(ordered)
     }
 
     /// Takes an account of [`Accounts::save`]. The invariant holds when all are there.

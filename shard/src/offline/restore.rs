@@ -18,16 +18,17 @@ use pyralog_log::partition::{AppendNow, PartitionConfig, Proofs, Storage, Ticket
 use pyralog_log::partition_file::{Partition, TreeRestore};
 use pyralog_log::proof::{Checkpoint, NodeKey};
 use pyralog_log::restore::{PartitionRestore, RestoredPartition};
-use pyralog_runtime::{rng, spawn_blocking, time};
+use pyralog_runtime::{file, rng, spawn_blocking, time};
 use pyralog_seq::obelisk::Mode;
 use pyralog_seq::obelisk_file::{ObeliskFile, Options};
 use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_wire::LogConfig;
-use pyralog_wire::message::{CounterConfig, SpaceConfig, WrappedKey};
+use pyralog_wire::message::{ChangeAccount, CounterConfig, SpaceConfig, WrappedKey};
 
 use super::{Nobody, OfflineError, on_a_core, partition_folder};
 use crate::catalog::{Catalog, Command, LogEntry};
 use crate::catalog_log::{SEGMENT_BYTES, command_batch};
+use crate::cluster::restored::{self, ReplicaCount};
 use crate::counters::mode_of;
 use crate::data_dir::{Foundation, Identity, OBELISK_FOLDER, SCARAB_FOLDER};
 use crate::limits::{NODE_ID_MAX, RESTORE_READ_BYTES, RESTORED_LOG_ID_MAX};
@@ -45,6 +46,8 @@ pub struct RestoreOrder {
     pub logs: Vec<RestoreLog>,
     /// The counters.
     pub counters: Vec<RestoreCounter>,
+    /// The changes that add the accounts, in an order that a catalog accepts.
+    pub accounts: Vec<ChangeAccount>,
     /// No id with a later time was dealt, in milliseconds since the Unix epoch.
     pub ids_until_ms: u64,
 }
@@ -58,6 +61,8 @@ pub struct RestoreLog {
     pub key: Option<WrappedKey>,
     /// Its configuration as a key-value space, if it is one.
     pub space: Option<SpaceConfig>,
+    /// The replicas and the write quorum that it gets once the server has grown into a cluster, if it had several replicas.
+    pub replicas: Option<(u32, u32)>,
     /// Its partitions with files.
     pub partitions: Vec<RestorePartition>,
 }
@@ -168,7 +173,7 @@ struct Maker {
 async fn fill(maker: &Maker, order: &RestoreOrder) -> Outcome<Restored> {
     let data = &maker.data;
     let mut restored = Restored::default();
-    let commands = commands(&order.logs).map_err(failed("the catalog"))?;
+    let commands = commands(&order.logs, &order.accounts).map_err(failed("the catalog"))?;
     for log in &order.logs {
         for partition in &log.partitions {
             let (bytes, damaged) = fill_partition(maker, log, partition).await.map_err(failed(
@@ -191,8 +196,23 @@ async fn fill(maker: &Maker, order: &RestoreOrder) -> Outcome<Restored> {
     raise(&data.join(SCARAB_FOLDER), "shard-0", Options::default().mode, mark)
         .await
         .map_err(failed("the mark of ids"))?;
+    note_replicas(data, &order.logs).await.map_err(failed("the replica counts"))?;
     fill_catalog(data, &commands).await.map_err(failed("the catalog"))?;
     Ok(restored)
+}
+
+/// Leaves the replica counts for the cluster that the server may become.
+async fn note_replicas(data: &Path, logs: &[RestoreLog]) -> Result<(), String> {
+    let count = |log: &RestoreLog| {
+        let (replicas, quorum) = log.replicas?;
+        Some(ReplicaCount { log: log.entry.id, replicas, quorum, applied: 1 })
+    };
+    let counts: Vec<_> = logs.iter().filter_map(count).collect();
+    if counts.is_empty() {
+        return Ok(());
+    }
+    let written = file::write_small_atomic(data.join(restored::FILE), restored::encode(&counts));
+    written.await.map_err(|error| error.to_string())
 }
 
 /// Makes an obelisk whose value is `value`.
@@ -301,7 +321,7 @@ async fn fill_catalog(data: &Path, commands: &[Command]) -> Result<(), String> {
 
 /// The commands that make the logs with the ids that they had. What was deleted before is made and deleted again: an id is a
 /// place in the order of creations. A command that a catalog refuses would move the ids of all that come after it.
-fn commands(logs: &[RestoreLog]) -> Result<Vec<Command>, String> {
+fn commands(logs: &[RestoreLog], accounts: &[ChangeAccount]) -> Result<Vec<Command>, String> {
     let (mut commands, mut next) = (Vec::new(), LogId::new(1));
     let mut catalog = Catalog::default();
     let mut push = |command: Command| {
@@ -330,6 +350,10 @@ fn commands(logs: &[RestoreLog]) -> Result<Vec<Command>, String> {
             Command::create(name.clone(), *config, *created, log.key.clone()).of_space(log.space);
         push(create).map_err(|refusal| format!("log {name}: {refusal}"))?;
         next = LogId::new(id.get() + 1);
+    }
+    for change in accounts {
+        push(Command::Account(change.clone()))
+            .map_err(|refusal| format!("account {}: {refusal}", change.name()))?;
     }
     Ok(commands)
 }
@@ -421,14 +445,14 @@ mod tests {
         let (name, config) = (format!("log-{id}"), LogConfig::default());
         let created = Timestamp::new(1);
         let entry = LogEntry { id: LogId::new(id), name, config, created };
-        RestoreLog { entry, key: None, space: None, partitions: Vec::new() }
+        RestoreLog { entry, key: None, space: None, replicas: None, partitions: Vec::new() }
     }
 
     #[test]
     fn an_id_that_no_cluster_has_come_to_is_refused_before_all_ids_below_it_are_made() {
-        assert_eq!(commands(&[log(2), log(4)]).unwrap().len(), 6);
+        assert_eq!(commands(&[log(2), log(4)], &[]).unwrap().len(), 6);
         for id in [RESTORED_LOG_ID_MAX + 1, u64::MAX] {
-            let said = commands(&[log(1), log(id)]).unwrap_err();
+            let said = commands(&[log(1), log(id)], &[]).unwrap_err();
             assert!(said.contains("take another backup"), "{said}");
         }
     }

@@ -13,6 +13,7 @@ use pyralog_log::partition_file::Partition;
 use pyralog_runtime::time;
 use pyralog_wire::message::{
     Fetch, FetchEncrypted, FetchFrom, Fetched, FileFound, FindFile, FindOffset, OffsetFound,
+    ReadLevel,
 };
 use pyralog_wire::{ErrorReply, Response};
 
@@ -76,7 +77,10 @@ pub(super) async fn read_encrypted(
     owned: &Owned,
     fetch: FetchEncrypted,
 ) -> Outcome {
-    let mut reply = Box::pin(read(pending, owned, fetch.into())).await?;
+    // The request has no read level. A replica that cannot reach a leader serves it, so that the last node can be backed up.
+    let is_cut_off = pending.shard().is_cut_off_from(fetch.log, fetch.partition);
+    let level = if is_cut_off { ReadLevel::Eventual } else { ReadLevel::Committed };
+    let mut reply = Box::pin(read(pending, owned, Fetch { level, ..fetch.into() })).await?;
     if let Response::Fetch(fetched) = reply.response {
         reply.response = Response::FetchEncrypted(fetched);
     }

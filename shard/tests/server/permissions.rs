@@ -115,6 +115,7 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         CreateEncryptedLog { name: name(), options, master: master() }.into(),
         RewrapKey { name: name(), master: master() }.into(),
         DescribeKey { name: name() }.into(),
+        ExportCatalog { section: CatalogSection::Accounts, after: after() }.into(),
         DealIds { count: 1 }.into(),
         CreateSpace::new(&name(), NO_MEMORY).into(),
         AlterSpace { name: name(), config: NO_MEMORY }.into(),

@@ -66,6 +66,9 @@ pub(crate) struct BackupArgs {
     /// Remove files of records, and of logs, that the server has deleted since
     #[arg(long)]
     pub(crate) prune: bool,
+    /// Do not copy the accounts, which takes admin:server; those in the directory stay as they were
+    #[arg(long)]
+    pub(crate) no_accounts: bool,
     /// Show no progress
     #[arg(long, short = 'q')]
     pub(crate) quiet: bool,

@@ -5,6 +5,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, ErrorKind, Read, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use pyralog_log::batch::{Batch, BatchHeader, HEADER_BYTES};
@@ -209,7 +210,8 @@ impl Part {
     /// Begins a file with the batch that covers from `first`.
     pub(super) fn create(folder: &Path, first: u64) -> Result<Self, Failure> {
         let path = folder.join(part_name(first));
-        let file = OpenOptions::new().write(true).create(true).truncate(true).open(&path);
+        let file =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = file.map_err(|error| failed("write", &path, &error))?;
         Ok(Self { folder: folder.to_owned(), path, file, gathered: Gathered::new(first) })
     }

@@ -1,7 +1,7 @@
 //! The manifest of a backup: what it holds and the BLAKE3 of every file, written last and at once.
 //!
 //! ```text
-//! PYRALOG-BACKUP 1
+//! PYRALOG-BACKUP 2
 //! { one line of JSON }
 //! blake3 <64 hex digits, of everything before this line>
 //! ```
@@ -20,7 +20,7 @@ use pyralog_log::proof::{Checkpoint, SignedCheckpoint};
 use pyralog_runtime::file::blocking;
 use pyralog_shard::catalog::{self, LogEntry};
 use pyralog_wire::LogStorage;
-use pyralog_wire::message::{CounterMode, SpaceConfig, WrappedKey};
+use pyralog_wire::message::{ChangeAccount, CounterMode, SpaceConfig, WrappedKey};
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{Failure, Status};
@@ -29,10 +29,12 @@ use crate::limits::BACKUP_MANIFEST_BYTES_MAX;
 /// Its name in the directory of a backup.
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 
-const FIRST_LINE: &str = "PYRALOG-BACKUP 1";
+const FIRST_LINE: &str = "PYRALOG-BACKUP 2";
+/// The version without accounts and replica counts.
+const FIRST_LINE_1: &str = "PYRALOG-BACKUP 1";
 
 /// The content of a manifest.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Manifest {
     /// The cluster whose logs these are.
@@ -45,6 +47,26 @@ pub(crate) struct Manifest {
     pub(crate) logs: Vec<LogBackup>,
     /// The counters, by name.
     pub(crate) counters: Vec<CounterBackup>,
+    /// The catalog commands that add the accounts, in hex and in order. `None` if the accounts were not copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) accounts: Option<Vec<String>>,
+}
+
+/// The replica count of a log that has several replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Replication {
+    /// The replicas of each partition.
+    pub(crate) replicas: u32,
+    /// The write quorum among them.
+    pub(crate) quorum: u32,
+}
+
+impl Replication {
+    /// Returns `None` for a single replica.
+    pub(crate) fn of(replicas: u32, quorum: u32) -> Option<Self> {
+        (replicas > 1).then_some(Self { replicas, quorum })
+    }
 }
 
 /// A log.
@@ -57,6 +79,9 @@ pub(crate) struct LogBackup {
     pub(crate) name: String,
     /// The command of the catalog that creates it, in hex.
     pub(crate) create: String,
+    /// Its replica count, if it has several replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replication: Option<Replication>,
     /// Its partitions with files, in order; none of a log in memory.
     pub(crate) partitions: Vec<PartitionBackup>,
 }
@@ -173,7 +198,9 @@ impl Manifest {
     /// As stored.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let json = serde_json::to_string(self).expect("numbers and texts are always JSON");
-        let mut text = format!("{FIRST_LINE}\n{json}\n");
+        let is_new =
+            self.accounts.is_some() || self.logs.iter().any(|log| log.replication.is_some());
+        let mut text = format!("{}\n{json}\n", if is_new { FIRST_LINE } else { FIRST_LINE_1 });
         let hash = blake3::hash(text.as_bytes()).to_hex();
         text.push_str("blake3 ");
         text.push_str(&hash);
@@ -187,7 +214,7 @@ impl Manifest {
             return Err(format!("it is longer than {BACKUP_MANIFEST_BYTES_MAX} bytes"));
         }
         let first = text.lines().next().unwrap_or_default();
-        if first != FIRST_LINE {
+        if first != FIRST_LINE && first != FIRST_LINE_1 {
             return Err(match first.strip_prefix("PYRALOG-BACKUP ") {
                 Some(version) => {
                     format!("version {version} is unknown: use the build that wrote it")
@@ -222,7 +249,20 @@ impl Manifest {
                 })?;
             }
         }
+        self.account_changes()?;
         self.counters.iter().try_for_each(|counter| counter.mode().map(drop))
+    }
+
+    /// Returns the changes that add the accounts.
+    ///
+    /// # Errors
+    /// If an entry is not such a change.
+    pub(crate) fn account_changes(&self) -> Result<Vec<ChangeAccount>, String> {
+        let change = |hex: &String| match from_hex(hex).map(|bytes| catalog::decode(&bytes)) {
+            Some(Ok(catalog::Command::Account(change @ ChangeAccount::Add(..)))) => Ok(change),
+            _ => Err("one of its accounts is malformed".to_owned()),
+        };
+        self.accounts.iter().flatten().map(change).collect()
     }
 
     /// Bytes and records of all files.

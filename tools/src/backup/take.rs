@@ -32,6 +32,8 @@ pub(super) struct Target {
     pub(super) is_copied_whole: bool,
     /// Its batches are kept encrypted.
     pub(super) is_encrypted: bool,
+    /// Without a leader, any replica is read.
+    pub(super) has_leader: bool,
 }
 
 /// What has been copied, by all partitions.
@@ -81,6 +83,9 @@ pub(super) fn partition(
         client.stored(&target.name, number, offset(target.low)).map_err(|error| explain(&error))?;
     if target.is_encrypted {
         reader.keep_encrypted();
+    }
+    if !target.has_leader {
+        reader.read_any_replica();
     }
     // Logs are copied one after another: this one may have been deleted since it was described, and its name been taken.
     if reader.log().1.get() != target.log {
@@ -458,6 +463,7 @@ mod tests {
                 high: 1,
                 is_copied_whole: false,
                 is_encrypted: false,
+                has_leader: true,
             };
             let output = Output::new(false, ColorWhen::Never);
             let progress = Progress::start(output, "backup", None, true);

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::{BufReader, BufWriter, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use pyralog_client::blocking::Client;
@@ -172,7 +173,8 @@ struct Writer {
 impl Writer {
     fn create(folder: &Path) -> Result<Self, Failure> {
         let path = folder.join(STAGED_NAME);
-        let file = OpenOptions::new().write(true).create(true).truncate(true).open(&path);
+        let file =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = BufWriter::new(file.map_err(|error| failed("write", &path, &error))?);
         Ok(Self { path, file, hash: blake3::Hasher::new() })
     }

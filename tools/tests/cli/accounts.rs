@@ -95,3 +95,79 @@ fn a_server_on_the_network_says_which_commands_close_it() {
     let served = Served::start(&data, &[&everywhere[..], &["--kafka", "0.0.0.0:0"]].concat());
     assert_eq!(served.ready["http_records"], true);
 }
+
+#[test]
+fn a_limited_backup_prunes_nothing_that_it_cannot_see_and_a_restore_has_the_accounts() {
+    let place = tempfile::tempdir().unwrap();
+    let [home, data, saved, again] =
+        ["home", "data", "saved", "again"].map(|it| place.path().join(it));
+    let (dir, served) = (saved.to_str().unwrap(), Served::start(&data, &[]));
+    let zoe = |arguments: &[&str]| at_home(&served, &home, arguments);
+    // The admin is not the first account by name, and the accounts fill more than one page.
+    zoe(&["user", "add", "zoe"]).text();
+    for role in 0..16 {
+        zoe(&["role", "add", &format!("role-{role}"), "read:log:*"]).text();
+    }
+    zoe(&["user", "add", "bob", "role:role-9"]).text();
+    let token = zoe(&["token", "add", "nightly", "--user", "bob"]).text();
+    let bob = |served: &Served, arguments: &[&str]| {
+        Done::of(served.command(arguments).env("PYRALOG_TOKEN", &token).output().unwrap())
+    };
+    zoe(&["log", "create", "pay"]).text();
+    zoe(&["obelisk", "create", "invoice"]).text();
+    let held = |done: Done| {
+        let report = done.json();
+        ["logs", "counters", "accounts"].map(|field| report[field].as_u64().unwrap())
+    };
+    let whole = held(zoe(&["backup", dir, "--json"]));
+    assert_eq!(whole[1..], [1, 19]);
+
+    let refused = bob(&served, &["backup", dir, "--prune"]).failed(1);
+    let missing = [
+        "read:log:_audit",
+        "read:log:_schemas",
+        "read:log:_views",
+        "read:group:*",
+        "read:counter:*",
+    ];
+    assert!(missing.iter().chain(&["admin:server"]).all(|it| refused.contains(it)), "{refused}");
+    assert_eq!(held(bob(&served, &["backup", dir, "--prune", "--log", "pay", "--json"])), whole);
+    zoe(&[&["grant", "bob"], &missing[..]].concat()).text();
+    assert_eq!(held(bob(&served, &["backup", dir, "--prune", "--no-accounts", "--json"])), whole);
+
+    run(&["restore", dir, "--data-dir", again.to_str().unwrap()]).text();
+    let restored = Served::start(&again, &[]);
+    assert!(restored.run(&["log", "list"]).failed(1).contains("pyralog login"));
+    assert_eq!(bob(&restored, &["whoami"]).text(), "bob+nightly\n  role:role-9\n  read:log:*\n");
+}
+
+#[test]
+fn data_and_backups_are_private_and_a_backup_without_accounts_warns_at_its_restore() {
+    fn assert_private(path: &Path) {
+        assert_eq!(
+            fs::metadata(path).unwrap().permissions().mode() & 0o077,
+            0,
+            "{}",
+            path.display()
+        );
+        for entry in fs::read_dir(path).into_iter().flatten() {
+            assert_private(&entry.unwrap().path());
+        }
+    }
+    let place = tempfile::tempdir().unwrap();
+    let [data, saved, again] = ["data", "saved", "again"].map(|it| place.path().join(it));
+    for open in [&data, &saved] {
+        fs::create_dir(open).unwrap();
+        fs::set_permissions(open, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let (dir, served) = (saved.to_str().unwrap(), Served::start(&data, &[]));
+    served.run(&["log", "create", "pay"]).text();
+    served.run_with(&["produce", "pay"], b"salary\n").text();
+    served.run(&["backup", dir, "--no-accounts"]).text();
+    served.stop();
+    let restored = run(&["restore", dir, "--data-dir", again.to_str().unwrap()]);
+    assert!(restored.stderr.contains("the backup has no accounts"), "{}", restored.stderr);
+    for path in [&data, &saved, &again] {
+        assert_private(path);
+    }
+}

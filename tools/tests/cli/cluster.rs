@@ -23,7 +23,11 @@ struct Cluster {
 impl Cluster {
     /// Three of them, which all vote, and of which the first has heard.
     fn three() -> Self {
-        let place = tempfile::tempdir().unwrap();
+        Self::three_in(tempfile::tempdir().unwrap())
+    }
+
+    /// The same in a directory that may hold the data of the first node.
+    fn three_in(place: TempDir) -> Self {
         let mut cluster = Self { place, token: String::new(), nodes: Vec::new() };
         let data = cluster.data(0);
         let begun = run(&["cluster", "init", "--json", "--data-dir", &data]).json();
@@ -154,4 +158,36 @@ fn a_space_has_its_keys_after_the_death_of_each_leader() {
         }
         cluster.nodes.insert(dead, cluster.serve(dead));
     }
+}
+
+#[test]
+fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
+    /// Repeats a check that takes a process each time.
+    fn eventually(mut check: impl FnMut() -> bool) {
+        assert!((0..3000).any(|_| check()));
+    }
+    let replicas = |node: &Served, log: &str| {
+        let partition = ask(node, &["partition", "describe", log, "0", "--json"]).json();
+        partition["replicas"].as_array().unwrap().clone()
+    };
+    let (mut cluster, place) = (Cluster::three(), tempfile::tempdir().unwrap());
+    let [saved, data] = ["saved", "0"].map(|it| place.path().join(it).to_str().unwrap().to_owned());
+    let first = &cluster.nodes[0];
+    ask(first, &["log", "create", "a", "--partitions", "1"]).text();
+    ask(first, &["obelisk", "create", "orders"]).text();
+    ask(first, &["obelisk", "next", "orders"]).text();
+    first.run_with(&["produce", "a"], b"1\n2\n3\n").text();
+    eventually(|| replicas(first, "a").iter().all(|it| it["committed"] == 3));
+    cluster.nodes.drain(1..).for_each(Served::kill);
+    cluster.until(|members| members[1..].iter().all(|it| it["health"] != "alive"));
+    let backup = ask(&cluster.nodes[0], &["backup", &saved]);
+    assert!(backup.stderr.contains("newest records"), "{}", backup.stderr);
+    assert!(backup.text().contains("3 records"));
+    drop(cluster);
+
+    run(&["restore", &saved, "--data-dir", &data]).text();
+    let cluster = Cluster::three_in(place);
+    let first = &cluster.nodes[0];
+    eventually(|| replicas(first, "a").iter().filter(|it| it["committed"] == 3).count() == 3);
+    assert_ne!(ask(first, &["obelisk", "next", "orders"]).text().trim(), "1");
 }

@@ -186,7 +186,18 @@ impl Client {
         by: Deadline,
     ) -> Result<Option<Answered>, ClientError> {
         let request = request.into();
-        let target = self.source(log, partition, request.level()).await;
+        self.ask_source(log, (partition, request.level()), request, by).await
+    }
+
+    /// As [`Client::ask_owner`], with the read level that chooses between the owner and any replica.
+    pub(crate) async fn ask_source(
+        &self,
+        log: &RoutedLog,
+        (partition, level): (PartitionId, pyralog_wire::message::ReadLevel),
+        request: Request,
+        by: Deadline,
+    ) -> Result<Option<Answered>, ClientError> {
+        let target = self.source(log, partition, level).await;
         let error = match self.link(target, Some(log), by).await {
             Ok(link) => match self.ask(&link, request, None, by).await {
                 Ok(answered) => return Ok(Some(answered)),

@@ -223,6 +223,7 @@ waits! { Client(&self) {
     renew_token() -> ();
     rights() -> Rights;
     accounts() -> Vec<Account>;
+    export_catalog(section: pyralog_wire::message::CatalogSection) -> Option<pyralog_wire::message::CatalogExport>;
     change_account(change: ChangeAccount) -> ();
 } }
 tells! { Client(&self) {
@@ -413,6 +414,11 @@ impl StoredReader {
     /// See [`crate::StoredReader::keep_encrypted`].
     pub fn keep_encrypted(&mut self) {
         self.inner.keep_encrypted();
+    }
+
+    /// See [`crate::StoredReader::read_any_replica`].
+    pub fn read_any_replica(&mut self) {
+        self.inner.read_any_replica();
     }
 
     /// See [`crate::StoredReader::seek`].

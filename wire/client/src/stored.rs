@@ -11,10 +11,13 @@ use fastrand::Rng;
 use pyralog_formats::batch::{BatchError, Buffer, Item, Items};
 use pyralog_formats::durability::Acks;
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
-use pyralog_wire::Retry;
-use pyralog_wire::message::{Append, Fetch, FetchEncrypted, Fetched, Reply, Request, Response};
+use pyralog_wire::message::{
+    Append, CatalogExport, CatalogSection, ExportCatalog, Fetch, FetchEncrypted, Fetched,
+    ReadLevel, Reply, Request, Response,
+};
+use pyralog_wire::{ErrorCode, Retry};
 
-use crate::ask::{RoutedLog, answer};
+use crate::ask::{Repeat, RoutedLog, answer};
 use crate::client::Client;
 use crate::config::{OnOutOfRange, StartFrom, Stop};
 use crate::cursor::{Cursor, Next};
@@ -68,6 +71,7 @@ pub struct StoredReader {
     /// The last answer arrived damaged. Twice is a failure.
     corrupt: bool,
     keeps_encrypted: bool,
+    level: ReadLevel,
 }
 
 impl Client {
@@ -93,6 +97,7 @@ impl Client {
             rng: self.rng(),
             corrupt: false,
             keeps_encrypted: false,
+            level: ReadLevel::Committed,
         })
     }
 }
@@ -164,6 +169,11 @@ impl StoredReader {
         self.keeps_encrypted = true;
     }
 
+    /// From now on any replica may respond with the committed records that it has, also without a leader.
+    pub fn read_any_replica(&mut self) {
+        self.level = ReadLevel::Eventual;
+    }
+
     /// Goes to another position.
     pub fn seek(&mut self, to: Offset) {
         self.corrupt = false;
@@ -181,9 +191,13 @@ impl StoredReader {
         loop {
             let (log, partition, from) = (self.log.route.id, self.partition, self.position());
             let fetch = FetchEncrypted { log, partition, from, bytes_max: STORED_BYTES };
-            let request: Request =
-                if self.keeps_encrypted { fetch.into() } else { Fetch::from(fetch).into() };
-            let next = match self.client.ask_owner(&self.log, self.partition, request, by).await? {
+            let request: Request = if self.keeps_encrypted {
+                fetch.into()
+            } else {
+                Fetch { level: self.level, ..fetch.into() }.into()
+            };
+            let asked = self.client.ask_source(&self.log, (partition, self.level), request, by);
+            let next = match asked.await? {
                 Some(Answered {
                     reply: Reply::Done(Response::Fetch(fetched) | Response::FetchEncrypted(fetched)),
                     payload,
@@ -248,4 +262,32 @@ fn check(bytes: &Buffer) -> Result<(), BatchError> {
         }
     }
     Ok(())
+}
+
+impl Client {
+    /// Returns a section of the catalog, all pages in one; `None` if the server is too old to export it.
+    ///
+    /// # Errors
+    /// A refusal that names the missing grant, or what any call can meet.
+    pub async fn export_catalog(
+        &self,
+        section: CatalogSection,
+    ) -> Result<Option<CatalogExport>, ClientError> {
+        let mut all = CatalogExport::default();
+        loop {
+            let request = ExportCatalog { section, after: all.next };
+            let page = match self.call(request, Repeat::Harmless).await {
+                Err(error) if error.code() == Some(ErrorCode::UnknownKind) => return Ok(None),
+                response => answer!(ExportCatalog, response?, "a page of the catalog")?,
+            };
+            all.is_isolated |= page.is_isolated;
+            all.logs.extend(page.logs);
+            all.accounts.extend(page.accounts);
+            all.counters.extend(page.counters);
+            all.next = page.next;
+            if all.next.is_empty() {
+                return Ok(Some(all));
+            }
+        }
+    }
 }

@@ -67,6 +67,7 @@ impl Request {
             | Self::Health(_)
             | Self::WhoAmI(_)
             | Self::ListAccounts(_)
+            | Self::ExportCatalog(_)
             | Self::Append(_)
             | Self::FindOffset(_)
             | Self::FindReplicas(_)

@@ -29,6 +29,7 @@ fn manifest() -> Manifest {
         tree: None,
     };
     Manifest {
+        accounts: None,
         cluster: 77,
         taken_us: 1_700_000_001_000_000,
         ids_until_ms: 1_700_000_012_000,
@@ -36,6 +37,7 @@ fn manifest() -> Manifest {
             id: 3,
             name: "events".to_owned(),
             create: to_hex(&catalog::encode(&command).unwrap()),
+            replication: None,
             partitions: vec![partition],
         }],
         counters: vec![CounterBackup {
@@ -168,8 +170,8 @@ fn a_manifest_whose_logs_no_catalog_could_hold_is_refused() {
 #[test]
 fn a_later_version_is_called_one() {
     let text = String::from_utf8(manifest().encode()).unwrap();
-    let later = text.replace("PYRALOG-BACKUP 1", "PYRALOG-BACKUP 2");
-    assert!(Manifest::decode(later.as_bytes()).unwrap_err().contains("version 2"));
+    let later = text.replace("PYRALOG-BACKUP 1", "PYRALOG-BACKUP 3");
+    assert!(Manifest::decode(later.as_bytes()).unwrap_err().contains("version 3"));
 }
 
 #[test]

@@ -1,0 +1,48 @@
+//! The knowledge of a node that has lost its quorum, from which it can still be backed up.
+
+use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_replication::counters::Reserved;
+use pyralog_replication::ids::{NodeId, PartitionKey};
+
+use super::{Cluster, Home};
+use crate::catalog::LogEntry;
+use crate::links::Health;
+use crate::shard::Shard;
+
+impl Cluster {
+    fn responds(&self, node: NodeId) -> bool {
+        matches!(self.health(node), Health::Alive { .. })
+    }
+
+    /// Returns whether at most half of the voters of group 0 respond to this node.
+    pub(crate) fn is_isolated(&self) -> bool {
+        let voters = self.global.status().voters;
+        2 * voters.iter().filter(|node| self.responds(**node)).count() <= voters.len()
+    }
+
+    /// Returns the partitions of a log whose replicas are all on unresponsive nodes.
+    pub(crate) fn without_live_replica(&self, entry: &LogEntry) -> Vec<u32> {
+        let members = self.shard.directory().members();
+        let is_live = |number: &u32| match members
+            .partition(PartitionKey { log: entry.id, partition: (*number).into() })
+        {
+            Some(place) => place.order.iter().any(|node| self.responds(*node)),
+            None => members.first().is_some_and(|node| self.responds(node)),
+        };
+        (0..entry.config.partitions).filter(|number| !is_live(number)).collect()
+    }
+
+    /// Returns up to `count` counters whose names come after `after`, as this node has applied them.
+    pub(crate) fn counters_after(&self, after: &str, count: usize) -> Vec<(String, Reserved)> {
+        let counters = self.machine.counters.borrow();
+        let names = counters.names().skip_while(|name| *name <= after).take(count);
+        names.filter_map(|name| Some((name.to_owned(), counters.get(name)?))).collect()
+    }
+}
+
+impl Shard {
+    /// Returns whether this node cannot reach the quorum that elects the leader of a partition.
+    pub(crate) fn is_cut_off_from(&self, log: LogId, partition: PartitionId) -> bool {
+        self.directory.as_ref().is_some_and(|it| it.home(log, partition) == Home::Unknown)
+    }
+}

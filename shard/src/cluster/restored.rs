@@ -1,0 +1,131 @@
+//! Gives restored logs their former number of replicas once the restored server has grown into a cluster.
+//!
+//! A restore leaves the counts in a file of the data directory. They need no agreement: this node has the only copy of those logs until
+//! it has applied them, which it does with the request that an operator would send.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use futures_util::future::select;
+use pyralog_log::ids::LogId;
+use pyralog_runtime::{file, time};
+use pyralog_wire::message::SetReplicas;
+
+use super::Cluster;
+use crate::limits::{LEADER_WAIT, LOGS_MAX};
+use crate::service::asking::ask;
+use crate::shard::Shard;
+
+/// The name of the file in the data directory. Each line has the four numbers of a [`ReplicaCount`].
+pub(crate) const FILE: &str = "restored-replicas";
+
+/// The longest line of the file.
+const LINE_BYTES_MAX: usize = 64;
+
+/// A log that wants more replicas gets this many as soon as it can. Two replicas would stop writes when either fails.
+const FIRST_STEP: u32 = 3;
+
+/// The replicas that a restored log is to get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReplicaCount {
+    pub(crate) log: LogId,
+    pub(crate) replicas: u32,
+    pub(crate) quorum: u32,
+    /// The replicas that it has been given so far. Any other number was chosen by an operator, and stays.
+    pub(crate) applied: u32,
+}
+
+pub(crate) fn encode(counts: &[ReplicaCount]) -> Vec<u8> {
+    let mut text = String::new();
+    for ReplicaCount { log, replicas, quorum, applied } in counts {
+        writeln!(text, "{log} {replicas} {quorum} {applied}").expect("a string takes all");
+    }
+    text.into_bytes()
+}
+
+fn decode(bytes: &[u8]) -> Option<Vec<ReplicaCount>> {
+    let count = |line: &str| {
+        let mut words = line.split(' ');
+        let log = LogId::new(words.next()?.parse().ok()?);
+        let mut number = || words.next()?.parse().ok();
+        Some(ReplicaCount { log, replicas: number()?, quorum: number()?, applied: number()? })
+    };
+    str::from_utf8(bytes).ok()?.lines().map(count).collect()
+}
+
+fn path(shard: &Shard) -> Option<PathBuf> {
+    shard.config.data.path().map(|data| data.join(FILE))
+}
+
+/// Returns the counts that have yet to take effect.
+pub(crate) async fn pending(shard: &Shard) -> Result<Vec<ReplicaCount>, String> {
+    let Some(path) = path(shard) else { return Ok(Vec::new()) };
+    if !file::exists(&path).await.map_err(|error| error.to_string())? {
+        return Ok(Vec::new());
+    }
+    let bytes = file::read_small(&path, LOGS_MAX * LINE_BYTES_MAX).await;
+    decode(&bytes.map_err(|error| error.to_string())?).ok_or_else(|| {
+        format!("{} is corrupt: remove it, and use `pyralog log alter --replicas`", path.display())
+    })
+}
+
+/// Returns the number of replicas of a log and its write quorum.
+pub(crate) fn present(shard: &Shard, log: LogId) -> (u32, u32) {
+    let members = shard.directory.as_ref().map(|directory| directory.members());
+    let place = members.as_ref().and_then(|members| members.place(log));
+    let replicas = place.and_then(|it| u32::try_from(it.partitions.first()?.order.len()).ok());
+    (replicas.unwrap_or(1), place.map_or(1, |place| place.writes))
+}
+
+impl Cluster {
+    /// Applies the counts of a restore as nodes join. Ends when none is left.
+    pub(super) async fn replicate_restored_logs(self: Rc<Self>) {
+        let Some(path) = path(&self.shard) else { return };
+        let mut counts = pending(&self.shard).await.unwrap_or_else(|problem| {
+            tracing::error!("restored logs keep one replica: {problem}");
+            Vec::new()
+        });
+        while !counts.is_empty() {
+            let changed = select(self.changed.listen(), self.links.health_changed());
+            let mut left = Vec::new();
+            for count in &counts {
+                left.extend(self.add_replicas(*count).await);
+            }
+            if left != counts {
+                let saved = if left.is_empty() {
+                    file::remove_file(&path).await
+                } else {
+                    file::write_small_atomic(&path, encode(&left)).await
+                };
+                if let Err(error) = saved {
+                    tracing::warn!(%error, "cannot record which restored logs have their replicas");
+                }
+            }
+            counts = left;
+            time::timeout(LEADER_WAIT, changed).await.ok(); // Elapsed: retry what has failed
+        }
+    }
+
+    /// Gives a log the replicas that the cluster has nodes for. Returns what is left to do.
+    async fn add_replicas(&self, count: ReplicaCount) -> Option<ReplicaCount> {
+        let nodes = self.shard.directory().members().by_slot().len();
+        let replicas = count.replicas.min(u32::try_from(nodes).unwrap_or(u32::MAX));
+        if replicas < count.replicas.min(FIRST_STEP) || replicas <= count.applied {
+            return Some(count);
+        }
+        let name = self.shard.catalog.borrow().get(count.log)?.name.clone();
+        // With `replicas` it has them from a request whose response was lost.
+        if ![count.applied, replicas].contains(&present(&self.shard, count.log).0) {
+            return None;
+        }
+        let quorum = if replicas == count.replicas { count.quorum } else { 0 };
+        let set = SetReplicas { name: name.clone(), replicas, quorum };
+        if let Err(error) = Box::pin(ask(&self.shard, set.into(), Vec::new())).await.await {
+            tracing::warn!(log = name, %error, "a restored log has not got its replicas yet");
+            return Some(count);
+        }
+        tracing::info!(log = name, replicas, "a restored log gets its replicas");
+        (replicas < count.replicas).then_some(ReplicaCount { applied: replicas, ..count })
+    }
+}

@@ -1,0 +1,264 @@
+//! Finds out what a backup can copy: the grants of its account, and the logs, counters and accounts of the server.
+//!
+//! Listings show only what an account may see, so a backup that trusted them would look complete and prune the rest. The grants are
+//! therefore checked first. A node without a quorum is backed up from its own copy of the catalog and from its own replicas.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pyralog_client::blocking::Client;
+use pyralog_client::{
+    ClientError, ErrorCode, LogDescription, LogStorage, PartitionId, ReadLevel, StartFrom,
+};
+use pyralog_shard::catalog::{self, Accounts, Command};
+use pyralog_wire::message::{
+    CatalogExport, CatalogSection, CounterConfig, ExportedLog, SpaceConfig,
+};
+use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, SCHEMAS_LOG, VIEWS_LOG};
+use pyralog_wire::rights::{Grant, Permission, Rights, Scope};
+
+use super::manifest::{CounterBackup, Replication, to_hex};
+use crate::args::BackupArgs;
+use crate::connect::{Connected, explain};
+use crate::exit::Failure;
+use crate::stopwatch::{Stopwatch, pause};
+
+/// Time between two requests about a log that is being created or deleted, which takes some milliseconds.
+const DESCRIBE_RETRY: Duration = Duration::from_millis(20);
+
+/// The server, as the account of a backup sees it.
+pub(super) struct Source<'c> {
+    pub(super) connected: &'c Connected,
+    pub(super) rights: Rights,
+    /// All logs; `None` if the server is too old to export them, or the account may read only some.
+    exported: Option<CatalogExport>,
+}
+
+/// A log to copy.
+pub(super) struct SourceLog {
+    pub(super) description: LogDescription,
+    pub(super) space: Option<SpaceConfig>,
+    pub(super) replication: Option<Replication>,
+    /// By partition, the low and the high watermark; `None` if no live node has the partition.
+    pub(super) watermarks: Vec<Option<(u64, u64)>>,
+}
+
+/// Returns the rights of the account.
+///
+/// # Errors
+/// With the missing grants, if the backup would be incomplete.
+pub(super) fn require_grants(client: &Client, args: &BackupArgs) -> Result<Rights, Failure> {
+    let rights = match client.rights() {
+        Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Rights::of_everybody(),
+        rights => rights.map_err(|error| explain(&error))?,
+    };
+    let read = |scope, name: &str| Grant::new(Permission::Read, scope, name);
+    let log = |name: &str| match name {
+        POSITIONS_LOG => read(Scope::Group, "*"),
+        name => read(Scope::Log, name),
+    };
+    let mut needed: Vec<_> = args.log.iter().map(|name| log(name)).collect();
+    if args.log.is_empty() {
+        needed.extend(["*", AUDIT_LOG, SCHEMAS_LOG, VIEWS_LOG, POSITIONS_LOG].map(log));
+        needed.push(read(Scope::Counter, "*"));
+    }
+    needed.retain(|it| !rights.allow(it.permission, it.scope, &it.pattern));
+    let lacks_accounts = args.log.is_empty() && !args.no_accounts && !rights.are_unlimited();
+    needed.extend(lacks_accounts.then(Grant::everything));
+    if needed.is_empty() {
+        return Ok(rights);
+    }
+    let missing: Vec<_> = needed.iter().map(|grant| format!("'{grant}'")).collect();
+    let text = format!(
+        "the backup would be incomplete: {} lacks the grants {}",
+        rights.account,
+        missing.join(" ")
+    );
+    Err(Failure::failed(text).hint(if lacks_accounts {
+        "add them with `pyralog grant`. admin:server includes the others and is needed only to copy the accounts: --no-accounts leaves them out"
+    } else {
+        "add them with `pyralog grant`, or copy single logs with --log"
+    }))
+}
+
+impl<'c> Source<'c> {
+    pub(super) fn open(connected: &'c Connected, rights: Rights) -> Result<Self, Failure> {
+        let mut source = Self { connected, rights, exported: None };
+        if source.rights.allow(Permission::Read, Scope::Log, "*") {
+            source.exported = source.export(CatalogSection::Logs)?;
+        }
+        Ok(source)
+    }
+
+    fn export(&self, section: CatalogSection) -> Result<Option<CatalogExport>, Failure> {
+        self.connected.client.export_catalog(section).map_err(|error| explain(&error))
+    }
+
+    /// Returns whether the node has no quorum, so that its replicas may lack the newest records.
+    pub(super) fn is_isolated(&self) -> bool {
+        self.exported.as_ref().is_some_and(|it| it.is_isolated)
+    }
+
+    /// Returns the wanted logs, or all, with the watermarks that the backup goes by.
+    pub(super) fn logs(&self, wanted: &[String]) -> Result<Vec<SourceLog>, Failure> {
+        let exported = self.exported.as_ref().map(|it| &it.logs);
+        let names: BTreeSet<String> = match exported {
+            _ if !wanted.is_empty() => wanted.iter().cloned().collect(),
+            Some(logs) => logs.iter().map(|log| log.description.name.clone()).collect(),
+            None => {
+                let listed =
+                    self.connected.client.list_logs("").map_err(|error| explain(&error))?;
+                // Only an admin's listing has the log of committed offsets.
+                listed.into_iter().map(|log| log.name).chain([POSITIONS_LOG.to_owned()]).collect()
+            }
+        };
+        let mut logs = Vec::new();
+        for name in names {
+            let exported = exported.and_then(|logs| {
+                logs.get(logs.binary_search_by_key(&&name, |log| &log.description.name).ok()?)
+            });
+            let log = if self.is_isolated() {
+                exported.map(|log| self.local(log)).transpose().map_err(|error| explain(&error))?
+            } else {
+                self.describe(&name)?.map(|log| self.led(log, exported)).transpose()?
+            };
+            if log.is_none() && !wanted.is_empty() {
+                return Err(explain(&ClientError::UnknownLog { name }));
+            }
+            logs.extend(log); // None: deleted since it was listed.
+        }
+        Ok(logs)
+    }
+
+    /// Completes the description that the leaders of a log gave.
+    fn led(
+        &self,
+        log: LogDescription,
+        exported: Option<&ExportedLog>,
+    ) -> Result<SourceLog, Failure> {
+        let is_durable = log.config.storage == LogStorage::Durable;
+        if let Some(failed) =
+            log.partitions.iter().find(|it| is_durable && it.failed && it.high == it.low)
+        {
+            let text =
+                format!("{} partition {} has failed on the server", log.name, failed.partition);
+            return Err(Failure::failed(text)
+                .hint("`pyralog log describe` shows it; a backup without it would look whole"));
+        }
+        let (space, replication) = match exported.filter(|it| it.description.id == log.id) {
+            Some(it) => (it.space, Replication::of(it.replicas, it.quorum)),
+            None => self.look_up(&log).map_err(|error| explain(&error))?,
+        };
+        let watermarks = log.partitions.iter().map(|it| Some((it.low.get(), it.high.get())));
+        Ok(SourceLog { watermarks: watermarks.collect(), description: log, space, replication })
+    }
+
+    /// Requests what an export would have said about a log.
+    fn look_up(
+        &self,
+        log: &LogDescription,
+    ) -> Result<(Option<SpaceConfig>, Option<Replication>), ClientError> {
+        let client = &self.connected.client;
+        // Only logs that are compacted or in memory can be spaces.
+        let may_be_space = log.config.compaction.is_on || log.config.storage == LogStorage::Memory;
+        let spaces = may_be_space.then(|| client.list_spaces()).transpose()?;
+        let space = spaces.into_iter().flatten().find(|it| it.log == log.id).map(|it| it.config);
+        let first = match client.list_replicas(&log.name) {
+            Ok(listed) => listed.partitions.into_iter().next(),
+            Err(ClientError::UnknownLog { .. }) => None,
+            Err(error)
+                if matches!(
+                    error.code(),
+                    Some(ErrorCode::NotClustered | ErrorCode::UnknownKind)
+                ) =>
+            {
+                None
+            }
+            Err(error) => return Err(error),
+        };
+        Ok((
+            space,
+            first.and_then(|it| Replication::of(it.replicas.len().try_into().ok()?, it.quorum)),
+        ))
+    }
+
+    /// Requests the watermarks of a log from the replicas that are left.
+    fn local(&self, log: &ExportedLog) -> Result<SourceLog, ClientError> {
+        let (client, description) =
+            (self.connected.client.with_read_level(ReadLevel::Eventual), log.description.clone());
+        let mut watermarks = Vec::new();
+        if description.config.storage == LogStorage::Durable {
+            for number in 0..description.config.partitions {
+                let find = || {
+                    client.find_offset(
+                        &description.name,
+                        PartitionId::new(number),
+                        StartFrom::Latest,
+                    )
+                };
+                let found = (!log.unavailable.contains(&number)).then(find).transpose()?;
+                watermarks.push(found.map(|found| (found.low.get(), found.high.get())));
+            }
+        }
+        let replication = Replication::of(log.replicas, log.quorum);
+        Ok(SourceLog { description, space: log.space, replication, watermarks })
+    }
+
+    /// Returns the log of a name, if there is one. While it is being created or deleted, the server cannot describe it: that is over soon.
+    pub(super) fn describe(&self, name: &str) -> Result<Option<LogDescription>, Failure> {
+        let watch = Stopwatch::start();
+        loop {
+            match self.connected.client.describe_log(name) {
+                Ok(log) => return Ok(Some(log)),
+                Err(ClientError::UnknownLog { .. }) => return Ok(None),
+                Err(ClientError::Server(reply))
+                    if reply.is(ErrorCode::DeadlineExceeded)
+                        && watch.elapsed() < self.connected.config.request_timeout =>
+                {
+                    pause(DESCRIBE_RETRY);
+                }
+                Err(error) => return Err(explain(&error)),
+            }
+        }
+    }
+
+    /// Returns the counters that the account may see.
+    pub(super) fn counters(&self) -> Result<Vec<CounterBackup>, Failure> {
+        let backup = |name, config: CounterConfig, value| CounterBackup {
+            name,
+            mode: config.mode.to_string(),
+            block: config.block,
+            interval_ms: config.interval_ms,
+            value,
+        };
+        if self.is_isolated() {
+            let may_read = self.rights.allow(Permission::Read, Scope::Counter, "*");
+            let export = may_read.then(|| self.export(CatalogSection::Counters)).transpose()?;
+            let counters = export.flatten().unwrap_or_default().counters.into_iter();
+            return Ok(counters.map(|it| backup(it.name, it.config, it.value)).collect());
+        }
+        match self.connected.client.list_counters("") {
+            Ok(all) => Ok(all
+                .into_iter()
+                .map(|it| backup(it.name, it.config, it.durable.max(it.last)))
+                .collect()),
+            // A node of this role has no counters.
+            Err(error) if error.code() == Some(ErrorCode::WrongRole) => Ok(Vec::new()),
+            Err(error) => Err(explain(&error)),
+        }
+    }
+
+    /// Returns the catalog commands that add the accounts, in hex; `None` if the server is too old to export them.
+    pub(super) fn accounts(&self) -> Result<Option<Vec<String>>, Failure> {
+        let Some(export) = self.export(CatalogSection::Accounts)? else { return Ok(None) };
+        let ordered = Accounts::order_for_import(export.accounts).map_err(|problem| {
+            Failure::failed(format!("the accounts changed while they were copied: {problem}"))
+                .hint("run the command again")
+        })?;
+        let encoded = ordered.into_iter().map(|change| {
+            let bytes = catalog::encode(&Command::Account(change));
+            bytes.map(|bytes| to_hex(&bytes)).map_err(|error| Failure::failed(error.to_string()))
+        });
+        encoded.collect::<Result<_, _>>().map(Some)
+    }
+}

@@ -1,0 +1,66 @@
+//! Messages that export the catalog for a backup.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::{ChangeAccount, CounterConfig, LogDescription, SpaceConfig};
+
+/// A part of the catalog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum CatalogSection {
+    /// All logs, the internal ones included. Requires `read:log:*`.
+    Logs,
+    /// All accounts with their password verifiers. Requires `admin:server`.
+    Accounts,
+    /// The counters that a cluster has agreed on; none on a single server. Requires `read:counter:*`.
+    Counters,
+}
+
+/// Requests a page of the catalog. The cluster's leader responds, or the node itself if it has no quorum.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ExportCatalog {
+    /// The part to export.
+    pub section: CatalogSection,
+    /// The page starts after this name; empty for the first page.
+    pub after: String,
+}
+
+/// The response to [`ExportCatalog`]. Only the list of the requested section has entries, ordered by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct CatalogExport {
+    /// Whether the node has no quorum, so that the page may be outdated.
+    pub is_isolated: bool,
+    /// The logs.
+    pub logs: Vec<ExportedLog>,
+    /// The changes that would add the accounts.
+    pub accounts: Vec<ChangeAccount>,
+    /// The counters.
+    pub counters: Vec<ExportedCounter>,
+    /// The `after` of the next page; empty on the last page.
+    pub next: String,
+}
+
+/// A log in a [`CatalogExport`].
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ExportedLog {
+    /// Its description, without the state of its partitions.
+    pub description: LogDescription,
+    /// Its configuration as a key-value space, if it is one.
+    pub space: Option<SpaceConfig>,
+    /// The replicas that each partition has, or will get once a restored server has grown.
+    pub replicas: u32,
+    /// The write quorum among them.
+    pub quorum: u32,
+    /// The partitions that have no replica on a live node.
+    pub unavailable: Vec<u32>,
+}
+
+/// A counter in a [`CatalogExport`].
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ExportedCounter {
+    /// Its name.
+    pub name: String,
+    /// Its configuration.
+    pub config: CounterConfig,
+    /// No higher number was reserved, as far as the node knows.
+    pub value: u64,
+}
