@@ -2,24 +2,30 @@
 //!
 //! The owner of a partition pops an element for a waiting command without knowing whether the client is still connected and logged in.
 //! This core knows, and cancels the wait as soon as that changes. If a pop wins the race, its reply is delivered, never dropped.
+//! A node that loses power or its network cannot cancel, so a wait on another node has a lease that this core renews.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use pyralog_resp::limits::PATIENCE;
+use pyralog_resp::LEASE_LAPSED;
+use pyralog_resp::limits::{PATIENCE, WAIT_LEASE};
 use pyralog_runtime::time;
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::write_command;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::access;
+use crate::cluster::Home;
 use crate::service::asking::ask;
-use crate::service::{CoreReply, PendingRequest};
+use crate::service::{CoreReply, PendingRequest, busy};
 use crate::shard::Phase;
 
 /// The interval at which a cancellation is repeated: it may overtake a command that waits for a leader.
 const CANCEL_RETRY: Duration = Duration::from_millis(100);
+
+/// The time before the first renewal, which starts the lease. Most pops on a busy queue have ended by then.
+const FIRST_RENEWAL: Duration = Duration::from_millis(50);
 
 /// Executes an authorized command that may wait, for as long as its client may receive the reply.
 pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec<u8>) {
@@ -29,6 +35,9 @@ pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec
         Either::Right((reason, _)) => Err(reason),
     };
     let reason = match ended {
+        Ok(Ok(reply)) if reply.payload.pieces().next() == Some(LEASE_LAPSED) => {
+            return pending.refuse(busy("the leader did not hear from this node"));
+        }
         Ok(outcome) => return pending.answer(outcome),
         Err(reason) => reason,
     };
@@ -46,15 +55,29 @@ pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec
     pending.answer(outcome);
 }
 
-/// Resolves when the client has left or lost its permission, or the node stops.
+/// Resolves when the client has left or lost its permission, or the node stops. Renews the lease meanwhile.
 async fn until_ended(pending: &PendingRequest, asked: AskSpace) -> ErrorReply {
     let shard = pending.shard();
+    let mut renewal = time::now() + FIRST_RENEWAL;
     while !pending.is_leaving() && shard.phase() < Phase::Quiet {
         let changed = shard.access.changed.listen();
-        match access::reauthorize(pending, &asked.into()) {
-            Ok(valid) => pending.wait_for(changed, time::now() + valid).await,
+        let mut until = match access::reauthorize(pending, &asked.into()) {
+            Ok(valid) => time::now() + valid,
             Err(denied) => return denied,
+        };
+        if asked.may_write
+            && shard
+                .directory
+                .as_ref()
+                .is_some_and(|it| it.home(asked.log, asked.partition) != Home::Here)
+        {
+            if time::now() >= renewal {
+                renewal = time::now() + WAIT_LEASE / 4;
+                drop(ask(shard, asked.into(), b"*1\r\n$5\r\nrenew\r\n".to_vec()).await);
+            }
+            until = until.min(renewal);
         }
+        pending.wait_for(changed, until).await;
     }
     ErrorCode::ShuttingDown.into()
 }

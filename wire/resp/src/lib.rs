@@ -17,6 +17,6 @@ mod session;
 mod table;
 mod words;
 
-pub use owner::{Answer, Owner, Place, Ticket};
+pub use owner::{Answer, LEASE_LAPSED, Owner, Place, Ticket};
 pub use session::{Answered, Core, RedisNode, Session, Topology};
 pub use table::{Changes, Foreign};

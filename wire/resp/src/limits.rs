@@ -74,6 +74,10 @@ declare_limits! {
     /// Scripts that a partition keeps. Clients send one again that it has forgotten.
     pub const SCRIPTS_MAX: usize = 1000, "scripts";
 
+    /// A blocking command from another node pops nothing once that node has not renewed it for this long. It is longer than a script
+    /// can delay a renewal, and no longer than a link takes to fail.
+    pub const WAIT_LEASE: Duration = Duration::from_secs(2), "ms";
+
     /// For so long a request is tried again that nothing could take: longer than a failover.
     pub const PATIENCE: Duration = Duration::from_secs(5), "ms";
 }

@@ -13,7 +13,7 @@ use pyralog_wire::resp::write_command;
 
 use crate::channels::Channels;
 use crate::commands::{self, Command, Done, Effect, Keys, SPREAD, server::Settings};
-use crate::limits::{STEP_COMMANDS_MAX, WAITING_BYTES_MAX};
+use crate::limits::{STEP_COMMANDS_MAX, WAIT_LEASE, WAITING_BYTES_MAX};
 use crate::reply::Out;
 use crate::request;
 use crate::scripts::Scripts;
@@ -27,6 +27,9 @@ const STEP_TIME: Duration = Duration::from_micros(500);
 const FULL: Refusal = Refusal::limit(
     "OOM command not allowed when used memory > 'maxmemory'. `pyralog kv alter` takes --memory and --evict",
 );
+
+/// The reply to a blocking command whose lease was not renewed. It has popped nothing.
+pub const LEASE_LAPSED: &[u8] = b"-TRYAGAIN the lease of the wait has lapsed\r\n";
 
 /// Names a request to the core.
 pub type Ticket = u64;
@@ -67,6 +70,8 @@ struct Waiter {
     asked: AskSpace,
     answered: SpaceAnswered,
     wait: Wait,
+    /// The millisecond after which its client counts as gone; `u64::MAX` until the first renewal.
+    lease: u64,
 }
 
 /// The commands that wait, by their clients.
@@ -128,9 +133,17 @@ impl Waiters {
         self.all.insert(client, waiter);
     }
 
+    /// Extends the lease of a waiting client.
+    pub(crate) fn renew(&mut self, client: u64, now: u64) {
+        // After a lapse it may have missed an element, so its command has to be sent again.
+        if let Some(waiter) = self.all.get_mut(&client).filter(|it| it.lease >= now) {
+            waiter.lease = now + u64::try_from(WAIT_LEASE.as_millis()).expect("it is seconds");
+        }
+    }
+
     /// Ends the wait of a client with the reply that `write` makes.
     pub(crate) fn end(&mut self, client: u64, write: impl FnOnce(&mut Out)) -> Option<Answer> {
-        let Waiter { ticket, asked, answered, wait } = self.all.remove(&client)?;
+        let Waiter { ticket, asked, answered, wait, .. } = self.all.remove(&client)?;
         self.deadlines.remove(&(wait.deadline, client));
         for key in &wait.keys {
             let Some(clients) = self.by_key.get_mut(key) else { continue };
@@ -365,17 +378,18 @@ impl Owner {
             return self.answers.extend(self.channels.listen(asked.client, ticket, answered));
         }
         self.answers.extend(self.waiters.end(asked.client, Out::null_list));
-        self.waiters.add(Waiter { ticket, asked, answered, wait });
+        self.waiters.add(Waiter { ticket, asked, answered, wait, lease: u64::MAX });
     }
 
     /// After a command: those that wait for what it has changed are tried again.
     fn settle(&mut self, has_gone: &dyn Fn(Ticket) -> bool) {
         while let Some(key) = self.waiters.changed.pop_front() {
             for client in self.waiters.by_key.get(&key).cloned().unwrap_or_default() {
-                let Some(Waiter { ticket, asked, wait, .. }) = self.waiters.all.get(&client) else {
+                let Some(Waiter { ticket, asked, wait, lease, .. }) = self.waiters.all.get(&client)
+                else {
                     continue;
                 };
-                if has_gone(*ticket) {
+                if has_gone(*ticket) || *lease < self.table.now() {
                     continue;
                 }
                 if wait
@@ -405,6 +419,10 @@ impl Owner {
     /// step is due, if that is known.
     pub fn tidy(&mut self, has_gone: impl Fn(Ticket) -> bool) -> Option<u64> {
         let now = self.table.now();
+        let lapsed = self.waiters.all.iter().filter(|(_, it)| it.lease < now);
+        for client in lapsed.map(|(client, _)| *client).collect::<Vec<_>>() {
+            self.answers.extend(self.waiters.end(client, |out| out.raw(LEASE_LAPSED)));
+        }
         let gone = self
             .waiters
             .all

@@ -131,7 +131,7 @@ impl Interpreter {
         let lua =
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         let native = libraries::all(&lua, budget)?;
-        let [aborted, inspected, hooked] = [budget; 3].map(Rc::clone);
+        let [aborted, inspected, searching, hooked] = [budget; 4].map(Rc::clone);
         let abort =
             move |_: &Lua, text: String| Err::<(), _>(aborted.exceed(Refusal::exceeded(text)));
         native.set("abort", lua.create_function(abort)?)?;
@@ -144,7 +144,7 @@ impl Interpreter {
         native
             .set("sha1", lua.create_function(|_, text: LuaString| Ok(sha1(&text.as_bytes())))?)?;
         let ends_soon =
-            |_: &Lua, (text, pattern, at, name): (LuaString, LuaString, usize, String)| {
+            move |_: &Lua, (text, pattern, at, name): (LuaString, LuaString, usize, String)| {
                 let (is_repeated, may_be_anchored) =
                     (name.starts_with('g'), name == "gsub" || !name.starts_with('g'));
                 Ok(patterns::ends_soon(
@@ -153,6 +153,7 @@ impl Interpreter {
                     at,
                     is_repeated,
                     may_be_anchored,
+                    &|| searching.check().is_err(),
                 ))
             };
         native.set("ends_soon", lua.create_function(ends_soon)?)?;

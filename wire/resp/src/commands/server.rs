@@ -20,6 +20,7 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("version", 2, super::FIRST, version).goes(Way::Internal),
     reads("commit", -2, Keys::None, commit).goes(Way::Internal),
     reads("unblock", -2, Keys::None, unblock).goes(Way::Internal),
+    reads("renew", 1, Keys::None, renew).goes(Way::Internal),
 ];
 
 /// Letters of the events that `A` stands for.
@@ -194,6 +195,13 @@ fn commit(call: &mut Call<'_>, words: Words<'_>) -> Done {
     done.map_err(|Refusal(limit, _)| {
         Refusal::coded(format!("EXECABORT Transaction discarded because of: {limit}"))
     })
+}
+
+/// `RENEW`: confirms that the client of a blocking command is still there.
+fn renew(call: &mut Call<'_>, _: Words<'_>) -> Done {
+    call.waiters.renew(call.asked.client, call.table.now());
+    call.out.ok();
+    Ok(())
 }
 
 /// `UNBLOCK client [ERROR | GONE]`: ends the wait of a client, and with `GONE` its subscriptions.

@@ -3,6 +3,9 @@
 /// Steps of a search: about 0.2 s.
 const STEPS_MAX: u64 = 50_000_000;
 
+/// Steps between two checks of the time of the script.
+const STEPS_PER_CHECK: u64 = 1 << 16;
+
 /// The search takes too long.
 struct Endless;
 
@@ -104,12 +107,18 @@ fn is_named(letter: u8, byte: u8) -> bool {
 struct Search<'t> {
     text: &'t [u8],
     steps: u64,
+    is_late: &'t dyn Fn() -> bool,
 }
 
 impl Search<'_> {
     fn spend(&mut self, steps: usize) -> Result<(), Endless> {
-        self.steps = self.steps.checked_sub(steps as u64).ok_or(Endless)?;
-        Ok(())
+        let before = self.steps;
+        self.steps = before.checked_sub(steps as u64).ok_or(Endless)?;
+        if before / STEPS_PER_CHECK != self.steps / STEPS_PER_CHECK && (self.is_late)() {
+            Err(Endless)
+        } else {
+            Ok(())
+        }
     }
 
     /// Where a match of these items ends that begins at `at`.
@@ -181,12 +190,13 @@ pub(super) fn ends_soon(
     mut at: usize,
     is_repeated: bool,
     may_be_anchored: bool,
+    is_late: &dyn Fn() -> bool,
 ) -> bool {
     // For Lua a pattern ends at a zero.
     let pattern = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
     let anchored = pattern.strip_prefix(b"^").filter(|_| may_be_anchored);
     let (items, mut search) =
-        (items(anchored.unwrap_or(pattern)), Search { text, steps: STEPS_MAX });
+        (items(anchored.unwrap_or(pattern)), Search { text, steps: STEPS_MAX, is_late });
     at = at.min(text.len());
     while at <= text.len() {
         match search.end(&items, at) {
@@ -216,7 +226,7 @@ mod tests {
             let text: String = (0..rng.u8(..8))
                 .map(|_| rng.choice("aab1 .()]-".chars().collect::<Vec<_>>()).unwrap())
                 .collect();
-            let end = Search { text: text.as_bytes(), steps: STEPS_MAX }
+            let end = Search { text: text.as_bytes(), steps: STEPS_MAX, is_late: &|| false }
                 .end(&items(pattern.as_bytes()), 0)
                 .ok();
             assert_eq!(
@@ -230,8 +240,9 @@ mod tests {
     #[test]
     fn only_a_search_that_takes_long_is_refused() {
         let text = "a".repeat(100_000);
-        let ends_soon =
-            |pattern: &str| ends_soon(text.as_bytes(), pattern.as_bytes(), 0, true, true);
+        let ends_soon = |pattern: &str| {
+            ends_soon(text.as_bytes(), pattern.as_bytes(), 0, true, true, &|| false)
+        };
         assert!(ends_soon("(.*)a(.-)$") && ends_soon("[^,]+") && !ends_soon("a*a*a*b"));
     }
 }

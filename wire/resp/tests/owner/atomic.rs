@@ -152,6 +152,7 @@ fn the_time_limit_holds_in_and_between_library_calls() {
         "while true do pcall(function() while true do end end) end".to_owned(),
         "local t = '' ".to_owned() + &"t:upper();".repeat(40),
         format!("table.sort(setmetatable({{{hundred}}}, {{}}))"),
+        format!("string.find('{}', 'a*b')", "a".repeat(2000)),
         format!("cjson.decode('[{}1]')", "[],".repeat(20_000)),
     ] {
         let script = format!("redis.call('set', 'k', 1) {work}");
@@ -217,4 +218,27 @@ fn a_crash_keeps_all_or_none_of_a_write_that_fills_several_batches() {
             assert_eq!(loaded(&partition, false).line("dbsize"), Reply::Integer(keys));
         }
     }
+}
+
+#[test]
+fn nothing_is_popped_for_a_client_whose_lease_has_lapsed() {
+    let mut partition = empty();
+    let send = |partition: &mut Partition, client: u64, line: &str| {
+        let (log, mut command) = (1.into(), Vec::new());
+        write_command(&mut command, &split(line));
+        let asked = AskSpace { log, partition: 0.into(), client, may_write: true, is_resp3: false };
+        partition.owner.run(client, asked, &command, &|_| false);
+        partition.owner.answers().into_iter().map(|it| it.ticket).collect::<Vec<_>>()
+    };
+    for client in [1, 2] {
+        send(&mut partition, client, "blpop jobs 0");
+        send(&mut partition, client, "renew");
+    }
+    partition.pass(1500);
+    send(&mut partition, 2, "renew");
+    partition.pass(1500);
+    assert_eq!(send(&mut partition, 3, "rpush jobs a b"), [2, 3]);
+    partition.tidy();
+    assert_eq!(partition.owner.answers().remove(0).replies, pyralog_resp::LEASE_LAPSED);
+    assert_eq!(partition.line("llen jobs"), Reply::Integer(1));
 }
