@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
+use pyralog_sim::protocols::Workload;
 use pyralog_sim::scenario::{Fault, Scenario};
 
 /// Runs Pyralog's server, storage and client in simulated worlds, each from one seed, under faults, and judges what
@@ -62,6 +63,12 @@ pub(crate) struct Args {
     /// Servers that are the nodes of one cluster.
     #[arg(long, conflicts_with_all = ["replicas", "groups", "servers"])]
     cluster: bool,
+    /// A cluster with Kafka and Redis clients.
+    #[arg(long, conflicts_with_all = ["replicas", "groups", "cluster", "servers"])]
+    protocols: bool,
+    /// Run these workloads, whatever the seed has.
+    #[arg(long, value_name = "WORKLOAD,…", value_delimiter = ',', requires = "protocols")]
+    workloads: Option<Vec<Workload>>,
     /// So many servers, each a database of its own.
     #[arg(long, value_name = "N")]
     servers: Option<usize>,
@@ -129,9 +136,13 @@ impl Args {
             _ if self.replicas => Scenario::of_replicas(seed),
             _ if self.groups => Scenario::of_groups(seed),
             _ if self.cluster => Scenario::of_cluster(seed),
+            _ if self.protocols => Scenario::of_protocols(seed),
             Some(servers) => Scenario::of_servers(seed, servers.clamp(1, 16)),
             None => Scenario::draw(seed),
         };
+        if let (Some(plan), Some(workloads)) = (&mut scenario.protocols, &self.workloads) {
+            plan.workloads = workloads.iter().copied().collect();
+        }
         if let Some(names) = &self.faults {
             let wanted = names.iter().filter(|name| !name.eq_ignore_ascii_case("none"));
             let wanted = wanted.map(|name| name.parse()).collect::<Result<Vec<Fault>, _>>()?;

@@ -32,19 +32,21 @@ use std::ops::Deref;
 use std::rc::Rc;
 
 use fastrand::Rng;
-use pyralog_client::{Client, ClientConfig, ClientError, host as surroundings};
+use pyralog_client::{Client, ClientConfig, ClientError, Security, host as surroundings};
 
 use crate::history::{History, RecordId};
 use host::{CoreHost, Tasks};
 use journal::Journal;
 
 /// Who a client is, and what its random choices repeat from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Identity {
     /// Its number in the history. No two clients of a history have the same, because the records of a client are counted.
     pub number: u32,
     /// Seed of its records.
     pub seed: u64,
+    /// Its login.
+    pub security: Security,
 }
 
 /// A client of one database: cheap to clone, shared by all tasks of one core.
@@ -58,6 +60,7 @@ struct Shared {
     number: u32,
     /// Where servers of the database are.
     addresses: Vec<String>,
+    security: Security,
     journal: Rc<Journal>,
     rng: RefCell<Rng>,
     records: Cell<u64>,
@@ -91,6 +94,7 @@ impl SimClient {
         let shared = Shared {
             number: identity.number,
             addresses: addresses.iter().map(ToString::to_string).collect(),
+            security: identity.security,
             journal: Rc::new(Journal::new(history, identity.number)),
             rng: RefCell::new(Rng::with_seed(identity.seed)),
             records: Cell::new(0),
@@ -103,7 +107,7 @@ impl SimClient {
         config: ClientConfig,
         tasks: Option<&Tasks>,
     ) -> Result<Self, ClientError> {
-        let host = CoreHost::shared(&shared.journal, tasks);
+        let host = CoreHost::shared(&shared.journal, shared.security.clone(), tasks);
         let addresses = shared.addresses.clone();
         let inner = surroundings::connect(host, addresses, config).await?;
         Ok(Self { inner, shared })

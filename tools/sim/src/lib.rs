@@ -2,6 +2,7 @@
 //!
 //! - [`client`]: the shipped client in these worlds, and the journal of what it asks and is answered.
 //! - [`history`]: what was asked, answered and broken, as plain data.
+//! - [`protocols`]: Kafka and Redis clients on a cluster, with their own history and oracles.
 //! - [`record`]: values that say which record they are.
 //! - [`oracle`]: the properties that every history must have.
 //! - [`scenario`]: what a seed means; [`shrink`] makes one smaller, [`repro`] says how to run it again.
@@ -19,6 +20,7 @@ pub mod marks;
 mod mesh;
 pub mod nemesis;
 pub mod oracle;
+pub mod protocols;
 pub mod record;
 mod replicas;
 pub mod repro;

@@ -123,6 +123,16 @@ pub fn judge(history: &History) -> Vec<Violation> {
     malformed.chain(ALL.iter().flat_map(|judge| judge(&evidence))).collect()
 }
 
+/// Checks only the properties that need no native clients: no node panics, replicas agree, and every probe succeeds.
+#[must_use]
+pub fn judge_nodes(history: &History) -> Vec<Violation> {
+    let evidence = Evidence::of(history);
+    [panics::judge, replicas::judge, progress::judge_probes]
+        .iter()
+        .flat_map(|judge| judge(&evidence))
+        .collect()
+}
+
 /// A violation that shows at the last of `events`.
 fn violation(
     oracle: &'static str,

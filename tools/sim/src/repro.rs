@@ -18,6 +18,12 @@ pub fn line(scenario: &Scenario) -> String {
             drawn = Scenario::of_groups(scenario.seed);
             line.push_str(" --groups");
         }
+        World::Cluster if let Some(plan) = &scenario.protocols => {
+            drawn = Scenario::of_protocols(scenario.seed);
+            let names: Vec<_> =
+                plan.workloads.iter().map(|it| format!("{it:?}").to_lowercase()).collect();
+            put(&mut line, format_args!(" --protocols --workloads {}", names.join(",")));
+        }
         World::Cluster if drawn.world != World::Cluster => {
             drawn = Scenario::of_cluster(scenario.seed);
             line.push_str(" --cluster");

@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::thread;
 use std::time::Duration;
 
+use pyralog_client::Security;
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{Crash, NodeId, Simulation, TraceEvent};
 
@@ -21,6 +22,7 @@ use crate::groups;
 use crate::history::{History, Kind};
 use crate::nemesis::Nemesis;
 use crate::oracle::{self, Violation};
+use crate::protocols::{Clients, PASSWORD, ROOT, Workload};
 use crate::replicas;
 use crate::scenario::{Fault, Scenario, World};
 use crate::server::{Server, State, record};
@@ -78,6 +80,8 @@ struct Run {
     shared: Vec<Rc<Shared>>,
     /// They take turns: the first belongs to the first server, the next to the next.
     clients: Vec<NodeId>,
+    /// The Kafka and Redis clients, if the client nodes run those.
+    protocols: Option<Rc<Clients>>,
     checker: NodeId,
     nemesis: Nemesis,
     replacement: Rc<Replacement>,
@@ -117,8 +121,14 @@ fn shared_by_clients(
     history: &Rc<RefCell<History>>,
     scenario: &Scenario,
 ) -> Rc<Shared> {
+    let has_accounts = scenario
+        .protocols
+        .as_ref()
+        .is_some_and(|plan| plan.workloads.contains(&Workload::Accounts));
+    let security = has_accounts.then(|| Security::default().with_password(ROOT, PASSWORD));
     Rc::new(Shared {
         addresses,
+        security: security.unwrap_or_default(),
         logs: scenario.logs.clone(),
         churn: scenario.churn,
         store: scenario.store,
@@ -157,6 +167,7 @@ impl Run {
             sim: Rc::clone(sim),
             scenario: scenario.clone(),
             rng: Rng::with_seed(scenario.seed ^ 0x7275_6e00),
+            protocols: scenario.protocols.clone().map(|plan| Clients::new(plan, &shared[0])),
             shared,
             checker: sim.add_node("checker"),
             replacement: Rc::default(),
@@ -175,10 +186,17 @@ impl Run {
             }
         }
         for (index, node) in self.clients.iter().enumerate() {
-            workload::boot(&self.sim, *node, self.shared(index), Task::Client(index));
+            self.boot_client(*node, index, Task::Client(index));
         }
         self.safety();
         self.liveness();
+    }
+
+    fn boot_client(&self, node: NodeId, turn: usize, task: Task) {
+        match &self.protocols {
+            Some(clients) => clients.boot(&self.sim, node, task),
+            None => workload::boot(&self.sim, node, self.shared(turn), task),
+        }
     }
 
     /// What the clients share that take this turn, or those of the server with this number.
@@ -273,7 +291,7 @@ impl Run {
             return; // Said already.
         }
         let checker = self.checker;
-        workload::boot(&self.sim, checker, self.shared(at), Task::Checker(round));
+        self.boot_client(checker, at, Task::Checker(round));
         let done = self.pass(CHECK_WAIT, |run| !run.sim.is_running(checker));
         self.probe(at, "everything can be read", done);
         if !done {
@@ -341,9 +359,11 @@ impl Run {
         let (struck, boots) = (self.struck(), self.boots());
         let histories: Vec<History> =
             self.shared.iter().map(|shared| shared.history.take()).collect();
-        let mut violations = Vec::new();
+        let (mut violations, acked) =
+            self.protocols.as_deref().map(Clients::check).unwrap_or_default();
+        let judge = if self.protocols.is_some() { oracle::judge_nodes } else { oracle::judge };
         for (server, history) in histories.iter().enumerate() {
-            let found = oracle::judge(history).into_iter();
+            let found = judge(history).into_iter();
             violations.extend(found.map(|violation| Violation { server, ..violation }));
         }
         if self.sim.polls() > POLLS_MAX {
@@ -363,7 +383,7 @@ impl Run {
             polls: self.sim.polls(),
             elapsed: self.sim.now(),
             struck,
-            acked: histories.iter().map(workload::acked).sum(),
+            acked: acked + histories.iter().map(workload::acked).sum::<u64>(),
             boots,
             trace: self.sim.take_trace(),
             nodes: nodes.map(|node| self.sim.name(node)).collect(),

@@ -17,6 +17,7 @@ use pyralog_wire::limits::SEGMENT_AGE_MS_MIN;
 use pyralog_wire::message::{CounterConfig, CounterMode};
 use pyralog_wire::{Compaction, Integrity, LogConfig, LogStorage, Retention};
 
+use crate::protocols::ProtocolPlan;
 use crate::record::{Lengths, Recipe};
 use crate::replicas::FAULTS;
 
@@ -239,6 +240,8 @@ pub struct Scenario {
     pub clients: usize,
     /// Logs that the clients write to.
     pub logs: Vec<LogPlan>,
+    /// The Kafka and Redis clients that work on the logs instead of the native ones, if any.
+    pub protocols: Option<ProtocolPlan>,
     /// Whether clients also create, alter and delete logs.
     pub churn: bool,
     /// Whether clients ask for ids.
@@ -300,6 +303,7 @@ impl Scenario {
             checkpoints: Duration::from_millis(10 + rng.below(600)),
             clients: 1 + below(&mut rng, 3),
             logs,
+            protocols: None,
             churn: rng.below(3) == 0,
             ids: rng.below(3) > 0,
             counters: (0..rng.below(4)).map(|at| draw_counter(&mut rng, at, memory_only)).collect(),
@@ -486,6 +490,9 @@ impl fmt::Display for Scenario {
             self.counters.len(),
             self.safety,
         )?;
+        if let Some(plan) = &self.protocols {
+            write!(f, " (with {:?})", plan.workloads)?;
+        }
         if self.store {
             f.write_str(" (with an object store)")?;
         }

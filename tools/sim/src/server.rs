@@ -1,9 +1,9 @@
 //! The server under test: its node, its lives, and what the history is told about them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use pyralog_log::manifest::Manifest;
 use pyralog_runtime::file::blocking;
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{Crash, DiskFault, NodeId, Simulation, elapsed, note};
-use pyralog_runtime::{Stopper, time};
+use pyralog_runtime::{Stopper, spawn, time};
 use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_shard::{
     ClusterConfig, DataConfig, HousekeepingConfig, IdsConfig, MemoryConfig, Node, ServerConfig,
@@ -24,6 +24,7 @@ use pyralog_shard::{
 use crate::files;
 use crate::history::{End, Event, History, Kind, Target, Who};
 use crate::marks;
+use crate::protocols::ProtocolPlan;
 use crate::scenario::Scenario;
 use crate::steps::Step;
 use crate::store::Store;
@@ -32,7 +33,8 @@ use crate::stored::{self, SMALL_FILE_BYTES_MAX};
 /// The data directory.
 pub(crate) const DATA: &str = "/data";
 /// The shared port of the server; shard `i` listens on the `i + 1`-th after it.
-const PORT: u16 = 7400;
+pub(crate) const PORT: u16 = 7400;
+const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The shared port for nodes of the same cluster.
 const NODES_PORT: u16 = 7500;
 /// Bytes of records that a memory-only server may hold.
@@ -80,6 +82,8 @@ pub struct Server {
     checkpoints: Duration,
     /// After which silence it takes another node for dead.
     silence: Duration,
+    /// The plan of the Kafka and Redis clients, if it serves any.
+    protocols: Option<ProtocolPlan>,
     /// The manifests of which a copy may be damaged: what holds its content twice survives that once, until it is written again.
     hurt: Rc<RefCell<BTreeSet<PathBuf>>>,
     /// The object store, if it has one.
@@ -153,6 +157,7 @@ impl Server {
             housekeeping: scenario.housekeeping,
             checkpoints: scenario.checkpoints,
             silence: scenario.silence,
+            protocols: scenario.protocols.clone(),
         }
     }
 
@@ -198,7 +203,7 @@ impl Server {
             DataConfig::Dir(PathBuf::from(DATA))
         };
         ServerConfig {
-            listen: self.address(),
+            listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), PORT),
             shards: self.shards,
             pin: false,
             data,
@@ -216,7 +221,10 @@ impl Server {
             },
             checkpoint_interval: self.checkpoints,
             cluster: ClusterConfig {
-                listen: SocketAddr::new(self.sim.address(self.id), NODES_PORT),
+                listen: SocketAddr::new(
+                    self.of_cluster.as_ref().map_or(LOOPBACK, |_| self.address().ip()),
+                    NODES_PORT,
+                ),
                 beat: self.silence / 10,
                 silence: self.silence,
                 ..ClusterConfig::default()
@@ -226,7 +234,11 @@ impl Server {
                 shutdown_grace: Duration::from_millis(500),
                 ..ServerLimits::default()
             },
-            ..ServerConfig::default()
+            ..self
+                .protocols
+                .as_ref()
+                .map(|plan| plan.listeners(self.address().ip()))
+                .unwrap_or_default()
         }
     }
 
@@ -243,6 +255,11 @@ impl Server {
 
     /// Starts the process on `shards` cores, if there is none, and a disk that it can start on.
     pub fn boot(&mut self, shards: usize) {
+        self.boot_with(shards, async {});
+    }
+
+    /// As [`Server::boot`], with a task that runs on the server's own machine.
+    pub fn boot_with(&mut self, shards: usize, task: impl Future<Output = ()> + 'static) {
         if self.state != State::Down || self.lost.is_some() {
             return;
         }
@@ -255,7 +272,14 @@ impl Server {
             Ok(mut node) => {
                 let identity = node.identity();
                 (self.cluster, self.member) = (identity.cluster_id, identity.node_id);
-                let stopper = self.sim.boot(self.id, &node.machine_config(), node.main());
+                let (main, task) = (node.main(), Cell::new(Some(task)));
+                let stopper = self.sim.boot(self.id, &node.machine_config(), |core| {
+                    let (main, task) = (main(core), task.take());
+                    async move {
+                        let _task = task.map(spawn);
+                        main.await;
+                    }
+                });
                 (self.node, self.stopper) = (Some(node), Some(stopper));
                 (self.state, self.stopping) = (State::Starting, false);
                 self.aim();

@@ -50,6 +50,14 @@ fn candidates(from: &Scenario) -> Vec<Scenario> {
     if from.world == World::Servers {
         offer(&|candidate| candidate.servers = candidate.servers.min(1));
     }
+    for workload in from.protocols.iter().flat_map(|plan| &plan.workloads) {
+        offer(&|candidate| {
+            if let Some(plan) = candidate.protocols.as_mut().filter(|plan| plan.workloads.len() > 1)
+            {
+                plan.workloads.remove(workload);
+            }
+        });
+    }
     offer(&|candidate| candidate.churn = false);
     offer(&|candidate| candidate.ids = false);
     offer(&|candidate| candidate.counters.clear());

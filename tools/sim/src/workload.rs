@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use pyralog_client::ClientConfig;
+use pyralog_client::{ClientConfig, Security};
 use pyralog_log::durability::Durability;
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{NodeId, Simulation};
@@ -52,6 +52,8 @@ pub struct Shared {
     pub counters: Vec<CounterPlan>,
     /// Whether files of counters may be damaged: then whoever raises one answers for it, and has to know better than any client.
     pub damaged_counters: bool,
+    /// The login of clients, which a server without accounts ignores.
+    pub security: Security,
     /// The seed of the run.
     pub seed: u64,
     /// What happened.
@@ -85,6 +87,15 @@ impl Shared {
 
     /// Connects a client; `None` if nobody answers before everything is to finish.
     pub(crate) async fn client(&self, number: u32) -> Option<SimClient> {
+        self.client_of(&self.addresses, number).await
+    }
+
+    /// As [`Shared::client`], through other addresses.
+    pub(crate) async fn client_of(
+        &self,
+        addresses: &[SocketAddr],
+        number: u32,
+    ) -> Option<SimClient> {
         let config = ClientConfig {
             name: format!("client {number}"),
             connect_timeout: Duration::from_secs(2),
@@ -92,10 +103,10 @@ impl Shared {
             ..ClientConfig::default()
         };
         let seed = self.seed ^ (u64::from(number) + 1) << 40;
-        let identity = Identity { number, seed };
+        let identity = Identity { number, seed, security: self.security.clone() };
         loop {
             let (config, history) = (config.clone(), Rc::clone(&self.history));
-            let connected = SimClient::connect(&self.addresses, config, identity, history).await;
+            let connected = SimClient::connect(addresses, config, identity.clone(), history).await;
             if let Ok(client) = connected {
                 return Some(client);
             }
@@ -203,7 +214,7 @@ async fn create_logs(shared: &Shared, client: &SimClient) {
 }
 
 /// Sees to it that a log of the run is there.
-async fn create_log(shared: &Shared, client: &SimClient, log: usize) {
+pub(crate) async fn create_log(shared: &Shared, client: &SimClient, log: usize) {
     let plan = &shared.logs[log];
     while !shared.is_finishing() {
         match client.create_log(&plan.name, plan.config).await {

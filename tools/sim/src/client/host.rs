@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use pyralog_client::Timestamp;
 use pyralog_client::host::{Dialling, Host, Job, Listener, Question, Stream as ByteStream};
+use pyralog_client::{Security, Timestamp};
 use pyralog_runtime::net::{ReadHalf, Stream, StreamOptions, WriteHalf};
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{IoError, Task, rng, spawn};
@@ -29,14 +29,23 @@ pub(super) type Tasks = Rc<RefCell<Vec<Task<()>>>>;
 /// A core, and the journal that hears of every request.
 pub(super) struct CoreHost {
     journal: SendWrapper<Rc<Journal>>,
+    security: Security,
     /// Where its tasks are kept; without it they run for as long as they like.
     tasks: Option<SendWrapper<Tasks>>,
 }
 
 impl CoreHost {
-    pub(super) fn shared(journal: &Rc<Journal>, tasks: Option<&Tasks>) -> Arc<dyn Host> {
+    pub(super) fn shared(
+        journal: &Rc<Journal>,
+        security: Security,
+        tasks: Option<&Tasks>,
+    ) -> Arc<dyn Host> {
         let journal = SendWrapper::new(Rc::clone(journal));
-        Arc::new(Self { journal, tasks: tasks.map(|tasks| SendWrapper::new(Rc::clone(tasks))) })
+        Arc::new(Self {
+            journal,
+            security,
+            tasks: tasks.map(|tasks| SendWrapper::new(Rc::clone(tasks))),
+        })
     }
 }
 
@@ -86,6 +95,10 @@ impl Host for CoreHost {
             let stream = poll_fn(|cx| dialling.as_mut().poll(cx).map(|done| done.map(Socket::new)));
             Ok(Box::new(stream.await?) as Box<dyn ByteStream>)
         })
+    }
+
+    fn security(&self) -> Option<&Security> {
+        Some(&self.security)
     }
 
     fn asked(&self, question: Question<'_>) -> Option<Listener> {

@@ -20,11 +20,31 @@ use std::collections::BTreeSet;
 
 use super::evidence::{Append, Evidence, Window};
 use super::{Violation, violation};
-use crate::history::{CatalogAsk, Kind, Outcome, Place, Target};
+use crate::history::{CatalogAsk, Event, Kind, Outcome, Place, Target};
 
 pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
-    let stopped = evidence.numbered().find(|(_, entry)| entry.kind == Kind::FaultsStopped);
-    let Some((stopped, _)) = stopped else { return Vec::new() };
+    let Some(stopped) = faults_stopped(evidence) else { return Vec::new() };
+    let mut violations = judge_probes(evidence);
+    let is_excused = |(event, entry): (usize, &Event)| {
+        matches!(entry.kind, Kind::BootFailed { .. }) && needs_an_operator(evidence, event)
+    };
+    if evidence.numbered().skip(stopped).any(is_excused) {
+        return violations;
+    }
+    unanswered(evidence, stopped, &mut violations);
+    if violations.is_empty() {
+        unread(evidence, stopped, &mut violations);
+    }
+    violations
+}
+
+fn faults_stopped(evidence: &Evidence<'_>) -> Option<usize> {
+    evidence.numbered().position(|(_, entry)| entry.kind == Kind::FaultsStopped)
+}
+
+/// Checks that the servers start and that every probe succeeds.
+pub(super) fn judge_probes(evidence: &Evidence<'_>) -> Vec<Violation> {
+    let Some(stopped) = faults_stopped(evidence) else { return Vec::new() };
     let mut violations = Vec::new();
     let mut tried = false;
     for (event, entry) in evidence.numbered().skip(stopped) {
@@ -47,10 +67,6 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     if !tried {
         let what = "nothing was tried after faults had stopped";
         violations.push(violation("progress", evidence, [stopped], what));
-    }
-    unanswered(evidence, stopped, &mut violations);
-    if violations.is_empty() {
-        unread(evidence, stopped, &mut violations);
     }
     violations
 }

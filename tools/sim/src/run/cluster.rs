@@ -56,7 +56,13 @@ impl Run {
     pub(super) fn form(&mut self) {
         let founded = self.sim.on_node(self.servers[0].id(), || membership::found(Path::new(DATA)));
         let token = founded.expect("nothing is broken yet").token;
+        if let Some(clients) = self.protocols.clone() {
+            self.servers[0].boot_with(self.scenario.shards, clients.create_administrator());
+        }
         self.serve(0);
+        let is_ready = self
+            .pass(BOOT_WAIT, |run| run.protocols.as_ref().is_none_or(|it| it.has_administrator()));
+        assert!(is_ready, "the first account is created while nothing is broken");
         let lag = PAUSE_MAX + 3 * self.scenario.silence;
         let ns = u64::try_from(lag.as_nanos()).expect("some seconds");
         record(&self.shared[0].history, Kind::MayLag { ns });
@@ -85,6 +91,10 @@ impl Run {
                 }
             });
             self.administered("three nodes vote");
+        }
+        if let Some(clients) = self.protocols.clone() {
+            self.administer(|client| clients.prepare(client));
+            self.administered("topics, the space and accounts are created");
         }
         let moves = self.scenario.has(Fault::Moves).then(|| Rng::with_seed(self.rng.next_u64()));
         let (shared, replacement) = (Rc::clone(&self.shared[0]), Rc::clone(&self.replacement));

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::SEGMENT_BYTES_MIN;
 use pyralog_runtime::rng::Rng;
 use pyralog_shard::limits::SILENCE;
-use pyralog_wire::LogConfig;
 use pyralog_wire::message::CounterMode;
+use pyralog_wire::{LogConfig, Retention};
 
 use super::{CounterPlan, Fault, LogPlan, Scenario, World, below, draw_counter};
+use crate::protocols::{ProtocolPlan, Workload};
 use crate::record::{Lengths, Recipe};
 
 /// The faults that may strike a cluster, besides [`Fault::BitRot`] on one node: none of them loses what more than one disk has synced, so
@@ -89,6 +91,30 @@ impl Scenario {
             silence: if rng.below(2) == 0 { SILENCE } else { SILENCE / 4 },
             ..Self::of_servers(seed, servers)
         }
+    }
+
+    /// Returns the scenario of `seed` for a cluster with Kafka and Redis clients.
+    #[must_use]
+    pub fn of_protocols(seed: u64) -> Self {
+        let mut cluster = Self::of_cluster(seed);
+        let mut rng = Rng::with_seed(seed ^ 0x6b61_666b_61);
+        // These clients cannot tell a corrupt record, which a replica may report, from a lost one.
+        cluster.faults.retain(|fault| FAULTS.contains(fault));
+        for log in &mut cluster.logs {
+            log.config =
+                LogConfig { retention: Retention::default(), is_tiered: false, ..log.config };
+        }
+        let all = Workload::value_variants();
+        let mut workloads = BTreeSet::from([all[below(&mut rng, all.len() - 1)]]);
+        workloads.extend(all.iter().filter(|_| rng.below(3) == 0));
+        let plan = ProtocolPlan {
+            workloads,
+            has_core_ports: rng.below(4) == 0,
+            has_server_assignment: rng.below(2) == 0,
+            space_durability: least_level(&cluster.faults).max(Durability::Written),
+        };
+        let (clients, counters) = (2 + below(&mut rng, 2), Vec::new());
+        Self { protocols: Some(plan), clients, counters, store: false, churn: false, ..cluster }
     }
 }
 

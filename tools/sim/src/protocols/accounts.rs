@@ -1,0 +1,106 @@
+//! An administrator removes users while clients try to log in as them, over Kafka's and Redis' protocols.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use pyralog_runtime::rng::Rng;
+use pyralog_runtime::sim::note;
+use pyralog_runtime::time;
+use pyralog_wire::message::{Account, AccountKind, ChangeAccount};
+use pyralog_wire::rights::Grant;
+use pyralog_wire::scram::Verifier;
+
+use super::history::{LoginAttempt, Span, now};
+use super::{BACKOFF, Clients, KAFKA_PORT, kafka, redis};
+use crate::client::SimClient;
+use crate::scenario::below;
+use crate::server::PORT;
+
+/// The administrator, as whom most clients log in.
+pub(crate) const ROOT: &str = "root";
+/// The password of every user.
+pub(crate) const PASSWORD: &str = "a simulated password";
+/// A user who may write to all logs, and is never removed.
+pub(super) const COLLEAGUE: &str = "colleague";
+/// The users who are removed during a run.
+const LEAVERS: [&str; 2] = ["leaver-1", "leaver-2"];
+
+/// The number of the client that removes users, in the history of the native protocol.
+const REMOVER: u32 = 3_000;
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Creates the administrator through the loopback address.
+pub(super) async fn create_root(clients: &Clients) {
+    let local = clients.shared.client_of(&[(Ipv4Addr::LOCALHOST, PORT).into()], REMOVER + 1).await;
+    add_user(&local.expect("it retries without a limit"), ROOT, Grant::everything()).await;
+}
+
+/// Creates the other users. Resolves when every node knows them.
+pub(super) async fn create(clients: &Clients, admin: &SimClient) {
+    for name in LEAVERS.into_iter().chain([COLLEAGUE]) {
+        add_user(admin, name, "write:log:*".parse().expect("a valid grant")).await;
+    }
+    for node in &clients.shared.addresses {
+        while log_in_by_redis(node.ip(), COLLEAGUE).await != Some(true) {
+            time::sleep(BACKOFF).await;
+        }
+    }
+}
+
+async fn add_user(admin: &SimClient, name: &str, grant: Grant) {
+    // Deriving the keys takes tens of milliseconds, so all runs share them.
+    static VERIFIER: LazyLock<Verifier> = LazyLock::new(|| Verifier::new(PASSWORD, [7; 16]));
+    let account = Account { grants: vec![grant], ..Account::new(name, AccountKind::User) };
+    let change = ChangeAccount::Add(account, Some(Box::new(VERIFIER.clone())));
+    admin.change_account(change).await.expect("no fault strikes yet");
+}
+
+/// Removes the leavers at random times.
+pub(super) async fn remove_users(clients: Rc<Clients>, mut rng: Rng) {
+    let admin = clients.shared.client(REMOVER).await.expect("it retries without a limit");
+    for user in LEAVERS {
+        if !clients.pace(&mut rng, 2_000).await {
+            return;
+        }
+        clients.history.borrow_mut().removals.insert(user, now());
+        let removed = admin.change_account(ChangeAccount::Remove(user.to_owned())).await;
+        note(format!("the removal of {user}: {removed:?}"));
+    }
+}
+
+/// Tries to log in as the leavers, and to work without a login, until the run finishes.
+pub(super) async fn try_logins(clients: Rc<Clients>, mut rng: Rng) {
+    while clients.pace(&mut rng, 150).await {
+        let node = clients.any_node(&mut rng);
+        if works_without_login(node).await == Some(true) {
+            let what = format!("{node} serves a client that has not logged in");
+            clients.history.borrow_mut().wrong_response("logins", what);
+        }
+        let (user, began) = (LEAVERS[below(&mut rng, LEAVERS.len())], now());
+        let result = match rng.below(2) {
+            0 => log_in_by_kafka(node, user).await,
+            _ => log_in_by_redis(node, user).await,
+        };
+        note(format!("the login of {user} on {node}: {result:?}"));
+        let attempt =
+            |is_accepted| LoginAttempt { user, node, span: Span::since(began), is_accepted };
+        clients.history.borrow_mut().logins.extend(result.map(attempt));
+    }
+}
+
+async fn works_without_login(node: IpAddr) -> Option<bool> {
+    redis::Connection::open(node, LOGIN_TIMEOUT).await?.try_anonymous().await
+}
+
+async fn log_in_by_redis(node: IpAddr, user: &str) -> Option<bool> {
+    redis::Connection::open(node, LOGIN_TIMEOUT).await?.log_in(user).await
+}
+
+async fn log_in_by_kafka(node: IpAddr, user: &str) -> Option<bool> {
+    kafka::Connection::open(SocketAddr::new(node, KAFKA_PORT), LOGIN_TIMEOUT)
+        .await?
+        .log_in(user)
+        .await
+}

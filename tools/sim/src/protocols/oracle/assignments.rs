@@ -1,0 +1,18 @@
+//! A group member cannot commit for a partition once another member has been assigned it.
+
+use crate::protocols::history::{Assignment, ProtocolHistory};
+
+pub(super) fn check(history: &ProtocolHistory) -> Vec<String> {
+    let violation = |old: &Assignment| {
+        let commit = old.last_commit?;
+        let new = history.assignments.iter().find(|new| {
+            let is_later = old.received.ended < new.received.began;
+            new.partition == old.partition
+                && new.member != old.member
+                && is_later
+                && new.received.ended < commit
+        })?;
+        Some(format!("a commit at {commit:?} is accepted for {old:?} after {new:?}"))
+    };
+    history.assignments.iter().filter_map(violation).collect()
+}
