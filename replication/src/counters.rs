@@ -127,6 +127,13 @@ impl Command {
 }
 
 impl Counters {
+    /// Stops every counter until an operator raises it, because reservations may have been lost.
+    pub fn mark_behind(&mut self) {
+        for reserved in self.counters.values_mut() {
+            reserved.is_behind = true;
+        }
+    }
+
     /// Applies a command.
     ///
     /// # Errors

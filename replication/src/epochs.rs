@@ -23,6 +23,10 @@ use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_variants};
 use objects::Objects;
 
+/// Epochs that a recovery skips. A replica may have followed epochs that its node's member of the group has not received, and rejects
+/// older ones. At the fastest lasting rate of failovers, one in five seconds, this covers days.
+const RECOVERY_EPOCHS: u64 = 1 << 16;
+
 /// Who leads an epoch of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leadership {
@@ -179,6 +183,15 @@ impl Epochs {
             current.quorums.drain(..earlier).count()
         });
         earlier > 0
+    }
+
+    /// Makes `survivor` the only replica of every partition, after the other nodes were lost for good. The epochs have no living leader.
+    pub fn keep_only(&mut self, survivor: NodeId) {
+        for leadership in self.leaders.0.values_mut() {
+            leadership.epoch = Epoch::new(leadership.epoch.get() + RECOVERY_EPOCHS);
+            (leadership.leader, leadership.life) = (survivor, 0);
+            leadership.quorums = vec![Quorum { replicas: vec![survivor], writes: 1 }];
+        }
     }
 
     /// Who leads a partition; `None` if no node ever did.

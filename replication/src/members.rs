@@ -4,6 +4,8 @@
 //! belongs to one copyset for good; its replicas are on some of that copyset's nodes. A log without a place was there before the
 //! cluster: it is on the first node only, and in no copyset.
 
+mod recovery;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 

@@ -15,12 +15,14 @@ mod coordinator;
 mod counting;
 mod directory;
 pub(crate) mod endpoints;
+mod global_state;
 mod isolated;
 mod leading;
 mod machine;
 mod members;
 mod objects;
 pub(crate) mod restored;
+mod seeds;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +50,7 @@ use crate::shard::{Phase, Shard};
 pub(crate) use answer::answer;
 pub(crate) use checkpoints::begin_to_copy;
 pub(crate) use directory::{Directory, Home, Led};
+pub(crate) use global_state::GlobalState;
 pub(crate) use leading::Reign;
 use machine::Copyset;
 pub(crate) use objects::key_of;
@@ -59,6 +62,8 @@ pub(crate) struct Cluster {
     host: Host,
     /// What the node knew before it had spoken to the others.
     first: RefCell<First>,
+    /// The seed addresses at which members were found. They override what the cluster has agreed on.
+    moved: RefCell<BTreeMap<NodeId, String>>,
     global: Group<machine::Global>,
     machine: Rc<machine::Global>,
     copysets: RefCell<BTreeMap<GroupId, Rc<Copyset>>>,
@@ -126,6 +131,7 @@ impl Cluster {
             links: links.clone(),
             host,
             first: RefCell::new(first),
+            moved: RefCell::default(),
             global: global.map_err(|error| error.to_string())?,
             machine,
             copysets: RefCell::default(),
@@ -164,8 +170,9 @@ impl Cluster {
     pub(crate) fn run(self: &Rc<Self>, logs: Option<Catalog>) {
         self.meet();
         self.global.run();
-        let tasks: [LocalBoxFuture<'static, ()>; 7] = [
+        let tasks: [LocalBoxFuture<'static, ()>; _] = [
             Box::pin(Rc::clone(self).join(logs)),
+            Box::pin(Rc::clone(self).search_seeds()),
             Box::pin(Rc::clone(self).meet_strangers()),
             Box::pin(Rc::clone(self).keep_up()),
             Box::pin(Rc::clone(self).govern()),

@@ -88,6 +88,8 @@ pub struct ClusterConfig {
     pub listen: SocketAddr,
     /// Host told to other nodes; `None` tells them the address of `listen`.
     pub advertised: Option<String>,
+    /// Addresses, as host and port, at which to look for members that have moved.
+    pub seeds: Vec<String>,
     /// What the node shares a power supply or a switch with: replicas are spread over racks.
     pub rack: String,
     /// Time between two signs of life.
@@ -278,6 +280,7 @@ impl Default for ClusterConfig {
         Self {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 7500)),
             advertised: None,
+            seeds: Vec::new(),
             rack: String::new(),
             beat: limits::BEAT,
             silence: limits::SILENCE,

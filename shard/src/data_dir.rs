@@ -118,6 +118,13 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
+    /// It is empty, and a setting shows that the node should belong to a cluster.
+    Empty {
+        /// The directory.
+        path: PathBuf,
+        /// The name of the setting.
+        setting: &'static str,
+    },
     /// The node was removed from its cluster.
     Removed {
         /// The directory.
@@ -172,6 +179,7 @@ impl DataDirError {
             | Self::Damaged { path, .. }
             | Self::NoVotes { path }
             | Self::NotMember { path }
+            | Self::Empty { path, .. }
             | Self::Removed { path }
             | Self::Key { path, .. }
             | Self::Locked { path, .. }
@@ -224,6 +232,10 @@ impl fmt::Display for DataDirError {
             ),
             Self::NotMember { .. } => format!(
                 "{path} belongs to no member of a cluster: name the data directory of one, or begin a cluster with `pyralog cluster init`"
+            ),
+            Self::Empty { setting, .. } => format!(
+                "{path} is empty, but {setting} is set as for a member of a cluster. Check that the volume is mounted. Run `pyralog \
+                 cluster join` if the node is new or has lost its disk, or `pyralog cluster init` to create a cluster"
             ),
             Self::Removed { .. } => format!(
                 "{path} belongs to a node that was removed from its cluster, which has its records: join again with an empty directory"

@@ -35,6 +35,7 @@ use pyralog_wire::message::{Beat, Ping};
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, Request, Response};
 
 use self::dial::DialError;
+pub(crate) use self::dial::identify;
 use self::link::Link;
 use crate::data_dir::{DataDirError, failed};
 use crate::limits::REDIAL_PAUSE;

@@ -24,7 +24,7 @@ use pyralog_wire::message::{ClusterJoined, ClusterNode};
 use serde::{Deserialize, Serialize};
 
 use crate::config::IdsConfig;
-use crate::data_dir::{DataDir, DataDirError, Foundation, Identity, failed};
+use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, Foundation, Identity, failed};
 use crate::limits::{FIRST_FILE_BYTES_MAX, ID_SLOTS_PER_NODE, NODE_ID_MAX};
 use crate::links::{Member, NodeAddress};
 
@@ -119,7 +119,15 @@ pub struct Founded {
 /// # Errors
 /// [`DataDirError`]: a server runs on it, or it belongs to a cluster already. It is as before then.
 pub fn found(data: &Path) -> Result<Founded, DataDirError> {
-    let mut directory = DataDir::open(data, crate::data_dir::ExpectedOwner::default(), draw())?;
+    found_as(data, ExpectedOwner::default())
+}
+
+/// As [`found`], with the ids that the settings prescribe.
+///
+/// # Errors
+/// As [`found`], and if the directory has other ids.
+pub fn found_as(data: &Path, owner: ExpectedOwner) -> Result<Founded, DataDirError> {
+    let mut directory = DataDir::open(data, owner, draw())?;
     if directory.is_member() {
         return Err(DataDirError::Member { path: data.into() });
     }
@@ -276,7 +284,7 @@ mod tests {
     #[test]
     fn a_node_begins_a_cluster_once_and_keeps_its_identity() {
         let data = tempfile::tempdir().unwrap();
-        let before = DataDir::open(data.path(), crate::data_dir::ExpectedOwner::default(), draw());
+        let before = DataDir::open(data.path(), ExpectedOwner::default(), draw());
         let before = before.unwrap().identity();
         let founded = found(data.path()).unwrap();
         assert_eq!(founded.identity, before);

@@ -23,7 +23,7 @@ use pyralog_store::Store;
 use crate::admin::Admin;
 use crate::boot;
 use crate::config::{DataConfig, ServerConfig};
-use crate::data_dir::{DataDir, ExpectedOwner, Identity};
+use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, Identity, identity_of};
 use crate::limits::{LANE_MESSAGES, MEMORY_ONLY_IO_BYTES, NODE_ID_MAX};
 use crate::links::Member;
 use crate::message::Message;
@@ -265,8 +265,26 @@ fn ended() -> StartError {
 
 fn open_data(config: &ServerConfig) -> Result<Option<DataDir>, StartError> {
     let DataConfig::Dir(path) = &config.data else { return Ok(None) };
+    if let Some(setting) = member_setting(config)
+        && identity_of(path).is_ok_and(|identity| identity.is_none())
+    {
+        // As a server of its own it would acknowledge writes that the cluster never gets.
+        return Err(StartError::DataDir(DataDirError::Empty { path: path.clone(), setting }));
+    }
     let asked = ExpectedOwner { node: config.node_id, cluster: config.cluster_id };
     DataDir::open(path, asked, fresh(config)).map(Some).map_err(StartError::DataDir)
+}
+
+/// Returns the name of a setting that only a member of a cluster would have.
+fn member_setting(config: &ServerConfig) -> Option<&'static str> {
+    // Independent servers share a cluster id in order to issue ids from disjoint slots.
+    let shares_ids = config.ids.slots != SlotSet::ALL || !config.role.stores_records();
+    let settings = [
+        ("cluster.listen", !config.cluster.listen.ip().is_loopback()),
+        ("cluster.seeds", !config.cluster.seeds.is_empty()),
+        ("server.cluster_id", config.cluster_id.is_some() && !shares_ids),
+    ];
+    settings.into_iter().find_map(|(name, is_set)| is_set.then_some(name))
 }
 
 /// The key that the node signs with. A node without a data directory has one for as long as it runs. The nodes of a cluster have that

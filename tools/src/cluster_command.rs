@@ -6,7 +6,9 @@ use std::time::Duration;
 use pyralog_client::{
     ClusterDescription, ClusterMember, ClusterNode, MemberChange, MemberHealth, MemberState,
 };
+use pyralog_shard::data_dir::ExpectedOwner;
 use pyralog_shard::membership::{self, Joining};
+use pyralog_shard::offline::recover::RecoveryMode;
 use pyralog_shard::{DataConfig, ServerConfig};
 use serde_json::{Value, json};
 
@@ -14,6 +16,7 @@ use crate::args::{
     ClusterCommand, ClusterInitArgs, ClusterJoinArgs, ClusterNodeArgs, ClusterStatusArgs,
     ClusterTokenArgs,
 };
+use crate::cluster_recover;
 use crate::connect::{connect, explain};
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
@@ -37,12 +40,18 @@ pub(crate) fn run(session: &Session, command: &ClusterCommand) -> Result<(), Fai
         ClusterCommand::Drain(args) => change(session, args, MemberChange::Drain),
         ClusterCommand::Undrain(args) => change(session, args, MemberChange::Undrain),
         ClusterCommand::Remove(args) => change(session, args, MemberChange::Remove),
+        ClusterCommand::Recover(args) => {
+            let mode = if args.force { RecoveryMode::Force } else { RecoveryMode::DryRun };
+            cluster_recover::run(session.output, &data_dir(session, args.data_dir.as_ref())?, mode)
+        }
     }
 }
 
 fn init(session: &Session, args: &ClusterInitArgs) -> Result<(), Failure> {
     let (server, data) = (session.settings()?.server, data_dir(session, args.data_dir.as_ref())?);
-    let founded = membership::found(&data).map_err(|error| Failure::failed(error.to_string()))?;
+    let owner = ExpectedOwner { node: server.node_id, cluster: server.cluster_id };
+    let founded =
+        membership::found_as(&data, owner).map_err(|error| Failure::failed(error.to_string()))?;
     let output = session.output;
     if output.json() {
         return output.document(&json!({

@@ -52,6 +52,22 @@ pub(crate) fn run(session: &Session, args: &InspectArgs) -> Result<(), Failure> 
     }
 }
 
+/// Returns the offset after the last record in the folder of a partition. It reads the newest segment, and changes nothing.
+///
+/// # Errors
+/// If the folder cannot be read.
+pub(crate) fn end_on_disk(dir: &Path) -> Result<Offset, Failure> {
+    if !blocking::is_dir(dir).unwrap_or(false) {
+        return Ok(Offset::ZERO);
+    }
+    let summary = gather(dir, None, Depth::Summary, &mut |_, _| Ok(()))?;
+    let Some(newest) = summary.segments.last() else {
+        return Ok(summary.end().unwrap_or_default());
+    };
+    let report = gather(dir, Some(newest.found.base), Depth::Everything, &mut |_, _| Ok(()))?;
+    Ok(report.end().unwrap_or_default())
+}
+
 /// A partition, or one segment of it.
 fn one(
     output: Output,

@@ -10,6 +10,7 @@ mod audit;
 mod backup;
 mod bench;
 mod cluster_command;
+mod cluster_recover;
 mod config_command;
 mod connect;
 mod consume;

@@ -220,6 +220,7 @@ fn server(layers: &Layers) -> ServerConfig {
             listen: layers.address("cluster.listen").expect("cluster.listen has no `off`"),
             advertised: Some(layers.text("cluster.advertised").to_owned())
                 .filter(|host| !host.is_empty()),
+            seeds: layers.list("cluster.seeds").to_vec(),
             rack: layers.text("cluster.rack").to_owned(),
             beat: layers.duration("cluster.beat"),
             silence: layers.duration("cluster.silence"),

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 103] = [
+const COMMANDS: [&str; 104] = [
     "",
     "serve",
     "log",
@@ -62,6 +62,7 @@ const COMMANDS: [&str; 103] = [
     "cluster drain",
     "cluster undrain",
     "cluster remove",
+    "cluster recover",
     "cluster token",
     "user",
     "user add",

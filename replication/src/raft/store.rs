@@ -5,6 +5,7 @@
 
 mod group_state;
 mod log;
+mod recovery;
 mod snapshots;
 
 use std::fmt::{self, Debug, Display};

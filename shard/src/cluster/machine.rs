@@ -8,14 +8,13 @@ use pyralog_replication::counters::{Counters, Outcome};
 use pyralog_replication::epochs::Epochs;
 use pyralog_replication::failover::Failover;
 use pyralog_replication::ids::GroupId;
-use pyralog_replication::members::Members;
 use pyralog_replication::raft::{Group, StateMachine};
 use pyralog_runtime::channel::Event;
 use pyralog_wire::{ErrorCode, ErrorReply};
-use rkyv::{Archive, Deserialize, Serialize, rancor};
 
+use super::GlobalState;
 use super::directory::Led;
-use crate::catalog::{Applied, Catalog};
+use crate::catalog::Applied;
 use crate::changes::apply::{Replicas, record};
 use crate::changes::part::{self, Part};
 use crate::counters::superseded;
@@ -30,14 +29,6 @@ pub(crate) struct Global {
     /// Other cores ask for them.
     pub(super) counters: RefCell<Counters>,
     changed: Event,
-}
-
-/// The state of group 0 in a snapshot.
-#[derive(Archive, Serialize, Deserialize)]
-struct Saved {
-    catalog: Vec<u8>,
-    members: Vec<u8>,
-    counters: Vec<u8>,
 }
 
 impl Global {
@@ -91,17 +82,15 @@ impl StateMachine for Global {
     }
 
     fn save(&self) -> Vec<u8> {
-        let catalog = self.shard.catalog.borrow().save().expect("a catalog can be encoded");
-        let members = self.shard.directory().members().save();
-        let counters = self.counters.borrow().save();
-        let saved = rkyv::to_bytes::<rancor::Error>(&Saved { catalog, members, counters });
-        saved.expect("bytes can be encoded").to_vec()
+        let (catalog, counters) =
+            (self.shard.catalog.borrow().clone(), self.counters.borrow().clone());
+        GlobalState { catalog, members: self.shard.directory().members().clone(), counters }.save()
     }
 
     fn restore(&self, state: &[u8]) -> LocalBoxFuture<'_, Result<(), String>> {
-        let restored = restore(state);
+        let restored = GlobalState::restore(state);
         Box::pin(async move {
-            let (catalog, members, counters) = restored?;
+            let GlobalState { catalog, members, counters } = restored?;
             self.counters.replace(counters);
             if self.shard.phase() == Phase::Booting {
                 self.shard.catalog.replace(catalog);
@@ -115,15 +104,6 @@ impl StateMachine for Global {
             Ok(())
         })
     }
-}
-
-fn restore(state: &[u8]) -> Result<(Catalog, Members, Counters), String> {
-    let saved =
-        rkyv::from_bytes::<Saved, rancor::Error>(state).map_err(|error| error.to_string())?;
-    let catalog = Catalog::restore(&saved.catalog).map_err(|error| error.to_string())?;
-    let members = Members::restore(&saved.members).map_err(|error| error.to_string())?;
-    let counters = Counters::restore(&saved.counters).map_err(|error| error.to_string())?;
-    Ok((catalog, members, counters))
 }
 
 /// A copyset that this node belongs to, and what its coordinator has under way if this node is it.

@@ -246,7 +246,12 @@ impl Cluster {
         } else {
             agreed.into_iter().chain(remembered).map(|it| (it.node, it)).collect()
         };
-        nodes.into_values().collect()
+        let moved = self.moved.borrow();
+        let locate = |it: NodeAddress| NodeAddress {
+            address: moved.get(&it.node).cloned().unwrap_or(it.address),
+            ..it
+        };
+        nodes.into_values().map(locate).collect()
     }
 
     fn agreed_addresses(&self) -> Vec<NodeAddress> {

@@ -173,6 +173,13 @@ impl ClusterConfig {
             let bytes = text.map_or(0, String::len) as u64;
             within(key, bytes, 0, limits::NODE_NAME_BYTES_MAX as u64, "bytes long")?;
         }
+        let has_port =
+            |seed: &&String| seed.rsplit_once(':').is_some_and(|it| it.1.parse::<u16>().is_ok());
+        if let Some(seed) = self.seeds.iter().find(|seed| !has_port(seed)) {
+            let problem =
+                "expected a host and the port of cluster.listen, such as node-1:7500".to_owned();
+            return Err(ConfigError { key: "cluster.seeds", value: seed.clone(), problem });
+        }
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         within("cluster.beat", ms(self.beat), 1, 60_000, "ms")?;
         // Some beats may get lost without the node being taken for silent.

@@ -1,9 +1,11 @@
 //! Connecting to a core of another node, and making sure that it is that node.
 
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
 
-use pyralog_runtime::net::{Peers, Stream, StreamOptions};
-use pyralog_runtime::{IoError, IoErrorKind, spawn_blocking};
+use futures_util::future::join_all;
+use pyralog_runtime::net::{NodeIdentity, Peers, Stream, StreamOptions};
+use pyralog_runtime::{IoError, IoErrorKind, spawn_blocking, time};
 use pyralog_wire::client::{ClientConnection, ClientStep};
 use pyralog_wire::message::Welcome;
 
@@ -74,6 +76,23 @@ async fn connect(me: &LocalNode, peer: &Peer, address: &str) -> Result<Stream, D
     }
     let peers = Peers::Only(vec![peer.key.get()]);
     Ok(outcome?.secure(&me.member.identity, peers).await?)
+}
+
+/// Returns the public key of the node at each address that `seed` resolves to. Each step may take up to `timeout`.
+pub(crate) async fn identify(
+    me: &NodeIdentity,
+    seed: &str,
+    timeout: Duration,
+) -> Vec<([u8; 32], String)> {
+    let Ok(Ok(addresses)) = time::timeout(timeout, resolve(seed)).await else { return Vec::new() };
+    let handshakes = addresses.into_iter().map(|address| async move {
+        let handshake = async {
+            let stream = Stream::connect(address, StreamOptions::default()).await.ok()?;
+            stream.secure(me, Peers::Any).await.ok()?.peer_key()
+        };
+        Some((time::timeout(timeout, Box::pin(handshake)).await.ok()??.0, address.to_string()))
+    });
+    join_all(handshakes).await.into_iter().flatten().collect()
 }
 
 async fn resolve(address: &str) -> Result<Vec<SocketAddr>, DialError> {

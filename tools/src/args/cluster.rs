@@ -23,6 +23,8 @@ pub(crate) enum ClusterCommand {
     Undrain(ClusterNodeArgs),
     /// Forget a node that will not come back
     Remove(ClusterNodeArgs),
+    /// Continue with one node after a majority was lost for good
+    Recover(ClusterRecoverArgs),
 }
 
 /// Arguments of `cluster init`.
@@ -104,6 +106,24 @@ pub(crate) struct ClusterNodeArgs {
     /// Where to find a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
+}
+
+/// Arguments of `cluster recover`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Run it on the stopped survivor. Without --force it only reports what may be lost. With --force the node
+becomes the only member, and keeps its own replicas. The other nodes must never run again.
+
+Examples:
+  pyralog cluster recover --data-dir /var/lib/pyralog
+  pyralog cluster recover --data-dir /var/lib/pyralog --force")]
+pub(crate) struct ClusterRecoverArgs {
+    /// The data directory of the surviving node [setting server.data_dir]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// Remove all other nodes; this cannot be undone
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 /// What to do with partitions.

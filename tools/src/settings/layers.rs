@@ -225,7 +225,9 @@ impl Layers {
 fn parsed(key: &Key, raw: &Raw) -> Result<Value, String> {
     use super::value::{Kind, list_value};
     match (key.kind, raw) {
-        (Kind::List { items_max }, Raw::List(items)) => list_value(items.clone(), items_max),
+        (Kind::List { items_min, items_max }, Raw::List(items)) => {
+            list_value(items.clone(), items_min..=items_max)
+        }
         (_, Raw::List(_)) => Err(format!("expected {}, not a list", key.kind.describe())),
         (Kind::Integer { .. } | Kind::Flag | Kind::Size { .. }, Raw::Bare(text)) => {
             key.kind.parse(text)

@@ -42,7 +42,7 @@ pub(crate) enum Kind {
     /// One of these words.
     Choice(&'static [&'static str]),
     /// A list of texts: an array in TOML, separated by commas elsewhere.
-    List { items_max: usize },
+    List { items_min: usize, items_max: usize },
 }
 
 /// The value of a key, already of its kind.
@@ -119,9 +119,9 @@ impl Kind {
                 slots.map(Value::Slots).map_err(|error: ParseSlotsError| error.to_string())
             }
             Self::Choice(words) => choice_value(text, words),
-            Self::List { items_max } => {
+            Self::List { items_min, items_max } => {
                 let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-                list_value(items.map(str::to_owned).collect(), items_max)
+                list_value(items.map(str::to_owned).collect(), items_min..=items_max)
             }
         }
     }
@@ -177,9 +177,12 @@ impl Value {
 ///
 /// # Errors
 /// If it is either.
-pub(crate) fn list_value(items: Vec<String>, items_max: usize) -> Result<Value, String> {
-    if items.is_empty() || items.len() > items_max {
-        return Err(format!("expected 1 to {items_max} items"));
+pub(crate) fn list_value(
+    items: Vec<String>,
+    count: RangeInclusive<usize>,
+) -> Result<Value, String> {
+    if !count.contains(&items.len()) {
+        return Err(format!("expected {} to {} items", count.start(), count.end()));
     }
     Ok(Value::List(items))
 }

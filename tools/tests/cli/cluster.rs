@@ -191,3 +191,126 @@ fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
     eventually(|| replicas(first, "a").iter().filter(|it| it["committed"] == 3).count() == 3);
     assert_ne!(ask(first, &["obelisk", "next", "orders"]).text().trim(), "1");
 }
+
+/// Creates the log `a` with these lines, and waits until all three replicas have them.
+fn replicate(node: &Served, lines: &str) {
+    ask(node, &["log", "create", "a", "--partitions", "1"]).text();
+    node.run_with(&["produce", "a", "--acks", "all"], lines.as_bytes()).text();
+    wait_for_replicas(node, lines.lines().count());
+}
+
+fn wait_for_replicas(node: &Served, end: usize) {
+    let has_all = || {
+        let listed = ask(node, &["partition", "list", "a", "--json"]).json();
+        listed["partitions"][0]["replicas"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|it| it["end"] == end)
+            .count()
+            == 3
+    };
+    assert!((0..10_000).any(|_| has_all()), "the replicas do not catch up");
+}
+
+#[test]
+fn a_member_with_an_empty_directory_does_not_start_as_a_server_of_its_own() {
+    let data = tempfile::tempdir().unwrap();
+    for setting in ["cluster.listen=0.0.0.0:0", "cluster.seeds=localhost:1", "server.cluster_id=7"]
+    {
+        let refused =
+            run(&["serve", "--data-dir", data.path().to_str().unwrap(), "--set", setting])
+                .failed(1);
+        assert!(refused.contains("is empty") && refused.contains("cluster join"), "{refused}");
+        assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 0);
+    }
+    let init = ["cluster", "init", "--json", "--data-dir", data.path().to_str().unwrap()];
+    assert_eq!(run(&[&init[..], &["--set", "server.cluster_id=7"]].concat()).json()["cluster"], 7);
+    let served = Served::start(
+        data.path(),
+        &["--set", "server.cluster_id=7", "--set", "cluster.listen=127.0.0.1:0"],
+    );
+    assert_eq!(served.ready["cluster"], 7);
+}
+
+#[test]
+fn the_last_node_of_three_recovers_the_cluster_and_reports_what_may_be_lost() {
+    let mut cluster = Cluster::three();
+    let first = &cluster.nodes[0];
+    ask(first, &["obelisk", "create", "orders"]).text();
+    assert_eq!(ask(first, &["obelisk", "next", "orders"]).text(), "1\n");
+    replicate(first, "one\ntwo\n");
+    let data = cluster.data(2);
+    let recover =
+        |flags: &[&str]| run(&[&["cluster", "recover", "--data-dir", &data], flags].concat());
+    assert!(recover(&["--force"]).failed(1).contains("is in use"));
+    cluster.nodes.drain(..).for_each(Served::kill);
+
+    let report = recover(&[]).text();
+    assert!(
+        report.contains("from offset 2 on") && report.contains("Nothing has changed"),
+        "{report}"
+    );
+    let report = recover(&["--force", "--json"]).json();
+    assert_eq!(report["removed"], serde_json::json!(["node-0", "node-1"]));
+    assert!(recover(&["--force"]).failed(1).contains("nothing to recover"));
+
+    cluster.nodes.push(cluster.serve(2));
+    let survivor = &cluster.nodes[0];
+    survivor.run_with(&["produce", "a"], b"three\n").text();
+    assert!(ask(survivor, &["obelisk", "next", "orders"]).failed(1).contains("raise"));
+    ask(survivor, &["obelisk", "raise", "orders", "9000000"]).text();
+    assert_eq!(ask(survivor, &["obelisk", "next", "orders"]).text(), "9000001\n");
+    assert_eq!(cluster.serve(0).wait().0, 0, "a former member that returns stops");
+
+    for node in 3..5 {
+        cluster.join(node, &cluster.token).text();
+        cluster.nodes.push(cluster.serve(node));
+    }
+    cluster.until(|members| members.len() == 3 && members.iter().all(|it| it["voter"] == true));
+    wait_for_replicas(&cluster.nodes[0], 3);
+    assert_eq!(ask(&cluster.nodes[2], &["consume", "a"]).text(), "one\ntwo\nthree\n");
+}
+
+#[test]
+fn nodes_that_all_have_new_addresses_find_each_other_through_seeds() {
+    let mut cluster = Cluster::three();
+    replicate(&cluster.nodes[0], "one\n");
+    let status = ask(&cluster.nodes[0], &["cluster", "status", "--json"]).json();
+    let old =
+        status["members"].as_array().unwrap().iter().map(|it| it["address"].as_str().unwrap());
+    // A node takes the port that it had before.
+    let new: Vec<_> = old.map(|address| address.replace("127.0.0.1", "127.0.0.2")).collect();
+    cluster.nodes.drain(..).for_each(Served::kill);
+
+    let seeds = format!("cluster.seeds={}", new.join(","));
+    for node in 0..3 {
+        let flags = ["--set", "cluster.listen=127.0.0.2:0", "--set", &seeds, "--http", "off"];
+        cluster.nodes.push(Served::start(&cluster.path(node), &flags));
+    }
+    cluster.until(|members| {
+        members.len() == 3 && members.iter().zip(&new).all(|(it, new)| it["address"] == *new)
+    });
+    cluster.nodes[1].run_with(&["produce", "a"], b"two\n").text();
+    assert_eq!(ask(&cluster.nodes[2], &["consume", "a"]).text(), "one\ntwo\n");
+}
+
+#[test]
+fn nodes_reach_each_other_by_host_name() {
+    let mut cluster = Cluster::three();
+    cluster.nodes.drain(..).for_each(Served::kill);
+    for node in 0..3 {
+        let flags = [
+            "--set",
+            "cluster.listen=127.0.0.1:0",
+            "--set",
+            "cluster.advertised=localhost",
+            "--http",
+            "off",
+        ];
+        cluster.nodes.push(Served::start(&cluster.path(node), &flags));
+    }
+    let is_named = |it: &Value| it["address"].as_str().unwrap().starts_with("localhost:");
+    cluster.until(|members| members.len() == 3 && members.iter().all(is_named));
+    replicate(&cluster.nodes[0], "one\n");
+}

@@ -236,7 +236,8 @@ fn wrong_roles_slots_and_clusters_name_their_setting() {
     let few = run(&[&serve[..], &few].concat()).failed(2);
     assert!(few.contains("ids.slots = 3") && few.contains("more slots"), "{few}");
 
-    let served = Served::start(data.path(), &["--set", "server.cluster_id=77"]);
+    let served =
+        Served::start(data.path(), &["--set", "server.cluster_id=77", "--set", "ids.slots=0-9"]);
     assert_eq!(served.ready["cluster"], 77);
     let second = run(&[&serve[..], &["--role", "obelisk"]].concat()).failed(1);
     assert!(second.contains("is in use by the server with process id"), "{second}");

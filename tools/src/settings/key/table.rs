@@ -369,7 +369,18 @@ pub(crate) const KEYS: &[Key] = &[
         name: "cluster.advertised",
         kind: Kind::Host,
         default: "",
-        doc: &["Host that other nodes are told to connect to. Empty = that of cluster.listen."],
+        doc: &[
+            "Host name or IP address at which other nodes connect. Empty = that of cluster.listen.",
+        ],
+    },
+    Key {
+        name: "cluster.seeds",
+        kind: Kind::List { items_min: 0, items_max: 256 },
+        default: "",
+        doc: &[
+            "Where to look for members that are unreachable, as host:port of their cluster.listen.",
+            "Needed only if a majority of the nodes changes its addresses at once.",
+        ],
     },
     Key {
         name: "cluster.rack",
@@ -495,7 +506,7 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "client.servers",
-        kind: Kind::List { items_max: 64 },
+        kind: Kind::List { items_min: 1, items_max: 64 },
         default: "127.0.0.1:7400",
         doc: &["Servers to try, in this order."],
     },

@@ -1,0 +1,29 @@
+//! Reduces a cluster to one surviving node.
+
+use std::collections::BTreeSet;
+
+use super::{MemberState, Members};
+use crate::ids::NodeId;
+
+impl Members {
+    /// Removes every member but `survivor`, which becomes the only replica of every partition, whether or not it has its records.
+    pub fn keep_only(&mut self, survivor: NodeId) {
+        self.removed
+            .extend(self.nodes.extract_if(.., |node, _| *node != survivor).map(|(node, _)| node));
+        for member in self.nodes.values_mut() {
+            member.state = MemberState::Active;
+        }
+        for (group, nodes) in &mut self.copysets {
+            *nodes = BTreeSet::from([survivor]);
+            self.founders.insert(*group, survivor);
+        }
+        for place in self.places.values_mut() {
+            place.writes = 1;
+            for partition in &mut place.partitions {
+                partition.order = vec![survivor];
+            }
+        }
+        self.first = Some(survivor);
+        self.follow_releases();
+    }
+}

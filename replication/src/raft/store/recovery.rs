@@ -1,0 +1,57 @@
+//! Takes a group out of its former membership, after a majority of its voters was lost for good.
+//!
+//! This bypasses consensus: entries that the lost voters had committed without this node are gone. No group may run on the store meanwhile.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
+use openraft::{EntryPayload, Membership};
+
+use super::group_state::{Change, next_index};
+use super::{RaftStore, StoredSnapshot};
+use crate::ids::{GroupId, NodeId};
+use crate::raft::type_config::Types;
+
+impl RaftStore {
+    /// Returns the commands that follow a group's snapshot, in order. They include those not known to be committed, because the lost
+    /// voters may have committed them.
+    #[must_use]
+    pub fn commands_after_snapshot(&self, group: GroupId) -> Vec<Vec<u8>> {
+        let first = next_index(self.snapshot(group).and_then(|snapshot| snapshot.meta.last_log_id));
+        let groups = self.log.groups();
+        let entries = groups.get(&group).into_iter().flat_map(|state| state.entries.range(first..));
+        let command = |payload: &EntryPayload<_, _, _>| match payload {
+            EntryPayload::Normal(crate::raft::Command(command)) => Some(command.clone()),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        };
+        entries.filter_map(|(_, entry)| command(&entry.payload)).collect()
+    }
+
+    /// Gives a group the state `state` and `node` as its only member. Durable when it resolves.
+    ///
+    /// # Errors
+    /// If the disk fails. The group then has either its old or its new state.
+    pub async fn force_single_member(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        state: Vec<u8>,
+    ) -> io::Result<()> {
+        let in_snapshot = self.snapshot(group).and_then(|snapshot| snapshot.meta.last_log_id);
+        let (vote, in_log) =
+            self.log.groups().get(&group).map_or((None, None), |it| (it.vote, it.last()));
+        let last = in_snapshot.max(in_log);
+        let leaders = vote.map(|it| it.leader_id).into_iter().chain(last.map(|it| it.leader_id));
+        let vote =
+            VoteOf::<Types>::new(leaders.map(|it| it.term).max().unwrap_or_default() + 1, node);
+        self.log.change(group, Change::Vote(vote))?;
+        self.log.flushed().await?;
+        // A snapshot beyond the end of the log replaces the whole log at the next start, as one from a leader does.
+        let last_log_id = Some(LogIdOf::<Types>::new(vote.leader_id, next_index(last)));
+        let membership = Membership::new_with_defaults(vec![BTreeSet::from([node])], []);
+        let last_membership = StoredMembershipOf::<Types>::new(last_log_id, membership);
+        let meta = SnapshotMetaOf::<Types> { last_log_id, last_membership };
+        self.save_snapshot(group, StoredSnapshot { meta, state }).await
+    }
+}

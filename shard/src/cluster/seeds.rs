@@ -1,0 +1,52 @@
+//! Finds members at new addresses, by trying those of the setting `cluster.seeds`.
+//!
+//! A node that moves reports its address to the leader. If a majority moves at once there is no leader to report to, so the nodes need
+//! a hint. Seeds need not say which node is where: a member is recognized by its key.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use futures_util::future::join_all;
+use pyralog_runtime::time;
+
+use super::Cluster;
+use crate::links::{Health, NodeAddress, identify};
+
+impl Cluster {
+    /// Tries the seeds for as long as a member is unreachable.
+    pub(super) async fn search_seeds(self: Rc<Self>) {
+        let config = &self.shard.config.cluster;
+        if config.seeds.is_empty() {
+            return;
+        }
+        let is_alive = |node| matches!(self.health(node), Health::Alive { .. });
+        loop {
+            time::sleep(config.silence).await;
+            let missing: Vec<NodeAddress> =
+                self.addresses().into_iter().filter(|it| !is_alive(it.node)).collect();
+            if missing.is_empty() {
+                continue;
+            }
+            let searches = config
+                .seeds
+                .iter()
+                .map(|seed| identify(self.links.identity(), seed, config.silence));
+            let mut found: BTreeMap<_, _> =
+                join_all(searches).await.into_iter().flatten().collect();
+            let mut moved = self.moved.borrow().clone();
+            for NodeAddress { node, address: before, key } in missing {
+                // Without an entry, the address that the cluster has agreed on counts again.
+                moved.remove(&node);
+                if let Some(address) = found.remove(&key.0) {
+                    if address != before {
+                        tracing::info!(%node, address, "found a member at a seed address");
+                    }
+                    moved.insert(node, address);
+                }
+            }
+            if self.moved.replace(moved.clone()) != moved {
+                self.meet();
+            }
+        }
+    }
+}

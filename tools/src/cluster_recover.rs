@@ -1,0 +1,99 @@
+//! `pyralog cluster recover`: continue with the last node of a cluster, and report what may be lost.
+
+use std::path::Path;
+
+use pyralog_shard::offline::recover::{RecoveryMode, RecoveryReport, recover};
+use serde_json::json;
+
+use crate::exit::Failure;
+use crate::inspect::end_on_disk;
+use crate::output::{Output, Tone};
+
+/// A partition, and the offset after this node's last record of it; `None` if this node has no replica.
+struct PartitionEnd<'a> {
+    log: &'a str,
+    partition: usize,
+    replicas: usize,
+    end: Option<u64>,
+}
+
+/// Runs the command on the data directory `data`.
+///
+/// # Errors
+/// If a server runs on the directory, it belongs to no cluster, or it cannot be read or written.
+pub(crate) fn run(output: Output, data: &Path, mode: RecoveryMode) -> Result<(), Failure> {
+    let run = |mode| {
+        recover(data, mode).map_err(|error| error.to_string()).flatten().map_err(Failure::failed)
+    };
+    // The report comes first, so that a failure to make it changes nothing.
+    let report = run(RecoveryMode::DryRun)?;
+    let ends = partition_ends(&report)?;
+    if report.removed.is_empty() {
+        return Err(Failure::failed(
+            "this node is the only member of its cluster, so there is nothing to recover",
+        ));
+    }
+    let is_forced = mode == RecoveryMode::Force;
+    if is_forced {
+        run(mode)?;
+    }
+    if output.json() {
+        let partition = |it: &PartitionEnd<'_>| json!({ "log": it.log, "partition": it.partition, "replicas": it.replicas, "end": it.end });
+        let counter =
+            |(name, reserved): &(String, u64)| json!({ "name": name, "reserved": reserved });
+        return output.document(&json!({
+            "recovered": is_forced,
+            "removed": report.removed,
+            "partitions": ends.iter().map(partition).collect::<Vec<_>>(),
+            "counters": report.counters.iter().map(counter).collect::<Vec<_>>(),
+        }));
+    }
+    print_losses(output, &ends)?;
+    let removed = report.removed.join(", ");
+    if is_forced {
+        output.line(&format!(
+            "{} the cluster without {removed}. Next:",
+            output.paint(Tone::Good, "recovered")
+        ))?;
+        print_next_steps(output, data, &report)
+    } else {
+        output.line(&format!("Nothing has changed. If {removed} will never run again, repeat the command with --force."))
+    }
+}
+
+fn partition_ends(report: &RecoveryReport) -> Result<Vec<PartitionEnd<'_>>, Failure> {
+    let mut ends = Vec::new();
+    for log in &report.logs {
+        for (partition, folder) in log.partitions.iter().enumerate() {
+            let end = folder.as_deref().map(end_on_disk).transpose()?.map(|end| end.get());
+            ends.push(PartitionEnd { log: &log.name, partition, replicas: log.replicas, end });
+        }
+    }
+    Ok(ends)
+}
+
+fn print_losses(output: Output, ends: &[PartitionEnd<'_>]) -> Result<(), Failure> {
+    let row = |it: &PartitionEnd<'_>| {
+        let loss = match it.end {
+            None => "all records: this node has no replica".to_owned(),
+            Some(_) if it.replicas == 1 => "nothing".to_owned(),
+            Some(end) => format!("records from offset {end} on, if there were any"),
+        };
+        vec![it.log.to_owned(), it.partition.to_string(), loss]
+    };
+    output.table(&["LOG", "PARTITION", "LOST"], &ends.iter().map(row).collect::<Vec<_>>())?;
+    output.line(
+        "\nChanges to logs, accounts and counters that had not reached this node are lost too.",
+    )
+}
+
+fn print_next_steps(output: Output, data: &Path, report: &RecoveryReport) -> Result<(), Failure> {
+    output.line(&format!("  pyralog serve --data-dir {}", data.display()))?;
+    for (name, reserved) in &report.counters {
+        output.line(&format!("  pyralog obelisk raise {name} VALUE    # above every issued number; this node knows of those below {reserved}"))?;
+    }
+    output.line(&format!(
+        "  pyralog cluster token --data-dir {}    # join new nodes; the logs then get their replicas back",
+        data.display()
+    ))
+}
