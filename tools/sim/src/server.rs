@@ -1,9 +1,11 @@
 //! The server under test: its node, its lives, and what the history is told about them.
 
+mod config;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -16,10 +18,7 @@ use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{Crash, DiskFault, NodeId, Simulation, elapsed, note};
 use pyralog_runtime::{Stopper, spawn, time};
 use pyralog_seq::scarab::EPOCH_UNIX_MS;
-use pyralog_shard::{
-    ClusterConfig, DataConfig, HousekeepingConfig, IdsConfig, MemoryConfig, Node, ServerConfig,
-    ServerLimits, TierConfig,
-};
+use pyralog_shard::Node;
 
 use crate::files;
 use crate::history::{End, Event, History, Kind, Target, Who};
@@ -34,11 +33,6 @@ use crate::stored::{self, SMALL_FILE_BYTES_MAX};
 pub(crate) const DATA: &str = "/data";
 /// The shared port of the server; shard `i` listens on the `i + 1`-th after it.
 pub(crate) const PORT: u16 = 7400;
-const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// The shared port for nodes of the same cluster.
-const NODES_PORT: u16 = 7500;
-/// Bytes of records that a memory-only server may hold.
-const MAX_MEMORY: u64 = 256 << 20;
 
 /// What the process of the server does.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -194,52 +188,6 @@ impl Server {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         SocketAddr::new(self.sim.address(self.id), PORT)
-    }
-
-    fn config(&self) -> ServerConfig {
-        let data = if self.memory_only {
-            DataConfig::MemoryOnly { max_memory: MAX_MEMORY }
-        } else {
-            DataConfig::Dir(PathBuf::from(DATA))
-        };
-        ServerConfig {
-            listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), PORT),
-            shards: self.shards,
-            pin: false,
-            data,
-            http: None,
-            spin: Duration::ZERO,
-            ids: IdsConfig { not_before_unix_ms: self.not_before_unix_ms, ..IdsConfig::default() },
-            memory: MemoryConfig {
-                tail_bytes: 4 << 20,
-                unwritten_bytes_max: 8 << 20,
-                ..MemoryConfig::default()
-            },
-            housekeeping: HousekeepingConfig {
-                interval: self.housekeeping,
-                ..HousekeepingConfig::default()
-            },
-            checkpoint_interval: self.checkpoints,
-            cluster: ClusterConfig {
-                listen: SocketAddr::new(
-                    self.of_cluster.as_ref().map_or(LOOPBACK, |_| self.address().ip()),
-                    NODES_PORT,
-                ),
-                beat: self.silence / 10,
-                silence: self.silence,
-                ..ClusterConfig::default()
-            },
-            tier: self.store.is_some().then(|| TierConfig::new("memory:///")),
-            limits: ServerLimits {
-                shutdown_grace: Duration::from_millis(500),
-                ..ServerLimits::default()
-            },
-            ..self
-                .protocols
-                .as_ref()
-                .map(|plan| plan.listeners(self.address().ip()))
-                .unwrap_or_default()
-        }
     }
 
     /// The node of a cluster that was lost with its disk, until another has [its place](Self::take_place).

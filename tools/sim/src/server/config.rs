@@ -1,0 +1,67 @@
+//! The settings of a simulated server: small limits and short intervals, so that much happens in a run.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use pyralog_shard::{
+    ClusterConfig, DataConfig, HousekeepingConfig, IdsConfig, MemoryConfig, ServerConfig,
+    ServerLimits, TierConfig,
+};
+
+use super::{DATA, PORT, Server};
+
+/// A server outside a cluster must not listen for nodes on another address.
+const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+/// The shared port for nodes of the same cluster.
+const NODES_PORT: u16 = 7500;
+/// Bytes of records that a memory-only server may hold.
+const MAX_MEMORY: u64 = 256 << 20;
+
+impl Server {
+    pub(super) fn config(&self) -> ServerConfig {
+        let data = if self.memory_only {
+            DataConfig::MemoryOnly { max_memory: MAX_MEMORY }
+        } else {
+            DataConfig::Dir(PathBuf::from(DATA))
+        };
+        ServerConfig {
+            listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), PORT),
+            shards: self.shards,
+            pin: false,
+            data,
+            http: None,
+            spin: Duration::ZERO,
+            ids: IdsConfig { not_before_unix_ms: self.not_before_unix_ms, ..IdsConfig::default() },
+            memory: MemoryConfig {
+                tail_bytes: 4 << 20,
+                unwritten_bytes_max: 8 << 20,
+                ..MemoryConfig::default()
+            },
+            housekeeping: HousekeepingConfig {
+                interval: self.housekeeping,
+                ..HousekeepingConfig::default()
+            },
+            checkpoint_interval: self.checkpoints,
+            cluster: ClusterConfig {
+                listen: SocketAddr::new(
+                    self.of_cluster.as_ref().map_or(LOOPBACK, |_| self.address().ip()),
+                    NODES_PORT,
+                ),
+                beat: self.silence / 10,
+                silence: self.silence,
+                ..ClusterConfig::default()
+            },
+            tier: self.store.is_some().then(|| TierConfig::new("memory:///")),
+            limits: ServerLimits {
+                shutdown_grace: Duration::from_millis(500),
+                ..ServerLimits::default()
+            },
+            ..self
+                .protocols
+                .as_ref()
+                .map(|plan| plan.listeners(self.address().ip()))
+                .unwrap_or_default()
+        }
+    }
+}
