@@ -11,7 +11,7 @@ use std::fmt;
 
 use hashbrown::{HashMap, HashSet};
 
-use crate::batch::{BatchHeader, Session};
+use crate::batch::{BatchHeader, BodyKind, Flags, Session};
 use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::{SESSION_WINDOW_BATCHES, SESSIONS_MAX};
@@ -80,6 +80,8 @@ struct Remembered {
     base_offset: Offset,
     append_time: Timestamp,
     count: u32,
+    /// The [`fingerprint`] of a transactional batch, or 0 if it is unknown. Checkpoints do not store it.
+    fingerprint: u32,
 }
 
 /// The last batches of a session, oldest first.
@@ -193,8 +195,34 @@ impl Sessions {
         }
         state.used = used;
         let first_sequence = session.first_sequence;
-        state.push(Remembered { first_sequence, base_offset, append_time: time, count });
+        state.push(Remembered {
+            first_sequence,
+            base_offset,
+            append_time: time,
+            count,
+            fingerprint: 0,
+        });
         assert!(self.table.len() <= SESSIONS_MAX, "{} sessions", self.table.len());
+    }
+
+    /// Remembers the content of a transactional batch that was just [recorded](Self::record).
+    pub(crate) fn note_content(&mut self, header: &BatchHeader) {
+        let session = header.session.filter(|_| header.flags.contains(Flags::TRANSACTIONAL));
+        if let Some(state) = session.and_then(|session| self.table.get_mut(&session.id)) {
+            state.window[state.len as usize - 1].fingerprint = fingerprint(header);
+        }
+    }
+
+    /// Whether the batch that has the sequence numbers of `header` is known to contain other records.
+    pub(crate) fn has_other_content(&self, session: &Session, header: &BatchHeader) -> bool {
+        let state = self.table.get(&session.id);
+        let original = state.and_then(|it| it.find(session.first_sequence, header.record_count));
+        original.is_some_and(|it| it.fingerprint != 0 && it.fingerprint != fingerprint(header))
+    }
+
+    /// Returns the sequence number that continues a session.
+    pub(crate) fn next_sequence(&self, id: SessionId) -> u64 {
+        self.table.get(&id).map_or(0, |state| state.next_sequence)
     }
 
     /// Has batches of lower epochs refused: the marker of a transaction says that the session was taken over.
@@ -217,6 +245,7 @@ impl Sessions {
         });
         if !newer {
             self.record(session, header.offset_count(), base_offset, header.owner.append_time);
+            self.note_content(header);
         }
     }
 
@@ -299,7 +328,13 @@ impl Sessions {
                 if first_sequence.checked_add(u64::from(count)).is_none() {
                     return Err(FormatError::Field { field: "sequence" });
                 }
-                state.push(Remembered { first_sequence, base_offset, append_time, count });
+                state.push(Remembered {
+                    first_sequence,
+                    base_offset,
+                    append_time,
+                    count,
+                    fingerprint: 0,
+                });
             }
             state.next_sequence = next_sequence;
             sessions.table.insert(id, state);
@@ -316,6 +351,7 @@ impl State {
             base_offset: Offset::ZERO,
             append_time: Timestamp::ZERO,
             count: 0,
+            fingerprint: 0,
         };
         let window = [NOTHING; SESSION_WINDOW_BATCHES];
         Self { epoch, len: 0, next_sequence: 0, used: 0, window }
@@ -343,6 +379,15 @@ impl State {
         self.len += 1;
         self.next_sequence = batch.first_sequence + u64::from(batch.count);
     }
+}
+
+/// Returns a checksum of a batch that is the same for each retry of it.
+fn fingerprint(header: &BatchHeader) -> u32 {
+    // Each retry is encrypted with another nonce.
+    let body =
+        if header.body_kind == BodyKind::Encrypted { header.body_len } else { header.body_crc };
+    let times = [header.base_create_time, header.max_create_time].map(|it| it.get().to_le_bytes());
+    crc32c::crc32c_append(body, times.as_flattened())
 }
 
 #[cfg(test)]

@@ -142,6 +142,17 @@ impl Transactions {
         marker.schema_id < self.coordinator
     }
 
+    /// Whether the record at `offset` belongs to the transaction that a session has not ended yet.
+    pub(crate) fn is_in_open(&self, session: SessionId, offset: Offset) -> bool {
+        for step in self.recent.iter().rev().filter(|step| step.session == session) {
+            if step.outcome.is_some() || step.offsets.contains(&offset) {
+                return step.outcome.is_none();
+            }
+        }
+        let open = self.open.get(&session);
+        open.is_some_and(|open| open.pieces.iter().any(|piece| piece.contains(&offset)))
+    }
+
     /// Readers see nothing from here on, if there is a transaction whose outcome is not certain.
     #[inline]
     pub(crate) const fn stop(&self) -> Option<Offset> {

@@ -234,6 +234,15 @@ impl Machine {
         };
         let verdict = self.sessions.check(session, header.record_count)?;
         if let Verdict::Repeat { base_offset, append_time } = verdict {
+            // After an abort, librdkafka reuses the sequence numbers of a request that timed out. Acknowledging the new batch as a
+            // duplicate would let its transaction commit without it.
+            if header.flags.contains(Flags::TRANSACTIONAL)
+                && (!self.transactions.is_in_open(session.id, base_offset)
+                    || self.sessions.has_other_content(session, header))
+            {
+                let expected = self.sessions.next_sequence(session.id);
+                return Err(AppendError::DuplicateTooOld { expected });
+            }
             survey.repeats += 1;
             let next = base_offset.checked_add(u64::from(header.record_count));
             let next_offset = next.expect("the original was appended");
@@ -386,7 +395,10 @@ impl Machine {
             crc = crc32c::crc32c_append(crc, &rest[..HEADER_BYTES]);
             if let Some(session) = &header.session {
                 match header.outcome() {
-                    None => self.sessions.record(session, header.record_count, end, append_time),
+                    None => {
+                        self.sessions.record(session, header.record_count, end, append_time);
+                        self.sessions.note_content(&header);
+                    }
                     Some(_) => self.sessions.fence(session),
                 }
             }
