@@ -21,7 +21,7 @@ use crate::raft::encoding::{Encoded, decode, encode, encode_fields, encode_varia
 
 /// The newest level of what nodes agree on that this release knows. A release that adds a command or a field to the state of a group
 /// raises it, and uses neither before [`Members::level`] has come that far: older members would have to stop.
-pub const FEATURE_LEVEL: u32 = 5;
+pub const FEATURE_LEVEL: u32 = 6;
 
 /// A node, as it described itself when it was started last.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -83,7 +83,7 @@ pub(crate) async fn answer(shard: &Rc<Shard>, question: Question) -> Answer {
             shard.call_replicas_again();
         }
         Question::CutOff(groups) => shard.directory().set_cut_off(groups),
-        Question::Endpoints(endpoints) => drop(shard.directory().endpoints.replace(endpoints)),
+        Question::Endpoints(endpoints) => crate::cluster::endpoints::update(shard, endpoints),
         Question::Seal(partitions) => {
             return Answer::Sealed(request::replicas::seal(shard, partitions).await);
         }

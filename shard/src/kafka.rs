@@ -4,15 +4,16 @@
 //! Kafka's clients expect.
 
 pub(crate) mod bodies;
+mod brokers;
 pub(crate) mod complaints;
 pub(crate) mod coordinator;
 mod shares;
+mod term;
 pub(crate) mod transactions;
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::mem;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,7 +23,10 @@ use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_kafka::limits::{
     IDLE_MAX, REQUEST_BYTES_MAX, REQUESTS_AT_ONCE_MAX, STRANGER_REQUEST_BYTES_MAX, THROTTLE_MAX,
 };
-use pyralog_kafka::{Answer, Broker, Core, Pending, Pieces, Reply, Settings};
+use pyralog_kafka::{
+    Answer, Broker, BrokerInfo, Core, LeaderLocation, PartitionLeader, Pending, Pieces, Reply,
+    Settings,
+};
 use pyralog_log::ids::{LogId, PartitionId, Timestamp};
 use pyralog_runtime::channel::{Receiver, Sender, bounded};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
@@ -30,14 +34,16 @@ use pyralog_runtime::{IoError, IoErrorKind, rng, time};
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::{ErrorReply, LogOptions, LogStorage, Request};
 
+use self::brokers::BrokerView;
+use self::term::Term;
 use crate::access::quota::{self, Cost};
 use crate::access::{self, Visitor};
 use crate::config::DataConfig;
 use crate::connection::{Port, unless};
 use crate::limits::APPEND_WAIT;
+use crate::membership::FEATURE_LEVEL;
 use crate::metrics::Counter;
 use crate::outbox::SEND_PIECES;
-use crate::ownership;
 use crate::service::asking::ask_for;
 use crate::shard::{Phase, Shard};
 
@@ -55,17 +61,48 @@ const PRODUCE: [u8; 2] = [0, 0];
 /// The length in front of each request.
 const LENGTH_BYTES: usize = 4;
 
+/// The [`FEATURE_LEVEL`] from which on nodes know bound producer ids and stored group membership.
+const LEVEL_OF_STORED_GROUPS: u32 = 6;
+
+/// Whether all nodes know bound producer ids and stored group membership.
+fn is_upgraded(shard: &Shard) -> bool {
+    shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level())
+        >= LEVEL_OF_STORED_GROUPS
+}
+
 /// This core, for the client of a connection or for the server itself.
-struct Here(Rc<Shard>, Option<Rc<Visitor>>);
+struct Here {
+    shard: Rc<Shard>,
+    visitor: Option<Rc<Visitor>>,
+    /// The brokers as the client sees them. The server's own requests are always forwarded.
+    view: Option<BrokerView>,
+    /// For a coordinator: it uses the log of positions only during this term.
+    term: Option<Term>,
+}
+
+impl Here {
+    fn server(shard: &Rc<Shard>) -> Self {
+        Self { shard: Rc::clone(shard), visitor: None, view: None, term: None }
+    }
+
+    /// Returns a broker for requests of the server itself.
+    fn into_broker(self) -> Broker {
+        let settings = settings(&self.shard, -1, "the server");
+        Broker::new(Rc::new(self), settings)
+    }
+}
 
 impl Core for Here {
     #[expect(clippy::async_yields_async, reason = "the answer comes after the request was taken")]
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
-        let (shard, visitor) = (Rc::clone(&self.0), self.1.clone());
+        let (shard, visitor, term) = (Rc::clone(&self.shard), self.visitor.clone(), self.term);
         Box::pin(async move {
-            let asked = ask_for(&shard, visitor, request, payload).await;
+            let asked = match term {
+                Some(term) => term.ask(&shard, request, payload).await,
+                None => Ok(ask_for(&shard, visitor, request, payload).await),
+            };
             let answer: Answer = Box::pin(async move {
-                let (response, records) = asked.await?.leave(&shard);
+                let (response, records) = asked?.await?.leave(&shard);
                 Ok((response, Pieces(records)))
             });
             answer
@@ -73,19 +110,21 @@ impl Core for Here {
     }
 
     fn as_server(&self) -> Option<Rc<dyn Core>> {
-        Some(Rc::new(Self(Rc::clone(&self.0), None)))
+        Some(Rc::new(Self::server(&self.shard)))
     }
 
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
-        self.1.as_ref().map_or_else(|| Ok(Rights::of_everybody().into()), |it| it.rights(&self.0))
+        let visitor = self.visitor.as_ref();
+        visitor.map_or_else(|| Ok(Rights::of_everybody().into()), |it| it.rights(&self.shard))
     }
 
     fn require(&self, permission: Permission, scope: Scope, name: &str) -> Result<(), ErrorReply> {
-        self.1.as_ref().map_or(Ok(()), |it| access::require(&self.0, it, (permission, scope, name)))
+        let visitor = self.visitor.as_ref();
+        visitor.map_or(Ok(()), |it| access::require(&self.shard, it, (permission, scope, name)))
     }
 
     fn name_of(&self, log: LogId) -> Option<String> {
-        self.0.catalog.borrow().get(log).map(|entry| entry.name.clone())
+        self.shard.catalog.borrow().get(log).map(|entry| entry.name.clone())
     }
 
     fn random(&self) -> u64 {
@@ -93,20 +132,34 @@ impl Core for Here {
     }
 
     fn now(&self) -> Timestamp {
-        self.0.wall()
+        self.shard.wall()
     }
 
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
         Box::pin(time::sleep(duration))
     }
 
-    fn broker_of(&self, log: LogId, partition: PartitionId) -> usize {
-        let has_ports = self.0.config.kafka.as_ref().is_some_and(|kafka| kafka.has_core_ports);
-        if has_ports { ownership::owner(log, partition, self.0.shards) } else { 0 }
+    fn brokers(&self) -> Vec<BrokerInfo> {
+        self.view.as_ref().map(BrokerView::brokers).unwrap_or_default()
+    }
+
+    fn leaders(&self, log: LogId, partitions: u32) -> LocalBoxFuture<'_, Vec<PartitionLeader>> {
+        Box::pin(async move {
+            let Some(view) = &self.view else { return Vec::new() };
+            view.leaders(log, partitions).await
+        })
+    }
+
+    fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {
+        self.view.as_ref().map_or(LeaderLocation::ThisBroker, |view| view.locate(log, partition))
+    }
+
+    fn binds_producer_ids(&self) -> bool {
+        is_upgraded(&self.shard) && !self.shard.catalog.borrow().accounts().are_open()
     }
 
     fn complain(&self, client: &str, problem: &str) {
-        if self.0.coordinator.complaints.is_due(client, time::now()) {
+        if self.shard.coordinator.complaints.is_due(client, time::now()) {
             tracing::info!(client, "a client of Kafka sends what cannot be taken: {problem}");
         }
     }
@@ -139,12 +192,18 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let Ok(reached) = stream.local_addr() else { return }; // it has gone
     let visitor = Visitor::new("kafka", stream.peer_addr().ok());
     crate::tls::identify(&stream, &visitor);
-    let here = Here(Rc::clone(&shard), Some(Rc::clone(&visitor)));
-    let broker = Broker::new(Rc::new(here), settings(&shard, reached, &peer));
+    let view = BrokerView::new(&shard, reached);
+    let settings = settings(&shard, view.own_id(), &peer);
+    let here =
+        Here { visitor: Some(Rc::clone(&visitor)), view: Some(view), ..Here::server(&shard) };
+    let broker = Broker::new(Rc::new(here), settings);
     let (read, write) = stream.split();
     let (sender, receiver) = bounded(REQUESTS_AT_ONCE_MAX);
     let reading = Box::pin(receive(&shard, &visitor, &broker, Requests::new(read), sender));
     let late = Box::pin(until_late_for_login(&shard, &visitor));
+    // Requests in flight would wait for a quorum until the client times out.
+    let isolated = shard.coordinator.isolated.listen().map(|()| Ok(End::Left));
+    let late = select(late, isolated).map(|first| first.factor_first().0);
     let reading = select(reading, late).map(|first| first.factor_first().0);
     let sending = Box::pin(send(write, receiver));
     match select(reading, sending).await {
@@ -159,25 +218,13 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     }
 }
 
-fn settings(shard: &Shard, reached: SocketAddr, peer: &str) -> Settings {
+fn settings(shard: &Shard, broker: i32, peer: &str) -> Settings {
     let config = shard.config.kafka.as_ref();
     let is_in_memory = matches!(shard.config.data, DataConfig::MemoryOnly { .. });
     let storage = is_in_memory.then_some(LogStorage::Memory);
-    let advertised = config.and_then(|kafka| kafka.advertised.clone());
-    let ports = &shard.listening.borrow().for_kafka;
-    let ip = reached.ip().to_canonical().to_string();
-    let brokers = match advertised {
-        _ if ports.is_empty() => vec![advertised.unwrap_or((ip, reached.port()))],
-        Some((host, first)) => {
-            let above = (first..=u16::MAX).skip(1).take(ports.len());
-            above.map(|port| (host.clone(), port)).collect()
-        }
-        None => ports.iter().map(|port| (ip.clone(), *port)).collect(),
-    };
     Settings {
         cluster: shard.identity.cluster_id,
-        brokers,
-        reached: ports.iter().position(|port| *port == reached.port()),
+        broker,
         client: peer.to_owned(),
         creates_topics: config.is_some_and(|kafka| kafka.creates_topics),
         log_defaults: LogOptions { storage, ..LogOptions::default() }
@@ -189,7 +236,7 @@ fn settings(shard: &Shard, reached: SocketAddr, peer: &str) -> Settings {
 enum End {
     /// The core stops. What is under way is answered.
     Quiet,
-    /// The client has gone.
+    /// The client has gone, or has to move to another node.
     Left,
 }
 

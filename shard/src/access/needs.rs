@@ -3,7 +3,7 @@
 //! A refusal does not depend on what exists: a name is judged before it is looked up, and the id of a log that the account has no
 //! permission on is answered like one that was never issued.
 
-use pyralog_kafka::COORDINATOR_SESSIONS;
+use pyralog_kafka::{COORDINATOR_SESSIONS, producer_id};
 use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
@@ -53,6 +53,16 @@ pub(super) fn check(
             Err(ErrorReply::new(ErrorCode::Denied, text))
         }
         _ if rights.are_unlimited() => Ok(()),
+        // The Kafka listener derives the session from the account.
+        Request::Append(_)
+            if visitor.protocol != "kafka"
+                && Items::new(payload)
+                    .batches()
+                    .flatten()
+                    .any(|it| producer_id::is_reserved(it.header())) =>
+        {
+            rights.require(Admin, Scope::Server, "")
+        }
         _ => Limited { shard, rights }.check(request, payload),
     }
 }

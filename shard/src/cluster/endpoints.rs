@@ -46,6 +46,20 @@ impl MemberEndpoints {
     }
 }
 
+/// Whether most members do not respond to this node.
+pub(crate) fn is_isolated(endpoints: &Endpoints) -> bool {
+    let is_lost = |it: &&MemberEndpoints| matches!(it.health, Health::Silent | Health::Gone);
+    endpoints.values().filter(is_lost).count() * 2 > endpoints.len()
+}
+
+/// Replaces the [`Endpoints`] of this core.
+pub(crate) fn update(shard: &Shard, endpoints: Endpoints) {
+    let is_isolated_now = is_isolated(&endpoints);
+    if !is_isolated(&shard.directory().endpoints.replace(endpoints)) && is_isolated_now {
+        shard.coordinator.isolated.notify_all();
+    }
+}
+
 /// Selects the address for a partition from one list of [`NodeEndpoints`]: that of the owning core, or the shared one.
 pub(crate) fn address_for(addresses: &[ShardAddress], key: PartitionKey) -> Option<&ShardAddress> {
     addresses.get(ownership::owner(key.log, key.partition, addresses.len().max(1)))
@@ -138,12 +152,12 @@ impl Cluster {
     }
 
     fn publish_endpoints(&self, endpoints: Endpoints) {
-        let (shard, current) = (&self.shard, &self.shard.directory().endpoints);
-        if *current.borrow() != endpoints {
+        let shard = &self.shard;
+        if *shard.directory().endpoints.borrow() != endpoints {
             for to in (0..shard.shards).filter(|to| *to != shard.index) {
                 drop(shard.tell(to, Question::Endpoints(endpoints.clone())));
             }
-            current.replace(endpoints);
+            update(shard, endpoints);
         }
     }
 }

@@ -1,29 +1,29 @@
 //! The coordinator of consumer groups: carries out what [`Groups`] decides, on the core that owns the positions.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use pyralog_kafka::{
-    Command, Context, Groups, SESSION_TIMEOUT, Shares, Ticket, Topics, Transactions,
+    Command, Context, Groups, SESSION_TIMEOUT, Shares, StoredGroups, Ticket, Topics, Transactions,
 };
-use pyralog_log::ids::{Epoch, LogId, Timestamp};
-use pyralog_runtime::channel::Event;
+use pyralog_log::ids::{LogId, Timestamp};
+use pyralog_runtime::channel::{Event, Turns};
 use pyralog_runtime::time::Monotonic;
 use pyralog_runtime::{rng, spawn, time};
-use pyralog_wire::message::{Acks, Append, AskCoordinator, CoordinatorAnswered};
+use pyralog_wire::message::{AskCoordinator, CoordinatorAnswered};
 use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use super::complaints::Complaints;
-use super::{shares, transactions};
+use super::term::{Term, deposed};
+use super::{is_upgraded, shares, transactions};
 use crate::catalog::Catalog;
-use crate::cluster::Reign;
 use crate::connection::unless;
-use crate::service::asking::ask;
 use crate::service::{CoreReply, Payload, PendingRequest};
 use crate::shard::{Phase, Shard};
-use crate::slab::Slab;
 
 /// The groups of a core, and those of their members who wait for an answer.
 #[derive(Debug, Default)]
@@ -31,9 +31,15 @@ pub(crate) struct Coordinator {
     pub(super) groups: RefCell<Groups>,
     pub(super) transactions: RefCell<Option<Rc<Transactions>>>,
     pub(super) shares: RefCell<Option<Rc<Shares>>>,
-    /// The epoch in which this node leads the positions, if they have replicas.
-    epoch: Cell<Option<Epoch>>,
-    waiting: RefCell<Slab<PendingRequest>>,
+    /// The term for which the groups are loaded.
+    term: Cell<Option<Term>>,
+    /// Held while groups are loaded or stored.
+    storage: Turns,
+    /// Held while an append is handed to the log of positions.
+    pub(super) appending: Turns,
+    waiting: RefCell<BTreeMap<Ticket, PendingRequest>>,
+    /// Tickets are never reused, so a task of an earlier term cannot respond to a later request.
+    last_ticket: Cell<Ticket>,
     /// There may be something to look after sooner.
     changed: Event,
     is_watched: Cell<bool>,
@@ -42,6 +48,8 @@ pub(crate) struct Coordinator {
     pub(crate) complaints: Complaints,
     /// Open connections of Kafka's clients.
     pub(crate) connections: Cell<usize>,
+    /// The node has lost contact with most of its cluster.
+    pub(crate) isolated: Event,
 }
 
 impl Coordinator {
@@ -50,17 +58,49 @@ impl Coordinator {
         self.changed.notify_all();
     }
 
-    /// Forgets the members and transactions of an epoch that is over, so that clients that wait here ask the next coordinator.
-    fn begin_anew(&self, shard: &Shard, AskCoordinator { log, partition }: AskCoordinator) {
-        let owned = shard.partitions.get(log, partition);
-        let epoch = owned.and_then(|owned| owned.reign().as_ref().map(Reign::epoch));
-        if self.epoch.replace(epoch) != epoch {
-            self.groups.take();
-            self.transactions.take();
-            self.shares.take();
-            // Their connections end.
-            drop(self.waiting.take());
+    /// Drops all cached state, and fails the waiting requests so that their clients find the next coordinator.
+    fn unload(&self) {
+        self.term.set(None);
+        self.groups.take();
+        self.transactions.take();
+        self.shares.take();
+        self.waiting.take().into_values().for_each(|pending| pending.refuse(deposed()));
+    }
+
+    /// Loads the groups, unless they are loaded for this term.
+    async fn load(&self, shard: &Rc<Shard>, term: Term) -> Result<(), ErrorReply> {
+        if self.term.get() == Some(term) {
+            return Ok(());
         }
+        let _turn = self.storage.take().await;
+        if Term::current(shard, term.positions) != term {
+            return Err(deposed());
+        }
+        if self.term.get() != Some(term) {
+            self.unload();
+            let stored = StoredGroups::read(&term.broker(shard), term.positions).await?;
+            self.groups.replace(Groups::restore(stored, now(), session_timeout(shard)));
+            self.term.set(Some(term));
+        }
+        Ok(())
+    }
+
+    /// Resolves when all changes of membership so far are committed. Concurrent callers share one write.
+    async fn store(&self, shard: &Rc<Shard>, term: Term) -> Result<(), ErrorReply> {
+        let _turn = self.storage.take().await;
+        if self.term.get() != Some(term) {
+            return Err(deposed());
+        }
+        let mut batches = self.groups.borrow_mut().take_changes(shard.wall());
+        if !is_upgraded(shard) {
+            batches.clear(); // A coordinator of an earlier release would not keep them current.
+        }
+        let stored = try_join_all(batches.into_iter().map(|it| term.append(shard, it))).await;
+        stored.map(drop).map_err(|error| {
+            tracing::debug!(%error, "cannot store the members of a group");
+            self.unload();
+            deposed()
+        })
     }
 }
 
@@ -73,18 +113,32 @@ pub(crate) fn answer(pending: PendingRequest, asked: AskCoordinator, request: Ve
         let text = "groups are coordinated where their positions are";
         return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
     }
-    shard.coordinator.begin_anew(&shard, asked);
-    if Transactions::handles(&request) {
-        return spawn(transactions::answer(pending, asked, request)).detach(); // holds its request
-    }
-    if Shares::handles(&request) {
-        return spawn(shares::answer(pending, asked, request)).detach(); // holds its request
-    }
+    let term = Term::current(&shard, asked);
+    let answering = async move {
+        let coordinator = &shard.coordinator;
+        if let Err(error) = coordinator.load(&shard, term).await {
+            return pending.refuse(error);
+        }
+        start_watching(&shard);
+        if Transactions::handles(&request) {
+            Box::pin(transactions::answer(pending, term, request)).await;
+        } else if Shares::handles(&request) {
+            Box::pin(shares::answer(pending, term, request)).await;
+        } else {
+            answer_member(&shard, pending, term, request);
+        }
+    };
+    spawn(answering).detach(); // holds its request
+}
+
+fn answer_member(shard: &Rc<Shard>, pending: PendingRequest, term: Term, request: Vec<u8>) {
     let coordinator = &shard.coordinator;
-    let ticket = coordinator.waiting.borrow_mut().insert(pending);
+    coordinator.last_ticket.update(|ticket| ticket + 1);
+    let ticket = coordinator.last_ticket.get();
+    coordinator.waiting.borrow_mut().insert(ticket, pending);
     let mut commands = Vec::new();
     let handled = {
-        let (catalog, config) = (shard.catalog.borrow(), shard.config.kafka.as_ref());
+        let catalog = shard.catalog.borrow();
         let context = Context {
             ticket,
             now: now(),
@@ -92,19 +146,21 @@ pub(crate) fn answer(pending: PendingRequest, asked: AskCoordinator, request: Ve
             random: rng::entropy_u64(),
             topics: &*catalog,
             cluster: shard.identity.cluster_id,
-            session: config.map_or(SESSION_TIMEOUT, |kafka| kafka.session_timeout),
+            session: session_timeout(shard),
         };
         coordinator.groups.borrow_mut().handle(request.into(), context, &mut commands)
     };
     if let Err(malformed) = handled {
         let error = ErrorReply::new(ErrorCode::InvalidRequest, malformed.to_string());
-        finish(&shard, ticket, Err(error));
+        finish(shard, ticket, Err(error));
     }
-    carry_out(&shard, asked, commands);
+    carry_out(shard, term, commands);
     coordinator.changed.notify_all();
-    if !coordinator.is_watched.replace(true) {
-        spawn(watch(Rc::clone(&shard), asked)).detach(); // ends without members, or when the core is quiet
-    }
+    start_watching(shard);
+}
+
+fn session_timeout(shard: &Shard) -> Duration {
+    shard.config.kafka.as_ref().map_or(SESSION_TIMEOUT, |kafka| kafka.session_timeout)
 }
 
 impl Topics for Catalog {
@@ -125,26 +181,37 @@ pub(super) fn now() -> Duration {
     time::now().since(Monotonic::ZERO)
 }
 
-fn carry_out(shard: &Rc<Shard>, positions: AskCoordinator, commands: Vec<Command>) {
-    let AskCoordinator { log, partition } = positions;
+/// Executes commands. A response is sent when the state that it shows is committed and this node is confirmed to be the coordinator.
+fn carry_out(shard: &Rc<Shard>, term: Term, commands: Vec<Command>) {
+    let mut responses = Vec::new();
     for command in commands {
         match command {
-            Command::Answer(ticket, frame) => finish(shard, ticket, Ok(frame)),
+            Command::Answer(ticket, frame) => responses.push((ticket, frame)),
             Command::Commit(ticket, records, [kept, failed]) => {
                 let shard = Rc::clone(shard);
                 let committing = async move {
-                    let append = Append { log, partition, durability: None, acks: Acks::Quorum };
-                    let appended = ask(&shard, append.into(), records).await.await;
+                    let appended = term.append(&shard, records).await;
                     finish(&shard, ticket, Ok(if appended.is_ok() { kept } else { failed }));
                 };
                 spawn(committing).detach(); // ends with the append
             }
         }
     }
+    let shard = Rc::clone(shard);
+    let responding = async move {
+        let mut outcome = shard.coordinator.store(&shard, term).await;
+        if outcome.is_ok() && !responses.is_empty() {
+            outcome = term.confirm(&shard).await;
+        }
+        for (ticket, frame) in responses {
+            finish(&shard, ticket, outcome.clone().map(|()| frame));
+        }
+    };
+    spawn(responding).detach(); // ends with the append and the confirmation
 }
 
 fn finish(shard: &Shard, ticket: Ticket, answer: Result<Vec<u8>, ErrorReply>) {
-    let pending = shard.coordinator.waiting.borrow_mut().remove(ticket);
+    let pending = shard.coordinator.waiting.borrow_mut().remove(&ticket);
     if let Some(pending) = pending {
         pending.answer(answer.map(reply));
     }
@@ -159,22 +226,27 @@ pub(super) fn reply(frame: Vec<u8>) -> CoreReply {
     }
 }
 
+fn start_watching(shard: &Rc<Shard>) {
+    if !shard.coordinator.is_watched.replace(true) {
+        spawn(watch(Rc::clone(shard))).detach(); // ends without members, or when the core is quiet
+    }
+}
+
 /// Removes members that have gone, while there are any.
-async fn watch(shard: Rc<Shard>, positions: AskCoordinator) {
+async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
-    loop {
+    while let Some(term) = coordinator.term.get() {
         let (changed, stopping) = (coordinator.changed.listen(), shard.phase_changed());
-        coordinator.begin_anew(&shard, positions);
+        if Term::current(&shard, term.positions) != term || shard.phase() >= Phase::Quiet {
+            coordinator.unload();
+            break;
+        }
         let mut commands = Vec::new();
         let next = coordinator.groups.borrow_mut().expire(now(), &mut commands);
-        carry_out(&shard, positions, commands);
-        let Some(next) = next.filter(|_| shard.phase() < Phase::Quiet) else { break };
+        carry_out(&shard, term, commands);
+        let Some(next) = next else { break };
         let sleeping = time::sleep(next.saturating_sub(now()));
         unless(stopping, unless(changed, sleeping)).await;
     }
     coordinator.is_watched.set(false);
-    if shard.phase() >= Phase::Quiet {
-        // Their connections end, and they ask again elsewhere.
-        drop(coordinator.waiting.take());
-    }
 }

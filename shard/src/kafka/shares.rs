@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use pyralog_kafka::Shares;
 use pyralog_runtime::{spawn, time};
-use pyralog_wire::message::AskCoordinator;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::coordinator::{now, reply};
-use super::transactions::broker;
+use super::term::Term;
 use crate::connection::unless;
 use crate::metrics::Counter;
 use crate::service::PendingRequest;
@@ -19,11 +18,11 @@ use crate::shard::{Phase, Shard};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Answers the connection of a member, or a tool.
-pub(super) async fn answer(pending: PendingRequest, asked: AskCoordinator, request: Vec<u8>) {
+pub(super) async fn answer(pending: PendingRequest, term: Term, request: Vec<u8>) {
     let shard = Rc::clone(pending.shard());
     let coordinator = &shard.coordinator;
     let known = coordinator.shares.take().filter(|shares| !shares.is_over());
-    let shares = known.unwrap_or_else(|| Rc::new(Shares::new(broker(&shard), asked)));
+    let shares = known.unwrap_or_else(|| Rc::new(Shares::new(term.broker(&shard), term.positions)));
     coordinator.shares.replace(Some(Rc::clone(&shares)));
     let answer = shares.answer(request.into(), &coordinator.groups, now()).await;
     shard.metrics.add(Counter::ShareRecordsGivenUp, shares.take_given_up());

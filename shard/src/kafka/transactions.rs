@@ -1,6 +1,5 @@
 //! Transactions: where they are coordinated, and what becomes of those that no producer ends.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -8,11 +7,11 @@ use pyralog_kafka::{Broker, GroupMember, Transactions};
 use pyralog_log::ids::Timestamp;
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::{spawn, time};
-use pyralog_wire::message::AskCoordinator;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
+use super::Here;
 use super::coordinator::{now, reply};
-use super::{Here, settings};
+use super::term::Term;
 use crate::connection::unless;
 use crate::membership::FEATURE_LEVEL;
 use crate::partitions::Owned;
@@ -30,21 +29,20 @@ const LEVEL_OF_TRANSACTIONS: u32 = 2;
 
 /// This core as a client of its own.
 pub(crate) fn broker(shard: &Rc<Shard>) -> Broker {
-    let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    Broker::new(Rc::new(Here(Rc::clone(shard), None)), settings(shard, nowhere, "the server"))
+    Here::server(shard).into_broker()
 }
 
 /// Those that this core coordinates.
-fn transactions(shard: &Rc<Shard>, asked: AskCoordinator) -> Rc<Transactions> {
+fn transactions(shard: &Rc<Shard>, term: Term) -> Rc<Transactions> {
     let mut known = shard.coordinator.transactions.borrow_mut();
-    let new = || Rc::new(Transactions::new(broker(shard), asked));
+    let new = || Rc::new(Transactions::new(term.broker(shard), term.positions));
     let current = known.take().filter(|transactions| !transactions.is_over()).unwrap_or_else(new);
     *known = Some(Rc::clone(&current));
     current
 }
 
 /// Answers a producer, or a tool that asks about one.
-pub(super) async fn answer(pending: PendingRequest, asked: AskCoordinator, request: Vec<u8>) {
+pub(super) async fn answer(pending: PendingRequest, term: Term, request: Vec<u8>) {
     let shard = Rc::clone(pending.shard());
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level < LEVEL_OF_TRANSACTIONS && !Transactions::is_about_positions(&request) {
@@ -53,12 +51,13 @@ pub(super) async fn answer(pending: PendingRequest, asked: AskCoordinator, reque
         tracing::warn!("a client of Kafka wants transactions, and {text}");
         return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
     }
-    let transactions = transactions(&shard, asked);
+    let transactions = transactions(&shard, term);
     let groups = &shard.coordinator.groups;
     let may_commit = |member: &GroupMember| groups.borrow_mut().may_commit_for(member, now());
     let answer = transactions.answer(request.into(), &may_commit).await;
     pending.answer(match answer {
-        Ok(frame) => Ok(reply(frame)),
+        // The response may come from the cache alone, which is stale if another node has taken over.
+        Ok(frame) => term.confirm(&shard).await.map(|()| reply(frame)),
         Err(malformed) => Err(ErrorReply::new(ErrorCode::InvalidRequest, malformed.to_string())),
     });
     if !shard.coordinator.has_watched_transactions.replace(true) {

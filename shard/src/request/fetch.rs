@@ -23,7 +23,7 @@ use crate::partitions::Owned;
 use crate::request::errors::read_error;
 use crate::request::newness;
 use crate::request::replicas;
-use crate::service::{CoreReply, Outcome, Payload, PendingRequest};
+use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 
 /// Reads the records from a position on.
 pub(super) async fn read(pending: &PendingRequest, owned: &Owned, fetch: Fetch) -> Outcome {
@@ -57,6 +57,12 @@ pub(super) async fn read(pending: &PendingRequest, owned: &Owned, fetch: Fetch) 
     newness::check(pending, owned, fetch.level)?;
     let read = match read {
         Ok(read) => read,
+        // The previous leader may have synced a transaction marker that this one has not, and so have shown more.
+        Err(ReadError::OutOfRange { high, .. })
+            if owned.reign().is_some() && high < from && from <= partition.committed() =>
+        {
+            return Err(busy("an earlier transaction has not ended on this node yet"));
+        }
         // Another replica may have what is damaged here.
         Err(error) => return replicas::fetch_elsewhere(shard, owned, from, hold, &error).await,
     };

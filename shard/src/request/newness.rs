@@ -5,6 +5,7 @@ use std::time::Duration;
 use pyralog_log::ids::Offset;
 use pyralog_runtime::time;
 use pyralog_wire::message::ReadLevel;
+use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Integrity};
 
 use crate::cluster::Reign;
@@ -29,6 +30,8 @@ pub(super) async fn reach(
     match level {
         // Who verifies what is read takes an old answer for a log that was rolled back.
         ReadLevel::Committed if is_provable => confirm(pending, owned).await,
+        // A stale committed offset would make a group process records twice, whichever protocol reads it.
+        ReadLevel::Committed if owned.name() == POSITIONS_LOG => confirm(pending, owned).await,
         ReadLevel::Committed => Ok(()),
         ReadLevel::Linearizable => confirm(pending, owned).await,
         ReadLevel::Session { after } => catch_up(pending, owned, after, position).await,

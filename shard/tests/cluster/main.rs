@@ -5,6 +5,7 @@ mod accounts;
 mod comparing;
 mod counters;
 mod forwarding;
+mod kafka;
 mod levels;
 mod proofs;
 mod releases;

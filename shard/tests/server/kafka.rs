@@ -1,13 +1,13 @@
 //! Clients of Kafka and our own on the same logs. Requests and answers are those of the crate `kafka-protocol`.
 
 mod accounts;
+mod client;
 mod permissions;
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
-use bytes::{Bytes, BytesMut};
-use kafka_protocol::indexmap::IndexMap;
+use bytes::Bytes;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_records_request::{
@@ -28,109 +28,28 @@ use kafka_protocol::messages::{
     DeleteRecordsRequest, DescribeConfigsRequest, DescribeLogDirsRequest, EndTxnRequest,
     FetchRequest, GroupId, IncrementalAlterConfigsRequest, InitProducerIdRequest,
     ListGroupsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
-    RequestHeader, ResponseHeader, TopicName, TransactionalId,
+    TransactionalId,
 };
-use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
-use kafka_protocol::records::{
-    Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
-};
+use kafka_protocol::protocol::{Decodable, Request};
+use kafka_protocol::records::RecordBatchDecoder;
 use pyralog_log::batch::{BodyKind, Items};
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_shard::{KafkaConfig, Server, StartError};
 use pyralog_wire::message::{Fetch, FetchFrom};
 use pyralog_wire::{ErrorCode, LogConfig, Response};
 
+use self::client::{Client, kafka, name, records, text};
 use crate::support::{self, Peer, assert_refused, batch, log_config, memory_config, start};
-
-fn kafka(address: SocketAddr) -> KafkaConfig {
-    KafkaConfig {
-        listen: address,
-        is_optional: false,
-        advertised: None,
-        has_core_ports: false,
-        creates_topics: true,
-        session_timeout: pyralog_kafka::SESSION_TIMEOUT,
-    }
-}
 
 fn serve(shards: usize) -> Server {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     start(pyralog_shard::ServerConfig { kafka: Some(kafka(any)), ..memory_config(shards) })
 }
 
-/// A connection of Kafka's protocol.
-struct Client(TcpStream);
-
-impl Client {
-    fn connect(server: &Server) -> Self {
-        Self(TcpStream::connect(server.addresses().kafka.unwrap()).unwrap())
-    }
-
-    fn ask<Q: Request>(&mut self, request: &Q, version: i16) -> Q::Response {
-        self.try_ask(request, version).expect("the connection stays open")
-    }
-
-    /// `None` if the server closes the connection.
-    fn try_ask<Q: Request>(&mut self, request: &Q, version: i16) -> Option<Q::Response> {
-        let mut header = RequestHeader::default();
-        (header.request_api_key, header.request_api_version) = (Q::KEY, version);
-        header.correlation_id = 5;
-        let mut bytes = BytesMut::new();
-        header.encode(&mut bytes, Q::header_version(version)).unwrap();
-        request.encode(&mut bytes, version).unwrap();
-        let len = u32::try_from(bytes.len()).unwrap().to_be_bytes();
-        self.0.write_all(&[&len[..], &bytes].concat()).ok()?;
-        let mut len = [0; 4];
-        self.0.read_exact(&mut len).ok()?;
-        let mut answer = vec![0; u32::from_be_bytes(len) as usize];
-        self.0.read_exact(&mut answer).unwrap();
-        let mut answer = Bytes::from(answer);
-        let header = ResponseHeader::decode(&mut answer, Q::Response::header_version(version));
-        assert_eq!(header.unwrap().correlation_id, 5);
-        Some(Q::Response::decode(&mut answer, version).unwrap())
-    }
-}
-
-fn text(text: &'static str) -> StrBytes {
-    StrBytes::from_static_str(text)
-}
-
-fn name(name: &'static str) -> TopicName {
-    TopicName(text(name))
-}
-
 const UNKNOWN_PRODUCER: i16 = 59;
 
 /// A producer without transactions.
 const PLAIN: (i64, bool) = (77, false);
-
-/// A batch with these values, as a producer numbers them that may send it again.
-fn records(
-    (producer_id, transactional): (i64, bool),
-    values: &[&'static str],
-    first_sequence: i32,
-) -> Bytes {
-    let record = |(offset, value): (i32, &&'static str)| Record {
-        transactional,
-        control: false,
-        delete_horizon: false,
-        partition_leader_epoch: 0,
-        producer_id,
-        producer_epoch: 0,
-        timestamp_type: TimestampType::Creation,
-        offset: offset.into(),
-        sequence: first_sequence + offset,
-        timestamp: 1_700_000_000_000,
-        key: None,
-        value: Some(Bytes::from_static(value.as_bytes())),
-        headers: IndexMap::new(),
-    };
-    let records: Vec<_> = (0..).zip(values).map(record).collect();
-    let options = RecordEncodeOptions { version: 2, compression: Compression::None };
-    let mut bytes = BytesMut::new();
-    RecordBatchEncoder::encode(&mut bytes, &records, &options).unwrap();
-    bytes.freeze()
-}
 
 fn produce(client: &mut Client, values: &[&'static str], first_sequence: i32) -> (i16, i64) {
     produce_as(PLAIN, client, values, first_sequence)
@@ -289,6 +208,37 @@ fn readers_get_records_of_a_transaction_once_it_is_committed() {
         let found = if is_committed { vec![(at, "moved".into())] } else { vec![] };
         assert_eq!(fetch(&mut client, at), (at + 2, found));
     }
+}
+
+#[test]
+fn a_batch_that_reuses_sequence_numbers_of_an_aborted_one_is_refused() {
+    let server = serve(1);
+    Peer::connect(&server).create("orders", log_config(1));
+    let mut client = Client::connect(&server);
+    let id = TransactionalId(text("mover"));
+    let init = InitProducerIdRequest::default().with_transactional_id(Some(id.clone()));
+    let producer = client.ask(&init.with_transaction_timeout_ms(60_000), 4).producer_id;
+    let topic = AddPartitionsToTxnTopic::default().with_name(name("orders"));
+    let add = AddPartitionsToTxnRequest::default()
+        .with_v3_and_below_transactional_id(id.clone())
+        .with_v3_and_below_producer_id(producer)
+        .with_v3_and_below_topics(vec![topic.with_partitions(vec![0])]);
+    let abort = EndTxnRequest::default().with_transactional_id(id).with_producer_id(producer);
+    let send = |client: &mut Client, values: &[&'static str], sequence| {
+        produce_as((*producer, true), client, values, sequence)
+    };
+    client.ask(&add, 3);
+    assert_eq!(send(&mut client, &["a", "b"], 0), (0, 0));
+    assert_eq!(send(&mut client, &["a", "b"], 0), (0, 0), "a retry");
+    assert_eq!(client.ask(&abort, 3).error_code, 0);
+
+    client.ask(&add, 3);
+    for values in [&["a", "b"][..], &["c"], &["c", "d"], &["c", "d", "e"]] {
+        assert_eq!(send(&mut client, values, 0), (UNKNOWN_PRODUCER, -1), "{values:?}");
+    }
+    // A request of the aborted transaction arrives late, just before the batch that has its numbers.
+    assert_eq!(send(&mut Client::connect(&server), &["late"], 2), (0, 3));
+    assert_eq!(send(&mut client, &["next"], 2), (UNKNOWN_PRODUCER, -1));
 }
 
 #[test]

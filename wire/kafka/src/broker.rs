@@ -1,8 +1,8 @@
 //! What a connection asks, and who answers it.
 //!
-//! A topic is a log of the same name. To each client this node looks like a cluster of one broker, at the address by which the
-//! client has reached it, or like one with a broker for each core. Every broker answers for all: the
-//! [`Service`](pyralog_wire::service) finds the core or node that has a partition.
+//! A topic is a log of the same name. Each node is a broker, or each core if the cores have their own ports. A broker sends clients to
+//! the node that leads a partition. The [`Service`](pyralog_wire::service) forwards the rest: requests for another core, and those for
+//! a node that clients cannot reach.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -16,13 +16,15 @@ use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::{ErrorReply, LogConfig, Request, Response};
 
 use crate::api::{self, Head};
+use crate::brokers::{BrokerInfo, LeaderLocation, PartitionLeader};
 use crate::codec::{Field, Malformed, Pieces, Reader};
 use crate::guard::{self, Verdict};
 use crate::messages::groups::ListGroupsResponse;
 use crate::messages::transactions::ListTransactionsResponse;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, InitProducerIdRequest};
 use crate::{
-    acls, brokers, configs, error, fetch, groups, login, offsets, produce, shares, topics,
+    acls, brokers, configs, error, fetch, groups, login, offsets, produce, producer_id, shares,
+    topics,
 };
 
 /// The answer to a [`Request`], and the records that belong to it.
@@ -71,9 +73,24 @@ pub trait Core {
         Box::pin(std::future::ready(()))
     }
 
-    /// Which of [`Settings::brokers`] answers for a partition without asking another core.
-    fn broker_of(&self, _log: LogId, _partition: PartitionId) -> usize {
-        0
+    /// Returns the brokers of the cluster, ordered by id.
+    fn brokers(&self) -> Vec<BrokerInfo> {
+        Vec::new()
+    }
+
+    /// Returns the leader and the replicas of each of the first `partitions` partitions of a log.
+    fn leaders(&self, _log: LogId, _partitions: u32) -> LocalBoxFuture<'_, Vec<PartitionLeader>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// Returns where a partition is led, relative to the broker that the client has connected to.
+    fn locate(&self, _log: LogId, _partition: PartitionId) -> LeaderLocation {
+        LeaderLocation::ThisBroker
+    }
+
+    /// Whether new producer ids are [bound to their owner](crate::producer_id).
+    fn binds_producer_ids(&self) -> bool {
+        false
     }
 
     /// Tells the operator of a client that sends what cannot be taken. Clients may do so all the time.
@@ -85,10 +102,8 @@ pub trait Core {
 pub struct Settings {
     /// The cluster that the server belongs to.
     pub cluster: u64,
-    /// Host and port at which clients reach each broker; at least one.
-    pub brokers: Vec<(String, u16)>,
-    /// Which of several brokers the client has connected to; `None` on the port that all share.
-    pub reached: Option<usize>,
+    /// The id of the broker that the client has connected to.
+    pub broker: i32,
     /// The address of the client, for people.
     pub client: String,
     /// Whether a topic is made when a client first asks for it.
@@ -120,6 +135,7 @@ pub struct Broker {
     pub(crate) settings: Rc<Settings>,
     pub(crate) login: Rc<Cell<login::Stage>>,
     pub(crate) sequences: Rc<produce::Sequences>,
+    pub(crate) pipelines: Rc<RefCell<produce::Pipelines>>,
     pub(crate) share_session: Rc<RefCell<shares::session::Session>>,
 }
 
@@ -148,6 +164,7 @@ impl Broker {
             login: Rc::default(),
             settings: Rc::new(settings),
             sequences: Rc::default(),
+            pipelines: Rc::default(),
             share_session: Rc::default(),
         }
     }
@@ -217,7 +234,8 @@ impl Broker {
             1 => self.answer(head, reader, fetch::fetch),
             2 => self.answer(head, reader, offsets::list),
             3 => self.answer(head, reader, topics::metadata),
-            8 | 11..=14 | 24..=28 | 47 | 65 | 68 | 69 | 76 | 91 | 92 => Ok(self.coordinate(frame)),
+            8 | 11..=14 | 24..=26 | 28 | 68 | 76 => Ok(self.coordinate_or_redirect(frame)),
+            27 | 47 | 65 | 69 | 91 | 92 => Ok(self.coordinate(frame)),
             9 => self
                 .answer(head, reader, |broker, request| groups::positions(broker, request, frame)),
             10 => self.answer(head, reader, groups::find),
@@ -232,9 +250,9 @@ impl Broker {
             22 => {
                 let request = InitProducerIdRequest::read(&mut { reader })?;
                 if request.transactional_id.is_some() {
-                    return Ok(self.coordinate(frame));
+                    return Ok(self.coordinate_or_redirect(frame));
                 }
-                Ok(ready(head.answer(&produce::init_producer(self, &request))))
+                Ok(ready(head.answer(&produce::init_producer(self))))
             }
             29 => self.answer(head, reader, acls::describe),
             30 => self.answer(head, reader, acls::create),
@@ -294,9 +312,14 @@ impl Broker {
         self.core.complain(&self.settings.client, problem);
     }
 
-    /// A number for a producer that no other has.
+    /// Returns a new, random producer id.
     pub(crate) fn new_producer(&self) -> i64 {
-        (self.core.random() >> 1).cast_signed()
+        let random = self.core.random();
+        if self.core.binds_producer_ids() {
+            producer_id::bound(random)
+        } else {
+            producer_id::unbound(random)
+        }
     }
 
     pub(crate) fn now(&self) -> Timestamp {
@@ -314,12 +337,22 @@ impl Broker {
 
     /// The log of a topic, by its id if the request has it, otherwise by its name.
     pub(crate) async fn log(&self, name: &str, id: u128) -> Result<LogId, i16> {
+        self.log_or(name, id, error::of_read).await
+    }
+
+    /// As [`Self::log`]; `code` selects the error code if the catalog cannot be read.
+    pub(crate) async fn log_or(
+        &self,
+        name: &str,
+        id: u128,
+        code: fn(&ErrorReply) -> i16,
+    ) -> Result<LogId, i16> {
         if id != 0 {
             return self.log_of_id(id).ok_or(error::UNKNOWN_TOPIC_ID);
         }
         match self.logs(vec![name.to_owned()]).await {
             Ok(logs) => logs.first().map(|log| log.id).ok_or(error::UNKNOWN_TOPIC_OR_PARTITION),
-            Err(refused) => Err(error::of(&refused)),
+            Err(refused) => Err(code(&refused)),
         }
     }
 

@@ -16,11 +16,47 @@ use crate::messages::admin::{
     DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 
-/// The number of the first broker. It stands for the controller, too.
-pub(crate) const FIRST: i32 = 1;
-
 /// What [`DescribeClusterRequest`] calls servers that have topics.
 const BROKERS: i8 = 1;
+
+/// A broker as clients see it: a node, or one of its cores.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokerInfo {
+    /// The broker id, which is the same on every node.
+    pub id: i32,
+    /// The host that clients connect to.
+    pub host: String,
+    /// The port that clients connect to.
+    pub port: u16,
+    /// The rack of the node, if it has one.
+    pub rack: Option<String>,
+    /// Whether clients should use it. If not, metadata lists it only while it leads a requested partition.
+    pub is_available: bool,
+}
+
+/// The leader and the replicas of a partition, as broker ids.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionLeader {
+    /// The broker that clients should use, or `None` during an election.
+    pub leader: Option<i32>,
+    /// The leader epoch, or -1 if the partition has none.
+    pub epoch: i32,
+    /// All replicas, with the preferred leader first.
+    pub replicas: Vec<i32>,
+    /// The replicas whose node does not respond.
+    pub offline: Vec<i32>,
+}
+
+/// Where a partition is led, relative to the broker that a client has connected to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaderLocation {
+    /// This broker leads it, or forwards to a leader that the client cannot reach.
+    ThisBroker,
+    /// Another broker of this node leads it, and requests are forwarded to that core.
+    OtherCore,
+    /// Another node leads it, and the client should connect to that node.
+    OtherNode,
+}
 
 /// Tells where the brokers are.
 pub(crate) async fn cluster(
@@ -34,15 +70,18 @@ pub(crate) async fn cluster(
             ..Default::default()
         };
     }
-    let brokers = broker.brokers().map(|(broker_id, host, port)| DescribeClusterBroker {
-        broker_id,
-        host,
-        port,
+    let all = broker.core.brokers();
+    let controller_id = controller(&all);
+    let brokers = all.into_iter().filter(|it| it.is_available).map(|it| DescribeClusterBroker {
+        broker_id: it.id,
+        host: it.host,
+        port: it.port.into(),
+        rack: it.rack,
         ..Default::default()
     });
     DescribeClusterResponse {
         cluster_id: broker.cluster_id(),
-        controller_id: FIRST,
+        controller_id,
         brokers: brokers.collect(),
         ..Default::default()
     }
@@ -65,22 +104,24 @@ pub(crate) async fn log_dirs(
     DescribeLogDirsResponse { error_code, results: vec![directory], ..Default::default() }
 }
 
-impl Broker {
-    /// Number, host and port of each broker.
-    pub(crate) fn brokers(&self) -> impl Iterator<Item = (i32, String, i32)> {
-        let brokers = (FIRST..).zip(&self.settings.brokers);
-        brokers.map(|(id, (host, port))| (id, host.clone(), i32::from(*port)))
-    }
+/// Returns the broker to which clients send administrative requests. Every broker forwards them, so any available one will do.
+pub(crate) fn controller(brokers: &[BrokerInfo]) -> i32 {
+    brokers.iter().find(|it| it.is_available).map_or(-1, |it| it.id)
+}
 
-    /// The number of the broker that leads a partition.
-    pub(crate) fn leader(&self, log: LogId, partition: PartitionId) -> i32 {
-        FIRST + i32::try_from(self.core.broker_of(log, partition)).expect("cores are few")
+impl Broker {
+    /// Fails with `NOT_LEADER_OR_FOLLOWER` if the client should send requests for a partition to another node.
+    pub(crate) fn check_leader(&self, log: LogId, partition: PartitionId) -> Result<(), i16> {
+        match self.core.locate(log, partition) {
+            LeaderLocation::OtherNode => Err(error::NOT_LEADER),
+            LeaderLocation::ThisBroker | LeaderLocation::OtherCore => Ok(()),
+        }
     }
 
     /// Whether the client has chosen another broker than the leader of a partition. Clients ask each broker for its part of a list,
     /// and would count twice what two of them name.
     fn is_elsewhere(&self, log: LogId, partition: PartitionId) -> bool {
-        self.settings.reached.is_some_and(|reached| reached != self.core.broker_of(log, partition))
+        self.core.locate(log, partition) != LeaderLocation::ThisBroker
     }
 
     /// A list of groups or transactions, or `none` if another broker coordinates them.

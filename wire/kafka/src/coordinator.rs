@@ -8,14 +8,15 @@
 //!
 //! A *generation* is one assignment. Members join, the first of them is told of all and assigns partitions in its answer; the server
 //! does not look into that. It refuses members that speak of an earlier generation, so one that it has given up commits nothing.
-//! Members are on the core that owns the positions of their group, and forgotten when it ends: then they join again.
+//! Members are on the core that owns the positions of their group, and [stored] in the same log for the next coordinator.
 
 mod admin;
 mod context;
 mod modern;
 mod positions;
+mod stored;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +35,7 @@ pub use context::{Context, SESSION_TIMEOUT, Topics};
 pub(crate) use modern::ModernGroup;
 pub(crate) use modern::assignors::Place;
 pub(crate) use modern::shared::Kind;
+pub use stored::StoredGroups;
 
 /// Names a request to the shell, which has its answer to send.
 pub type Ticket = u64;
@@ -106,6 +108,8 @@ pub struct Groups {
     groups: BTreeMap<String, Group>,
     /// Those in which the server assigns partitions. A group with members is in one of the two.
     modern: BTreeMap<String, ModernGroup>,
+    /// The groups that have changed since [`Self::take_changes`].
+    changed: BTreeSet<String>,
 }
 
 impl Groups {
@@ -180,7 +184,8 @@ impl Groups {
 
     /// Removes members that were not heard of for too long. Returns when to look again, if there are any.
     pub fn expire(&mut self, now: Duration, commands: &mut Vec<Command>) -> Option<Duration> {
-        for group in self.groups.values_mut() {
+        for (name, group) in &mut self.groups {
+            let before = (group.generation, group.members.len());
             let silent =
                 |member: &Member| member.waiting.is_none() && now >= member.heard + member.session;
             let gone: Vec<String> = group
@@ -196,9 +201,12 @@ impl Groups {
                 group.members.retain(|_, member| member.waiting.is_some());
                 group.begin(now, commands);
             }
+            if before != (group.generation, group.members.len()) {
+                self.changed.insert(name.clone());
+            }
         }
         self.groups.retain(|_, group| !group.members.is_empty());
-        let modern = self.modern.values_mut().filter_map(|group| group.expire(now)).min();
+        let modern = self.expire_modern(now);
         self.modern.retain(|_, group| !group.is_empty());
         self.groups.values().filter_map(Group::deadline).chain(modern).min()
     }
@@ -208,8 +216,8 @@ impl Groups {
         self.may_commit(&member.0, now)
     }
 
-    /// The group that a member may join.
-    fn joinable(&mut self, request: &JoinGroupRequest) -> Result<&mut Group, i16> {
+    /// Checks that a member may join its group.
+    fn joinable(&mut self, request: &JoinGroupRequest) -> Result<(), i16> {
         if request.group_id.is_empty() {
             return Err(error::INVALID_GROUP_ID);
         }
@@ -227,7 +235,7 @@ impl Groups {
         if group.members.len() >= MEMBERS_MAX && !group.members.contains_key(&request.member_id) {
             return Err(error::GROUP_IS_FULL);
         }
-        Ok(group)
+        Ok(())
     }
 
     fn join(
@@ -240,7 +248,9 @@ impl Groups {
         if session.is_zero() || session > SESSION_MAX {
             return Err(error::INVALID_SESSION_TIMEOUT);
         }
-        let group = self.joinable(&request)?;
+        self.joinable(&request)?;
+        self.changed.insert(request.group_id.clone());
+        let group = self.groups.entry(request.group_id).or_default();
         let (id, instance) = (request.member_id, request.group_instance_id);
         let patience =
             u64::try_from(request.rebalance_timeout_ms).map_or(session, Duration::from_millis);
@@ -307,6 +317,7 @@ impl Groups {
                     }
                     group.state = State::Stable;
                     group.answer_all(now, commands, Group::assigned);
+                    self.changed.insert(request.group_id);
                 }
             }
         }
@@ -345,6 +356,7 @@ impl Groups {
                 };
                 group.remove(&id, now, commands)
             });
+            self.changed.extend(left.map(|()| request.group_id.clone()));
             let error_code = if left.is_some() { error::NONE } else { error::UNKNOWN_MEMBER_ID };
             answer.error_code =
                 if group_instance_id.is_none() { error_code } else { answer.error_code };

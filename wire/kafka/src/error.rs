@@ -8,6 +8,7 @@ pub(crate) const UNKNOWN: i16 = -1;
 pub(crate) const OFFSET_OUT_OF_RANGE: i16 = 1;
 pub(crate) const CORRUPT_MESSAGE: i16 = 2;
 pub(crate) const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
+pub(crate) const LEADER_NOT_AVAILABLE: i16 = 5;
 pub(crate) const NOT_LEADER: i16 = 6;
 pub(crate) const REQUEST_TIMED_OUT: i16 = 7;
 pub(crate) const MESSAGE_TOO_LARGE: i16 = 10;
@@ -16,6 +17,7 @@ pub(crate) const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 pub(crate) const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 pub(crate) const NOT_COORDINATOR: i16 = 16;
 pub(crate) const INVALID_TOPIC: i16 = 17;
+pub(crate) const NOT_ENOUGH_REPLICAS: i16 = 19;
 pub(crate) const INVALID_REQUIRED_ACKS: i16 = 21;
 pub(crate) const ILLEGAL_GENERATION: i16 = 22;
 pub(crate) const INCONSISTENT_GROUP_PROTOCOL: i16 = 23;
@@ -38,7 +40,6 @@ pub(crate) const INVALID_REQUEST: i16 = 42;
 pub(crate) const UNSUPPORTED_FORMAT: i16 = 43;
 pub(crate) const POLICY_VIOLATION: i16 = 44;
 pub(crate) const OUT_OF_ORDER_SEQUENCE: i16 = 45;
-pub(crate) const DUPLICATE_SEQUENCE: i16 = 46;
 pub(crate) const INVALID_PRODUCER_EPOCH: i16 = 47;
 pub(crate) const INVALID_TXN_STATE: i16 = 48;
 pub(crate) const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
@@ -97,8 +98,8 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
         Some(ErrorCode::InvalidName) => INVALID_TOPIC,
         Some(ErrorCode::LogExists) => TOPIC_ALREADY_EXISTS,
         Some(ErrorCode::InvalidConfig) => INVALID_CONFIG,
-        Some(ErrorCode::SequenceGap) => OUT_OF_ORDER_SEQUENCE,
-        Some(ErrorCode::DuplicateTooOld) => DUPLICATE_SEQUENCE,
+        // Never DUPLICATE_SEQUENCE_NUMBER: clients report it as a success, and the partition cannot confirm that.
+        Some(ErrorCode::SequenceGap | ErrorCode::DuplicateTooOld) => OUT_OF_ORDER_SEQUENCE,
         Some(ErrorCode::SessionFenced) => INVALID_PRODUCER_EPOCH,
         Some(ErrorCode::UnknownSession) => UNKNOWN_PRODUCER,
         Some(ErrorCode::NoSpace | ErrorCode::StorageFailed) => STORAGE_ERROR,
@@ -106,6 +107,48 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
         Some(ErrorCode::OverQuota) => POLICY_VIOLATION,
         _ => UNKNOWN,
     }
+}
+
+/// Returns the code for a failed append. librdkafka reports the records as possibly persisted after [`REQUEST_TIMED_OUT`], and as not
+/// persisted after the other codes.
+pub(crate) fn of_append(error: &ErrorReply) -> i16 {
+    match error.code() {
+        Some(ErrorCode::Busy) => NOT_ENOUGH_REPLICAS,
+        // These may fail an append that a replica already has.
+        Some(ErrorCode::Internal | ErrorCode::StorageFailed | ErrorCode::ShuttingDown) | None => {
+            REQUEST_TIMED_OUT
+        }
+        _ => of(error),
+    }
+}
+
+/// Whether a producer sends a batch again, with the same sequence numbers, after this code.
+pub(crate) fn is_retried(code: i16) -> bool {
+    matches!(
+        code,
+        CORRUPT_MESSAGE
+            | UNKNOWN_TOPIC_OR_PARTITION
+            | NOT_LEADER
+            | REQUEST_TIMED_OUT
+            | NOT_ENOUGH_REPLICAS
+            | STORAGE_ERROR
+            | UNKNOWN_TOPIC_ID
+    )
+}
+
+/// Returns the code for a failed read of a partition. Java's consumer throws on a fetch that fails with [`REQUEST_TIMED_OUT`].
+pub(crate) fn of_read(error: &ErrorReply) -> i16 {
+    if is_transient(error) { NOT_LEADER } else { of(error) }
+}
+
+/// Returns the code for a failure behind a request to a coordinator. Clients then look up the coordinator and retry.
+pub(crate) fn of_coordinator(error: &ErrorReply) -> i16 {
+    if is_transient(error) { COORDINATOR_NOT_AVAILABLE } else { of(error) }
+}
+
+/// Whether the same request may succeed soon, here or on another node.
+pub(crate) fn is_transient(error: &ErrorReply) -> bool {
+    error.is(ErrorCode::Internal) || matches!(of(error), REQUEST_TIMED_OUT | NOT_LEADER)
 }
 
 /// The code for records that are not taken.

@@ -53,6 +53,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
             let FetchPartition { partition: index, fetch_offset: offset, .. } = *it;
             let most = usize::try_from(it.partition_max_bytes).unwrap_or(0).min(share);
             let bytes_max = u32::try_from(most).unwrap_or(u32::MAX);
+            let log = log.and_then(|log| broker.check_leader(log, partition(index)?).map(|()| log));
             Wanted { place: (place, at), log, index, offset, bytes_max }
         }));
         answer.responses.push(FetchableTopicResponse {
@@ -136,14 +137,18 @@ async fn try_read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> Result<Parti
         Ok((Response::Fetch(fetched), ours)) => (fetched, ours),
         Ok((other, _)) => unreachable!("a fetch was answered as {}", other.kind()),
         Err(refused) => {
-            let code = error::of(&refused);
+            let code = error::of_read(&refused);
             if code != error::OFFSET_OUT_OF_RANGE {
                 tracing::debug!(%refused, "a Kafka client gets no records");
                 return Err(code);
             }
-            // Clients look at these to see on which side they are.
+            // The consumer resets its position after this code, so a deposed leader that lacks the records must not send it.
+            let level = ReadLevel::Linearizable;
             let find = FindOffset { log, partition, at: FetchFrom::Latest, level };
-            let (found, _) = ask!(broker, FindOffset, find).map_err(|_refused| code)?;
+            let (found, _) = ask!(broker, FindOffset, find).map_err(|it| error::of_read(&it))?;
+            if (found.low..=found.high).contains(&Offset::new(offset)) {
+                return Err(error::NOT_LEADER);
+            }
             return Ok(PartitionData {
                 error_code: code,
                 high_watermark: found.high.get().cast_signed(),

@@ -7,7 +7,7 @@ mod admin;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use pyralog_formats::batch::{Decoder, Items, RecordView};
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::message::{AskCoordinator, CreateLog, Fetch, FetchFrom, FetchKey, ReadLevel};
@@ -16,6 +16,7 @@ use pyralog_wire::positions::{METADATA, PositionKey, Subject, decode_position};
 use pyralog_wire::{ErrorReply, LogConfig};
 
 use crate::broker::{Broker, Pending, Reply, ask};
+use crate::brokers::BrokerInfo;
 use crate::error;
 use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE};
 use crate::messages::groups::{
@@ -34,14 +35,16 @@ pub(crate) async fn find(
     broker: Broker,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
-    let is_known = request.key_type <= TRANSACTION;
-    let error_code = if is_known { error::NONE } else { error::INVALID_REQUEST };
-    let error_message =
-        (!is_known).then(|| "only groups and transactions have a coordinator".to_owned());
-    // Without the log any broker does: it asks the coordinator.
-    let leader = broker.positions().await.map(|log| broker.leader(log, PartitionId::ZERO));
-    let told = broker.brokers().find(|(id, ..)| leader.as_ref().map_or(true, |it| it == id));
-    let (node_id, host, port) = told.expect("each leader is a broker");
+    let found = if request.key_type <= TRANSACTION {
+        let text = "the coordinator is being elected: try again";
+        broker.coordinator().await.ok_or((error::COORDINATOR_NOT_AVAILABLE, text.to_owned()))
+    } else {
+        Err((error::INVALID_REQUEST, "only groups and transactions have a coordinator".to_owned()))
+    };
+    let (node_id, host, port) = found
+        .as_ref()
+        .map_or((-1, String::new(), -1), |it| (it.id, it.host.clone(), it.port.into()));
+    let (error_code, error_message) = error::told(found.map(drop));
     let coordinators = request.coordinator_keys.into_iter().map(|key| Coordinator {
         key,
         node_id,
@@ -62,6 +65,12 @@ pub(crate) async fn find(
 }
 
 impl Broker {
+    /// Returns the broker that coordinates groups and transactions, if there is one now.
+    async fn coordinator(&self) -> Option<BrokerInfo> {
+        let leader = self.core.leaders(self.positions().await.ok()?, 1).await.pop()?.leader?;
+        self.core.brokers().into_iter().find(|it| it.id == leader)
+    }
+
     /// The log of positions, which is made when it is first needed.
     pub(crate) async fn positions(&self) -> Result<LogId, ErrorReply> {
         let names = || vec![POSITIONS_LOG.to_owned()];
@@ -106,24 +115,25 @@ impl Broker {
         let Some(topics) = topics else { return self.all_committed(group, positions).await };
         let mut found = Vec::new();
         for topic in topics {
-            let log = self.log(&topic.name, 0).await;
+            let log = match self.logs(vec![topic.name.clone()]).await {
+                Ok(logs) => logs.first().map(|log| log.id).ok_or(error::UNKNOWN_TOPIC_OR_PARTITION),
+                Err(refused) if error::is_transient(&refused) => return Err(refused),
+                Err(refused) => Err(error::of(&refused)),
+            };
             let partitions = stream::iter(topic.partition_indexes).map(|index| async move {
                 let none =
                     OffsetFetchResponsePartition { partition_index: index, ..Default::default() };
                 let (Ok(log), Ok(number)) = (log, u32::try_from(index)) else {
                     let denied = log.err().filter(|it| *it == error::TOPIC_AUTHORIZATION_FAILED);
                     let error_code = denied.unwrap_or(error::UNKNOWN_TOPIC_OR_PARTITION);
-                    return OffsetFetchResponsePartition { error_code, ..none };
+                    return Ok(OffsetFetchResponsePartition { error_code, ..none });
                 };
-                match self.position(positions, group, (log, PartitionId::new(number))).await {
-                    Ok(Some(committed)) => committed.told(index),
-                    Ok(None) => none,
-                    Err(refused) => {
-                        OffsetFetchResponsePartition { error_code: error::of(&refused), ..none }
-                    }
-                }
+                // Clients retry only an error of the whole group.
+                let found =
+                    self.position(positions, group, (log, PartitionId::new(number))).await?;
+                Ok::<_, ErrorReply>(found.map_or(none, |committed| committed.told(index)))
             });
-            let partitions = partitions.buffered(PARTITIONS_AT_ONCE).collect().await;
+            let partitions = partitions.buffered(PARTITIONS_AT_ONCE).try_collect().await?;
             found.push(OffsetFetchResponseTopic { name: topic.name, partitions });
         }
         Ok(found)
@@ -151,7 +161,7 @@ impl Broker {
             log: positions,
             partition: PartitionId::ZERO,
             key,
-            level: ReadLevel::default(),
+            level: ReadLevel::Linearizable,
         };
         let (fetched, records) = ask!(self.keeper, FetchKey, fetch)?;
         let mut decoder = Decoder::new();
@@ -193,7 +203,7 @@ impl Broker {
     ) -> Result<Offset, ErrorReply> {
         loop {
             let bytes_max = u32::try_from(ANSWER_BYTES_MAX).unwrap_or(u32::MAX);
-            let (bytes_min, wait_ms, level) = (0, 0, ReadLevel::default());
+            let (bytes_min, wait_ms, level) = (0, 0, ReadLevel::Linearizable);
             let fetch = Fetch { log, partition, from, bytes_min, bytes_max, wait_ms, level };
             let (fetched, records) = ask!(self.keeper, Fetch, fetch)?;
             let mut decoder = Decoder::new();
@@ -274,15 +284,29 @@ pub(crate) async fn positions(
     };
     let is_pending = is_pending && request.require_stable;
     if request.groups.is_empty() {
-        match broker.committed(&request.group_id, request.topics).await {
+        match broker.committed(&request.group_id, request.topics.clone()).await {
             Ok(topics) => answer.topics = topics,
-            Err(refused) => answer.error_code = error::of(&refused),
+            Err(refused) => {
+                answer.error_code = error::of_coordinator(&refused);
+                // Version 1 has a code for each partition only.
+                let failed = |partition_index| OffsetFetchResponsePartition {
+                    partition_index,
+                    error_code: answer.error_code,
+                    ..Default::default()
+                };
+                let topics =
+                    request.topics.into_iter().flatten().map(|it| OffsetFetchResponseTopic {
+                        name: it.name,
+                        partitions: it.partition_indexes.into_iter().map(failed).collect(),
+                    });
+                answer.topics = topics.collect();
+            }
         }
     }
     for group in request.groups {
         let found = if refused == error::NONE {
             let committed = broker.committed(&group.group_id, group.topics).await;
-            committed.map_err(|refused| error::of(&refused))
+            committed.map_err(|refused| error::of_coordinator(&refused))
         } else {
             Err(refused)
         };

@@ -363,8 +363,7 @@ impl Core for Server {
 pub(crate) fn settings() -> Settings {
     Settings {
         cluster: 1,
-        brokers: vec![("localhost".to_owned(), 9092)],
-        reached: None,
+        broker: 1,
         client: "10.0.0.7".to_owned(),
         creates_topics: true,
         log_defaults: LogConfig::default(),

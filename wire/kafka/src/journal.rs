@@ -107,6 +107,12 @@ impl Journal {
         Err(error::COORDINATOR_NOT_AVAILABLE)
     }
 
+    /// Appends the epoch of this coordinator, which fails if it was replaced. Returns the offset.
+    pub(crate) async fn confirm(&self) -> Result<Offset, i16> {
+        let value = Some(self.epoch.get().to_le_bytes().to_vec());
+        self.append(&[Kept { key: self.epoch_key.clone(), value, header: None }]).await
+    }
+
     /// The session of this coordinator, with the numbers of the next records.
     fn next(&self, count: u64) -> Session {
         let first_sequence = self.next_sequence.get();
@@ -138,9 +144,7 @@ impl Journal {
     async fn load(&self, show: impl Fn(&RecordView<'_>)) -> Result<(), i16> {
         let read = self.read(FetchFrom::Earliest, None, &show).await?;
         self.epoch.set(self.epoch.get() + 1);
-        let value = Some(self.epoch.get().to_le_bytes().to_vec());
-        let taken =
-            self.append(&[Kept { key: self.epoch_key.clone(), value, header: None }]).await?;
+        let taken = self.confirm().await?;
         if read < taken {
             self.read(FetchFrom::Offset(read), Some(taken), &show).await?;
         }

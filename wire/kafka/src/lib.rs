@@ -27,15 +27,18 @@ pub mod members;
 mod messages;
 mod offsets;
 mod produce;
+pub mod producer_id;
 mod records;
+mod redirect;
 mod shares;
 pub mod source;
 mod topics;
 mod transactions;
 
 pub use broker::{Answer, Broker, Core, Pending, Reply, Settings};
+pub use brokers::{BrokerInfo, LeaderLocation, PartitionLeader};
 pub use codec::{Malformed, Pieces};
-pub use coordinator::{Command, Context, Groups, SESSION_TIMEOUT, Ticket, Topics};
+pub use coordinator::{Command, Context, Groups, SESSION_TIMEOUT, StoredGroups, Ticket, Topics};
 pub use shares::Shares;
 pub use transactions::{GroupMember, MayCommit, TransactionStatus, Transactions};
 

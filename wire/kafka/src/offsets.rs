@@ -51,24 +51,25 @@ async fn find(
     asked: &ListOffsetsPartition,
 ) -> Result<(i64, i64), i16> {
     let partition = partition(asked.partition_index)?;
+    broker.check_leader(log, partition)?;
     let at = match asked.timestamp {
         END => FetchFrom::Latest,
         BEGINNING => FetchFrom::Earliest,
         time @ 0.. => FetchFrom::Time(Timestamp::new(time.saturating_mul(1000))),
         _ => return Err(error::UNSUPPORTED_VERSION),
     };
-    let level = ReadLevel::default();
-    let find = FindOffset { log, partition, at, level };
-    let (found, _) = ask!(broker, FindOffset, find).map_err(|refused| error::of(&refused))?;
+    // A deposed leader would report an end that lies before acknowledged records.
+    let find = FindOffset { log, partition, at, level: ReadLevel::Linearizable };
+    let (found, _) = ask!(broker, FindOffset, find).map_err(|refused| error::of_read(&refused))?;
     let OffsetFound { offset, high, .. } = found;
     let FetchFrom::Time(time) = at else { return Ok((offset.get().cast_signed(), -1)) };
     // That is where its batch begins.
     let mut from = offset;
     while from < high {
         let at = FetchFrom::Offset(from);
-        let (bytes_min, bytes_max, wait_ms) = (0, 1, 0);
+        let (bytes_min, bytes_max, wait_ms, level) = (0, 1, 0, ReadLevel::default());
         let fetch = Fetch { log, partition, from: at, bytes_min, bytes_max, wait_ms, level };
-        let fetched = ask!(broker, Fetch, fetch).map_err(|refused| error::of(&refused))?;
+        let fetched = ask!(broker, Fetch, fetch).map_err(|refused| error::of_read(&refused))?;
         let (Fetched { next_offset, .. }, records) = fetched;
         let mut decoder = Decoder::new();
         for batch in Items::new(&records).batches().flatten() {

@@ -6,30 +6,72 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
 use futures_util::future::join_all;
 use pyralog_formats::batch::kafka::{BadRecords, KafkaBatch, Producer};
+use pyralog_formats::batch::{BuilderConfig, Record, RowsBuilder, Session};
 use pyralog_formats::ids::{LogId, PartitionId};
 use pyralog_wire::message::{Acks, Append, Appended, FetchFrom, FindOffset, ReadLevel};
+use pyralog_wire::name::user_of;
 use pyralog_wire::rights::{Permission, Scope};
-use pyralog_wire::{ErrorDetail, Response};
+use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Response};
 
 use crate::api::Head;
 use crate::broker::{Answer, Broker, Pending, Reply, ask, partition};
 use crate::codec::{Field, Malformed, Reader};
 use crate::error;
+use crate::limits::ELEMENTS_MAX;
 use crate::messages::{
-    InitProducerIdRequest, InitProducerIdResponse, PartitionProduceData, PartitionProduceResponse,
-    ProduceRequest, ProduceResponse, TopicProduceResponse,
+    InitProducerIdResponse, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
+    ProduceResponse, TopicProduceResponse,
 };
-use crate::records::claim;
+use crate::producer_id::{self, Owner};
 
 /// After so many records of a producer in a partition, Kafka's numbers begin again.
 const SEQUENCES: u64 = 1 << 31;
 
 /// For producers whose numbers have begun again: what to add to those of a partition.
-pub(crate) type Sequences = RefCell<BTreeMap<(i64, LogId, PartitionId), u64>>;
+pub(crate) type Sequences = RefCell<BTreeMap<ProducerPartition, u64>>;
+
+/// A producer id, and a partition to which that producer writes.
+type ProducerPartition = (i64, LogId, PartitionId);
+
+/// The producers of a connection whose last batch for a partition has to be retried, each with the epoch and first sequence number of that batch.
+///
+/// A producer has several batches in flight. If one fails with an uncertain outcome, the outcome of a later one misleads it. librdkafka
+/// takes `OUT_OF_ORDER_SEQUENCE_NUMBER` as proof that the earlier batch is missing and resends it in a new epoch, which duplicates it.
+/// It takes a success as proof that the earlier batch is stored, which is false if that batch reused a sequence number. So each batch
+/// behind a failed one times out, until the producer goes back and retries.
+#[derive(Debug, Default)]
+pub(crate) struct Pipelines(BTreeMap<ProducerPartition, (i16, i32)>);
+
+impl Pipelines {
+    /// Returns the outcome to report for a batch. Call it in the order of the responses.
+    fn report(
+        &mut self,
+        key: ProducerPartition,
+        producer: Producer,
+        outcome: Result<Appended, Refused>,
+    ) -> Result<Appended, Refused> {
+        let is_behind_failure = self.0.remove(&key).is_some_and(|(epoch, failed)| {
+            // Sequence numbers wrap after 31 bits.
+            let distance = producer.first_sequence.wrapping_sub(failed) & i32::MAX;
+            epoch == producer.epoch && (1..=i32::MAX / 2).contains(&distance)
+        });
+        if is_behind_failure || outcome.as_ref().is_err_and(|(code, _)| error::is_retried(*code)) {
+            self.0.insert(key, (producer.epoch, producer.first_sequence));
+        }
+        match outcome {
+            Ok(_) | Err((error::OUT_OF_ORDER_SEQUENCE | error::UNKNOWN_PRODUCER, _))
+                if is_behind_failure =>
+            {
+                let text = "an earlier batch for the partition failed: send both again";
+                Err((error::REQUEST_TIMED_OUT, text.to_owned()))
+            }
+            outcome => outcome,
+        }
+    }
+}
 
 /// Why records were not appended: the code, and what people are told.
 type Refused = (i16, String);
@@ -50,6 +92,10 @@ pub(crate) async fn produce(
         }
     };
     let transaction = request.transactional_id.unwrap_or_default();
+    let wants_answer = request.acks != 0;
+    if broker.pipelines.borrow().0.len() > ELEMENTS_MAX {
+        return Err(Malformed("too many of its producers have left a failed batch unresolved"));
+    }
     let mut topics = Vec::new();
     for topic in request.topic_data {
         let log = broker.log(&topic.name, topic.topic_id).await;
@@ -60,13 +106,17 @@ pub(crate) async fn produce(
                 (_, Err(code), _) | (_, _, Err(code)) => Err((code, String::new())),
                 (Ok(acks), Ok(log), Ok(partition)) => {
                     let append = Append { log, partition, durability: None, acks: *acks };
-                    Begun::new(broker, append, &transaction, &records.unwrap_or_default()).await
+                    // A producer that gets no response cannot be redirected, so its records are forwarded.
+                    let route =
+                        if wants_answer { broker.check_leader(log, partition) } else { Ok(()) };
+                    Begun::new(broker, append, route, &transaction, &records.unwrap_or_default())
+                        .await
                 }
             };
             let broker = broker.clone();
             partitions.push(async move {
                 let appended = match begun {
-                    Ok(begun) => begun.finish().await,
+                    Ok(begun) => begun.finish(&broker).await,
                     Err(refused) => Err(refused),
                 };
                 let mut answer = answer(index, appended);
@@ -85,7 +135,6 @@ pub(crate) async fn produce(
             }
         });
     }
-    let wants_answer = request.acks != 0;
     Ok(Box::pin(async move {
         let answer = ProduceResponse { responses: join_all(topics).await, throttle_time_ms: 0 };
         if wants_answer { Reply::Frame(head.answer_in_pieces(&answer)) } else { Reply::Nothing }
@@ -115,25 +164,27 @@ fn answer(index: i32, appended: Result<Appended, Refused>) -> PartitionProduceRe
     }
 }
 
-/// Records that the core has taken.
+/// Records that the core has taken, or that are redirected.
 struct Begun {
-    sequences: Rc<Sequences>,
     append: Append,
     producer: Option<Producer>,
-    /// The number of the first record, as the partition counts.
-    first_sequence: u64,
-    answer: Answer,
+    is_transactional: bool,
+    /// The session of the producer, with the number of the first record as the partition counts.
+    session: Option<Session>,
+    /// An error code if the records were not handed to the core.
+    answer: Result<Answer, i16>,
 }
 
-fn key(producer: Producer, append: &Append) -> (i64, LogId, PartitionId) {
+fn key(producer: Producer, append: &Append) -> ProducerPartition {
     (producer.id, append.log, append.partition)
 }
 
 impl Begun {
-    /// `transaction` is the transactional id of the request.
+    /// `route` is an error if the client has to use another broker. `transaction` is the transactional id of the request.
     async fn new(
         broker: &Broker,
         append: Append,
+        route: Result<(), i16>,
         transaction: &str,
         records: &[u8],
     ) -> Result<Self, Refused> {
@@ -144,38 +195,88 @@ impl Begun {
         };
         // All clients send one batch to a partition at a time.
         let batch = KafkaBatch::parse(records).map_err(bad)?;
-        if batch.is_transactional() {
+        let (producer, is_transactional) = (batch.producer(), batch.is_transactional());
+        if is_transactional {
             broker.require(Permission::Write, Scope::Transaction, transaction)?;
+            if transaction.is_empty() && producer.is_some_and(|it| producer_id::is_bound(it.id)) {
+                let text = "a transactional batch needs its transactional id".to_owned();
+                return Err((error::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text));
+            }
         }
-        let (sequences, producer) = (Rc::clone(&broker.sequences), batch.producer());
         let first_sequence = producer.map_or(0, |producer| {
-            let ahead = sequences.borrow().get(&key(producer, &append)).copied().unwrap_or(0);
-            ahead + u64::from(producer.first_sequence.unsigned_abs())
+            let ahead = broker.sequences.borrow().get(&key(producer, &append)).copied();
+            ahead.unwrap_or(0) + u64::from(producer.first_sequence.unsigned_abs())
         });
-        let session = producer.map(|producer| claim(producer, first_sequence));
-        let batches = batch.keep(session).map_err(bad)?;
-        let answer = broker.ask(append.into(), batches).await;
-        Ok(Self { sequences, append, producer, first_sequence, answer })
+        let rights = broker.core.rights().map_err(|it| (error::of(&it), it.message))?;
+        let owner = if is_transactional {
+            Owner::Transaction(transaction)
+        } else {
+            Owner::User(user_of(&rights.account))
+        };
+        let session =
+            producer.map(|it| Session { first_sequence, ..owner.session(it.id, it.epoch) });
+        let answer = match route {
+            Ok(()) => Ok(broker.ask(append.into(), batch.keep(session).map_err(bad)?).await),
+            Err(code) => Err(code),
+        };
+        Ok(Self { append, producer, is_transactional, session, answer })
     }
 
-    async fn finish(self) -> Result<Appended, Refused> {
-        let refused = match self.answer.await {
+    async fn finish(self, broker: &Broker) -> Result<Appended, Refused> {
+        let producer = self.producer.map(|producer| (key(producer, &self.append), producer));
+        let outcome = self.outcome(broker).await;
+        let Some((key, producer)) = producer else { return outcome };
+        broker.pipelines.borrow_mut().report(key, producer, outcome)
+    }
+
+    async fn outcome(self, broker: &Broker) -> Result<Appended, Refused> {
+        let refused = match self.answer.map_err(|code| (code, String::new()))?.await {
             Ok((Response::Append(appended), _)) => return Ok(appended),
             Ok((other, _)) => unreachable!("an append was answered as {}", other.kind()),
             Err(refused) => refused,
         };
-        if let (ErrorDetail::SequenceGap { expected }, Some(producer)) =
-            (&refused.detail, self.producer)
-        {
-            let meant = meant(producer.first_sequence, *expected);
-            if meant != self.first_sequence {
+        if let (Some(producer), Some(session)) = (self.producer, self.session) {
+            let expected = expected_sequence(broker, self.append, session, &refused).await;
+            let expected = expected.map_err(|it| (error::REQUEST_TIMED_OUT, it.message))?;
+            let meant = expected.map(|expected| meant(producer.first_sequence, expected));
+            if let Some(meant) = meant.filter(|meant| *meant != session.first_sequence) {
                 let ahead = meant - u64::from(producer.first_sequence.unsigned_abs());
-                self.sequences.borrow_mut().insert(key(producer, &self.append), ahead);
+                broker.sequences.borrow_mut().insert(key(producer, &self.append), ahead);
                 let text = "its numbers have begun again since it connected: send it again";
                 return Err((error::REQUEST_TIMED_OUT, text.to_owned()));
             }
         }
-        Err((error::of(&refused), refused.message))
+        if self.is_transactional && refused.is(ErrorCode::DuplicateTooOld) {
+            // With this code clients abort and take a new epoch. OUT_OF_ORDER_SEQUENCE_NUMBER is fatal for librdkafka.
+            let text =
+                "other records have these sequence numbers: abort the transaction and retry it";
+            return Err((error::UNKNOWN_PRODUCER, text.to_owned()));
+        }
+        Err((error::of_append(&refused), refused.message))
+    }
+}
+
+/// Returns the sequence number that a partition expects of a session, if it has refused a batch for having another one.
+async fn expected_sequence(
+    broker: &Broker,
+    append: Append,
+    session: Session,
+    refused: &ErrorReply,
+) -> Result<Option<u64>, ErrorReply> {
+    let expected = |error: &ErrorReply| match error.detail {
+        ErrorDetail::SequenceGap { expected } => Some(expected),
+        _ => None,
+    };
+    if !refused.is(ErrorCode::DuplicateTooOld) {
+        return Ok(expected(refused));
+    }
+    // Only a gap is reported with the number, so provoke one. No session gets this far, and the batch is never appended.
+    let mut builder = RowsBuilder::new(BuilderConfig::default());
+    builder.push(&Record::default()).expect("an empty record fits");
+    let probe = builder.finish(Some(Session { first_sequence: 1 << 62, ..session }));
+    match ask!(broker, Append, append, probe.expect("a batch of one record")) {
+        Err(error) if error::is_transient(&error) => Err(error),
+        outcome => Ok(outcome.err().as_ref().and_then(expected)),
     }
 }
 
@@ -190,32 +291,11 @@ fn meant(sequence: i32, expected: u64) -> u64 {
     }
 }
 
-/// Gives a producer a number of its own, or the next epoch of the one that it has.
-pub(crate) fn init_producer(
-    broker: &Broker,
-    request: &InitProducerIdRequest,
-) -> InitProducerIdResponse {
-    let (id, epoch) = (request.producer_id, request.producer_epoch);
-    let (producer_id, producer_epoch) = match epoch.checked_add(1) {
-        Some(next) if id >= 0 && epoch >= 0 && next < i16::MAX => (id, next),
-        _ => (broker.new_producer(), 0),
-    };
-    InitProducerIdResponse { producer_id, producer_epoch, ..Default::default() }
+/// Issues an id to a producer without transactions. As in Kafka, it is a new one even if the request names the current one.
+pub(crate) fn init_producer(broker: &Broker) -> InitProducerIdResponse {
+    let producer_id = broker.new_producer();
+    InitProducerIdResponse { producer_id, producer_epoch: 0, ..Default::default() }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_of_producers_go_on_when_theirs_begin_again() {
-        assert_eq!(meant(0, 0), 0);
-        assert_eq!(meant(7, 7), 7);
-        assert_eq!(meant(3, 7), 3, "sent again");
-        assert_eq!(meant(9, 7), 9, "one is missing");
-        assert_eq!(meant(0, SEQUENCES), SEQUENCES);
-        assert_eq!(meant(5, 3 * SEQUENCES + 5), 3 * SEQUENCES + 5);
-        assert_eq!(meant(i32::MAX, SEQUENCES + 10), SEQUENCES - 1, "sent again");
-        assert_eq!(meant(2, SEQUENCES - 1), SEQUENCES + 2, "one is missing");
-    }
-}
+mod tests;

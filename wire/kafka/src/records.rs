@@ -7,31 +7,15 @@ use std::mem;
 
 use bytes::Bytes;
 use pyralog_formats::batch::kafka::{
-    ATTRIBUTES_AT, CRC_AT, FORMAT, FORMAT_AT, HEADER_BYTES, KafkaBatch, PREFIX_BYTES, Producer,
+    ATTRIBUTES_AT, CRC_AT, FORMAT, FORMAT_AT, HEADER_BYTES, KafkaBatch, PREFIX_BYTES,
 };
-use pyralog_formats::batch::{Batch, BatchError, BodyKind, Decoder, Flags, Items, Rows, Session};
-use pyralog_formats::ids::{SessionId, Timestamp};
+use pyralog_formats::batch::{Batch, BatchError, BodyKind, Decoder, Flags, Items, Rows};
+use pyralog_formats::ids::Timestamp;
 
 use crate::codec::{COPY_BYTES_MAX, Pieces};
 
 /// Those of a batch that ends a transaction: transactional, control.
 const MARKER_ATTRIBUTES: i16 = 16 | 32;
-
-/// The session that a producer is to our logs.
-pub(crate) fn session_of(producer: i64) -> SessionId {
-    SessionId::new(producer.unsigned_abs() | 1 << 63) // 0 stands for no session
-}
-
-/// The producer that a session is.
-pub(crate) fn producer_of(session: SessionId) -> i64 {
-    (session.get() & !(1 << 63)).cast_signed()
-}
-
-/// The claim of a producer that its records are appended once. `first_sequence` is the number of the first, as partitions count.
-pub(crate) fn claim(producer: Producer, first_sequence: u64) -> Session {
-    let epoch = producer.epoch.unsigned_abs().into();
-    Session { id: session_of(producer.id), epoch, first_sequence }
-}
 
 /// The batches in `ours`, which the server has verified, in Kafka's format. No piece of `ours` ends within a batch.
 ///

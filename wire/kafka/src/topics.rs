@@ -81,23 +81,29 @@ impl Broker {
             };
         }
         let error_code = match found {
-            Ok(Some(topic)) => return self.describe_log(topic),
+            Ok(Some(topic)) => return self.describe_log(topic).await,
             Ok(None) if name::check_new(&name).is_err() => error::INVALID_TOPIC,
             Ok(None) => error::UNKNOWN_TOPIC_OR_PARTITION,
+            // librdkafka fails queued records after most other codes.
+            Err(refused) if error::is_transient(&refused) => error::LEADER_NOT_AVAILABLE,
             Err(refused) => error::of(&refused),
         };
         MetadataResponseTopic { error_code, name: Some(name), ..Default::default() }
     }
 
-    fn describe_log(&self, topic: Topic) -> MetadataResponseTopic {
-        let partitions = (0..topic.partitions).map(|index| {
-            let leader_id = self.leader(topic.log, PartitionId::new(index));
+    async fn describe_log(&self, topic: Topic) -> MetadataResponseTopic {
+        let leaders = self.core.leaders(topic.log, topic.partitions).await;
+        let partitions = (0..).zip(leaders).map(|(partition_index, it)| {
+            let is_in_sync = |id: &i32| Some(*id) == it.leader || !it.offline.contains(id);
+            let (isr_nodes, offline_replicas) = it.replicas.iter().copied().partition(is_in_sync);
             MetadataResponsePartition {
-                partition_index: index.cast_signed(),
-                leader_id,
-                replica_nodes: vec![leader_id],
-                isr_nodes: vec![leader_id],
-                ..Default::default()
+                error_code: it.leader.map_or(error::LEADER_NOT_AVAILABLE, |_| error::NONE),
+                partition_index,
+                leader_id: it.leader.unwrap_or(-1),
+                leader_epoch: it.epoch,
+                replica_nodes: it.replicas,
+                isr_nodes,
+                offline_replicas,
             }
         });
         MetadataResponseTopic {
@@ -113,7 +119,19 @@ impl Broker {
 /// Tells where the brokers are, the partitions of topics, and what the client may do with them.
 pub(crate) async fn metadata(broker: Broker, request: MetadataRequest) -> MetadataResponse {
     let rights = broker.core.rights().ok().filter(|_| request.include_topic_authorized_operations);
-    let mut answer = find(broker, request).await;
+    let mut answer = find(&broker, request).await;
+    let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+    let leaders: BTreeSet<i32> = partitions.map(|it| it.leader_id).collect();
+    let brokers = broker.core.brokers();
+    answer.controller_id = brokers::controller(&brokers);
+    let listed = brokers.into_iter().filter(|it| it.is_available || leaders.contains(&it.id));
+    let listed = listed.map(|it| MetadataResponseBroker {
+        node_id: it.id,
+        host: it.host,
+        port: it.port.into(),
+        rack: it.rack,
+    });
+    answer.brokers = listed.collect();
     for topic in answer.topics.iter_mut().filter(|topic| topic.error_code == error::NONE) {
         if let (Some(rights), Some(name)) = (&rights, &topic.name) {
             topic.topic_authorized_operations = acls::operations_on(rights, name);
@@ -122,19 +140,14 @@ pub(crate) async fn metadata(broker: Broker, request: MetadataRequest) -> Metada
     answer
 }
 
-async fn find(broker: Broker, request: MetadataRequest) -> MetadataResponse {
-    let told = |(node_id, host, port)| MetadataResponseBroker { node_id, host, port, rack: None };
-    let mut answer = MetadataResponse {
-        brokers: broker.brokers().map(told).collect(),
-        cluster_id: Some(broker.cluster_id()),
-        controller_id: brokers::FIRST,
-        ..Default::default()
-    };
+async fn find(broker: &Broker, request: MetadataRequest) -> MetadataResponse {
+    let mut answer =
+        MetadataResponse { cluster_id: Some(broker.cluster_id()), ..Default::default() };
     let Some(mut topics) = request.topics else {
         match broker.all_topics().await {
             Ok(topics) => {
-                answer.topics =
-                    topics.into_iter().map(|topic| broker.describe_log(topic)).collect();
+                let described = stream::iter(topics).map(|topic| broker.describe_log(topic));
+                answer.topics = described.buffered(PARTITIONS_AT_ONCE).collect().await;
             }
             Err(refused) => answer.error_code = error::of(&refused),
         }

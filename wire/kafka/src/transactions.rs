@@ -44,7 +44,7 @@ use crate::messages::transactions::{
     TxnOffsetCommitRequest, TxnResponse, WriteTxnMarkersRequest,
 };
 use crate::messages::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::records::session_of;
+use crate::producer_id::{self, Owner};
 use state::{Place, Stage, Transaction};
 pub use status::TransactionStatus;
 
@@ -122,7 +122,9 @@ impl Transactions {
     ) -> Result<Vec<u8>, Malformed> {
         let (head, mut reader) = Head::read(frame)?;
         let ready = self.be_ready().await;
-        let code = |outcome: Result<(), i16>| ready.and(outcome).err().unwrap_or(error::NONE);
+        let code = |outcome: Result<(), i16>| {
+            ready.and(outcome).err().map_or(error::NONE, |code| code_for(head, code))
+        };
         Ok(match head.api.key {
             9 => {
                 let request = OffsetFetchRequest::read(&mut reader)?;
@@ -134,7 +136,7 @@ impl Transactions {
             22 => {
                 let request = InitProducerIdRequest::read(&mut reader)?;
                 let begun = match ready {
-                    Ok(()) => self.init(&request, head.version).await,
+                    Ok(()) => self.init(&request).await.map_err(|code| code_for(head, code)),
                     Err(code) => Err(code),
                 };
                 head.answer(&match begun {
@@ -146,7 +148,7 @@ impl Transactions {
             }
             24 => {
                 let request = AddPartitionsToTxnRequest::read(&mut reader)?;
-                head.answer(&self.add(&request, ready).await)
+                head.answer(&self.add(&request, head, ready).await)
             }
             25 => {
                 let request = AddOffsetsToTxnRequest::read(&mut reader)?;
@@ -171,7 +173,7 @@ impl Transactions {
             }
             28 => {
                 let request = TxnOffsetCommitRequest::read(&mut reader)?;
-                head.answer(&self.commit_positions(&request, ready, may_commit).await)
+                head.answer(&self.commit_positions(&request, head, ready, may_commit).await)
             }
             65 => {
                 let request = DescribeTransactionsRequest::read(&mut reader)?;
@@ -207,16 +209,15 @@ impl Transactions {
         let (_turn, mut found) = self.take(id).await?;
         match found.stage {
             Stage::Ending(outcome) => self.finish(id, found, outcome).await.map(drop),
+            // Another transaction may have begun while this task waited for its turn.
+            _ if found.due_ms() > now => Ok(()),
             Stage::Ongoing => {
                 // The producer may be gone, or only slow: it is told with its next request, and may begin anew.
                 found.epoch = found.epoch.saturating_add(1);
                 found.is_expired = true;
                 self.finish(id, found, Outcome::Aborted).await.map(drop)
             }
-            Stage::Empty | Stage::Ended(_) if found.due_ms() <= now => {
-                self.keep(id, None, Vec::new()).await
-            }
-            Stage::Empty | Stage::Ended(_) => Ok(()),
+            Stage::Empty | Stage::Ended(_) => self.keep(id, None, Vec::new()).await,
         }
     }
 
@@ -260,7 +261,7 @@ impl Transactions {
     }
 
     /// Gives an id to a producer, and fences the one that had it.
-    async fn init(&self, request: &InitProducerIdRequest, version: i16) -> Result<(i64, i16), i16> {
+    async fn init(&self, request: &InitProducerIdRequest) -> Result<(i64, i16), i16> {
         let id = request.transactional_id.as_deref().unwrap_or_default();
         let timeout =
             Duration::from_millis(u64::try_from(request.transaction_timeout_ms).unwrap_or(0));
@@ -277,48 +278,56 @@ impl Transactions {
         }
         let mut next = match found {
             None => Transaction { producer_id: self.broker.new_producer(), ..Default::default() },
-            Some(found) => {
-                let is_same = found.is_of(request.producer_id, request.producer_epoch);
-                if request.producer_id >= 0 && !is_same {
-                    let is_new = version >= 4;
-                    return Err(if is_new {
-                        error::PRODUCER_FENCED
-                    } else {
-                        error::INVALID_PRODUCER_EPOCH
-                    });
-                }
-                let mut found = match found.stage {
-                    Stage::Ending(outcome) => self.finish(id, found, outcome).await?,
-                    Stage::Ongoing => {
-                        let epoch = found.epoch.saturating_add(1);
-                        self.finish(id, Transaction { epoch, ..found }, Outcome::Aborted).await?
-                    }
-                    Stage::Empty | Stage::Ended(_) => found,
-                };
-                found.epoch = found.epoch.saturating_add(1);
-                if found.epoch >= i16::MAX - 1 {
-                    (found.producer_id, found.epoch) = (self.broker.new_producer(), 0);
-                }
-                found
-            }
+            Some(found) => self.bump_epoch(id, found, request).await?,
         };
-        (next.stage, next.is_expired) = (Stage::Empty, false);
+        next.stage = Stage::Empty;
         (next.timeout_ms, next.changed_ms) = (request.transaction_timeout_ms, self.broker.now_ms());
         let producer = (next.producer_id, next.epoch);
         self.keep(id, Some(next), Vec::new()).await?;
         Ok(producer)
     }
 
+    /// Ends the open transaction of an id, and returns its state with the producer id and epoch for the sender of `request`.
+    async fn bump_epoch(
+        &self,
+        id: &str,
+        mut found: Transaction,
+        request: &InitProducerIdRequest,
+    ) -> Result<Transaction, i16> {
+        let is_restart = request.producer_id < 0;
+        if !is_restart && !found.is_of(request.producer_id, request.producer_epoch) {
+            return Err(error::PRODUCER_FENCED);
+        }
+        if let Stage::Ending(outcome) = found.stage {
+            found = self.finish(id, found, outcome).await?;
+        }
+        // A producer with the previous epoch has timed out, or retries because it lost the response. It gets the current epoch.
+        if is_restart || request.producer_epoch == found.epoch {
+            found.epoch = found.epoch.saturating_add(1);
+        }
+        found.is_expired = !is_restart;
+        if found.stage == Stage::Ongoing {
+            found = self.finish(id, found, Outcome::Aborted).await?;
+        }
+        let should_be_bound =
+            self.broker.core.binds_producer_ids() && !producer_id::is_bound(found.producer_id);
+        if found.epoch >= i16::MAX - 1 || (is_restart && should_be_bound) {
+            (found.producer_id, found.epoch) = (self.broker.new_producer(), 0);
+        }
+        Ok(found)
+    }
+
     /// Notes where a producer is about to write.
     async fn add(
         &self,
         request: &AddPartitionsToTxnRequest,
+        head: Head,
         ready: Result<(), i16>,
     ) -> AddPartitionsToTxnResponse {
         let mut places = Vec::new();
         let mut results = Vec::new();
         for topic in &request.topics {
-            let log = self.broker.log(&topic.name, 0).await;
+            let log = self.broker.log_or(&topic.name, 0, error::of_coordinator).await;
             let found = topic.partitions.iter().map(|index| {
                 let place = log.and_then(|log| Ok(Place::new(log, partition(*index)?)));
                 places.extend(place);
@@ -338,6 +347,7 @@ impl Transactions {
             Err(code) => Err(code),
         };
         if let Err(code) = outcome {
+            let code = code_for(head, code);
             let all = results.iter_mut().flat_map(|topic| &mut topic.results);
             all.filter(|it| it.error_code == error::NONE).for_each(|it| it.error_code = code);
         }
@@ -389,9 +399,9 @@ impl Transactions {
             transaction.stage = Stage::Ending(outcome);
             self.keep(id, Some(transaction.clone()), Vec::new()).await?;
         }
-        let session = session_of(transaction.producer_id);
-        let epoch = transaction.epoch.unsigned_abs().into();
-        let marker = marker(session, epoch, outcome, (self.journal.epoch(), self.broker.now()));
+        let session = Owner::Transaction(id).session(transaction.producer_id, transaction.epoch);
+        let marker =
+            marker(session.id, session.epoch, outcome, (self.journal.epoch(), self.broker.now()));
         let told = transaction.places.iter().map(|place| self.mark(*place, &marker));
         join_all(told).await.into_iter().collect::<Result<(), i16>>()?;
         let positions = std::mem::take(&mut transaction.positions);
@@ -418,6 +428,11 @@ impl Transactions {
                 ) => return Ok(()),
                 Some(ErrorCode::SessionFenced) => return Err(self.journal.end_life()),
                 Some(ErrorCode::DurabilityUnavailable) => {}
+                // The marker may still arrive, and then end the producer's next transaction. A new coordinator epoch fences it.
+                Some(ErrorCode::DeadlineExceeded) => {
+                    self.journal.end_life();
+                    return Err(error::CONCURRENT_TRANSACTIONS);
+                }
                 _ => {
                     tracing::warn!(%log, %partition, %refused, "a transaction cannot be ended yet");
                     return Err(error::CONCURRENT_TRANSACTIONS);
@@ -456,6 +471,18 @@ impl Transactions {
         };
         let transaction_states = request.transactional_ids.into_iter().map(describe).collect();
         DescribeTransactionsResponse { throttle_time_ms: 0, transaction_states }
+    }
+}
+
+/// Returns the code that clients of this request and version handle as `code` means it.
+fn code_for(head: Head, code: i16) -> i16 {
+    match (code, head.api.key, head.version) {
+        (error::PRODUCER_FENCED, 22, ..4)
+        | (error::PRODUCER_FENCED, 24..=26, ..2)
+        | (error::PRODUCER_FENCED, 28, _) => error::INVALID_PRODUCER_EPOCH,
+        // Kafka never sends this code for TxnOffsetCommit, so some clients do not retry it.
+        (error::CONCURRENT_TRANSACTIONS, 28, _) => error::COORDINATOR_LOAD_IN_PROGRESS,
+        _ => code,
     }
 }
 

@@ -12,21 +12,23 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, CreateAclsRequest,
-    DeleteAclsRequest, DescribeGroupsRequest, GroupId, MetadataRequest, OffsetCommitRequest,
-    OffsetFetchRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
+    DeleteAclsRequest, DescribeGroupsRequest, GroupId, InitProducerIdRequest, MetadataRequest,
+    OffsetCommitRequest, OffsetFetchRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
-use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder, Session};
-use pyralog_log::ids::{LogId, PartitionId, SessionId};
+use pyralog_log::batch::{BuilderConfig, Items, Outcome, Record, RowsBuilder, Session, marker};
+use pyralog_log::ids::{LogId, PartitionId, SessionId, Timestamp};
 use pyralog_shard::{Server, ServerConfig};
-use pyralog_wire::message::{Account, AccountKind, ChangeAccount, ListAccounts, Login, Quota};
+use pyralog_wire::message::{
+    Account, AccountKind, ChangeAccount, FetchFrom, ListAccounts, Login, Quota,
+};
 use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::positions::{PositionKey, Subject};
 use pyralog_wire::rights::Grant;
 use pyralog_wire::scram::Verifier;
 use pyralog_wire::{ErrorCode, LogConfig, Response};
 
-use super::{Client, fetch, kafka, name, produce, serve, text};
-use crate::support::{Peer, assert_refused, log_config, memory_config, start};
+use super::{Client, fetch, kafka, name, produce, produce_as, serve, text};
+use crate::support::{self, Peer, assert_refused, log_config, memory_config, start};
 
 const PASSWORD: &str = "a long password";
 
@@ -96,6 +98,38 @@ impl Client {
     fn is_served(&mut self) -> bool {
         self.try_ask(&MetadataRequest::default(), 9).is_some()
     }
+}
+
+#[test]
+fn another_account_cannot_use_a_producer_id() {
+    let mut guarded = Guarded::new();
+    let log = guarded.root.create("orders", log_config(1)).id;
+    guarded.allow(&["write:log:orders"]);
+    let (mut root, mut bob) = (guarded.connect("root"), guarded.connect("bob"));
+    let init = InitProducerIdRequest::default().with_transactional_id(None);
+    let issued = root.ask(&init, 4).producer_id;
+    let producer = (*issued, false);
+    assert_eq!(produce_as(producer, &mut root, &["first"], 0), (0, 0));
+    assert_ne!(
+        bob.ask(&init.with_producer_id(issued).with_producer_epoch(0), 4).producer_id,
+        issued
+    );
+    assert_eq!(produce_as(producer, &mut bob, &["forged"], 1), (59, -1));
+
+    // The native protocol shows the session, and lets a client choose its own.
+    guarded.root.send(support::fetch(log, 0, FetchFrom::Earliest), &[]);
+    let stored = guarded.root.receive().unwrap().payload;
+    let session = Items::new(&stored).batches().next().unwrap().unwrap().header().session.unwrap();
+    let mut native = Peer::connect(&guarded.server);
+    native.ask(Login::plain("bob", PASSWORD), &[]).unwrap();
+    let mut builder = RowsBuilder::new(BuilderConfig::default());
+    builder.push(&Record::default()).unwrap();
+    let forged = builder.finish(Some(Session { first_sequence: 1, ..session })).unwrap();
+    assert_refused(native.append(log, 0, &forged), ErrorCode::Denied);
+    let abort = marker(session.id, 0, Outcome::Aborted, (1, Timestamp::ZERO));
+    assert_refused(native.append(log, 0, &abort), ErrorCode::Denied);
+
+    assert_eq!(produce_as(producer, &mut guarded.connect("root"), &["second"], 1), (0, 1));
 }
 
 #[test]

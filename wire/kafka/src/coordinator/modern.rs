@@ -12,6 +12,7 @@
 pub(super) mod assignors;
 mod described;
 pub(super) mod shared;
+pub(super) mod stored;
 
 pub(super) use described::missing;
 
@@ -108,14 +109,34 @@ impl Groups {
             request.member_id = format!("{:016x}", context.random);
         }
         let member_id = request.member_id.clone();
-        let group = self.modern_group(kind, &request, context.random);
-        let answer = group.and_then(|group| group.heartbeat(request, client, context));
+        let name = request.group_id.clone();
+        let mut has_changed = false;
+        let answer = self.modern_group(kind, &request, context.random).and_then(|group| {
+            let before = group.stored_part(&member_id);
+            let answer = group.heartbeat(request, client, context);
+            has_changed = before != group.stored_part(&member_id);
+            answer
+        });
+        self.changed.extend(has_changed.then_some(name));
         answer.unwrap_or_else(|(error_code, text)| GroupHeartbeatResponse {
             error_code,
             error_message: Some(text),
             member_id: Some(member_id),
             ..Default::default()
         })
+    }
+
+    /// Removes members that have timed out. Returns the next deadline, if there is one.
+    pub(super) fn expire_modern(&mut self, now: Duration) -> Option<Duration> {
+        let deadlines = self.modern.iter_mut().filter_map(|(name, group)| {
+            let members = group.members.len();
+            let deadline = group.expire(now);
+            if group.members.len() < members && group.kind == Kind::Consumer {
+                self.changed.insert(name.clone());
+            }
+            deadline
+        });
+        deadlines.min()
     }
 
     /// The group of a member, which is made for the first.
@@ -297,7 +318,7 @@ impl ModernGroup {
     }
 
     /// Removes members that were silent or held on to partitions for too long. Returns when to look again, if there are any.
-    pub(super) fn expire(&mut self, now: Duration) -> Option<Duration> {
+    fn expire(&mut self, now: Duration) -> Option<Duration> {
         let count = self.members.len();
         self.members.retain(|_, member| now < member.due());
         if self.members.len() < count {

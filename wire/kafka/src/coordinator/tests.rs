@@ -1,5 +1,6 @@
 //! Groups as their members see them.
 
+use pyralog_formats::batch::{Decoder, Items};
 use pyralog_formats::ids::{LogId, Timestamp};
 
 use super::*;
@@ -40,13 +41,15 @@ pub(super) struct Room {
     pub(super) topics: Logs,
     tickets: Ticket,
     commands: Vec<Command>,
+    /// The batches in the log of positions.
+    log: Vec<u8>,
 }
 
 impl Default for Room {
     fn default() -> Self {
         let topics = Logs(1, vec![("orders", 6)]);
-        let (groups, now, tickets, commands) = Default::default();
-        Self { groups, now, topics, tickets, commands }
+        let (groups, now, tickets, commands, log) = Default::default();
+        Self { groups, now, topics, tickets, commands, log }
     }
 }
 
@@ -76,6 +79,17 @@ impl Room {
         };
         self.groups.handle(writer.finish().into(), context, &mut self.commands).unwrap();
         self.tickets
+    }
+
+    /// Stores what has changed, and replaces the coordinator with one that has read the log.
+    pub(super) fn fail_over(&mut self) {
+        self.log.extend(self.groups.take_changes(Timestamp::ZERO).concat());
+        let (mut stored, mut decoder) = (StoredGroups::default(), Decoder::new());
+        for batch in Items::new(&self.log).batches() {
+            let batch = batch.unwrap();
+            decoder.rows(&batch).unwrap().iter().for_each(|row| stored.apply(row.key, row.value));
+        }
+        self.groups = Groups::restore(stored, self.now, SESSION_TIMEOUT);
     }
 
     /// The answer to a request, if it was given.
@@ -203,6 +217,40 @@ impl Room {
         assert_eq!(room.assigned(asks), Some((0, Bytes::from_static(b"1"))));
         (room, [first, second])
     }
+}
+
+#[test]
+fn the_next_coordinator_continues_a_generation_and_a_rebalance() {
+    let (mut room, [first, second]) = Room::of_two();
+    room.now += Duration::from_secs(9);
+    room.fail_over();
+    assert_eq!((room.beat(&first, 2), room.commit(&second, 2)), (0, 0));
+    let asks = room.sync(&second, 2, &[]);
+    assert_eq!(room.assigned(asks), Some((0, Bytes::from_static(b"1"))));
+
+    for seconds in [9, 1] {
+        assert_eq!(room.beat(&first, 2), 0);
+        room.now += Duration::from_secs(seconds);
+        room.groups.expire(room.now, &mut Vec::new());
+    }
+    room.fail_over();
+    assert_eq!(room.commit(&second, 2), error::UNKNOWN_MEMBER_ID, "its session has expired");
+    assert_eq!(room.beat(&first, 2), error::REBALANCE_IN_PROGRESS);
+    room.join(&first, None);
+    room.fail_over();
+    let assigns = room.sync(&first, 3, &[(&first, "01")]);
+    assert_eq!(room.assigned(assigns), Some((0, Bytes::from_static(b"01"))));
+    room.fail_over();
+    assert_eq!(room.commit(&first, 3), 0);
+
+    let leave = LeaveGroupRequest {
+        group_id: "g".to_owned(),
+        members: vec![MemberIdentity { member_id: first, ..Default::default() }],
+        ..Default::default()
+    };
+    room.ask(&api::LEAVE_GROUP, &leave);
+    room.fail_over();
+    assert!(!room.groups.has_members("g"));
 }
 
 #[test]

@@ -54,7 +54,7 @@ pub async fn heartbeat(
         return Err(ErrorCode::UnknownPartition.into());
     }
     if request.member == 0 {
-        request.member = broker.new_producer().unsigned_abs().max(1);
+        request.member = (broker.core.random() >> 1).max(1);
     }
     let heartbeat = Heartbeat { broker, request };
     let answer = heartbeat.answer().await;
@@ -216,8 +216,8 @@ impl Heartbeat<'_> {
             error::UNKNOWN_MEMBER_ID | error::STALE_MEMBER_EPOCH | error::FENCED_MEMBER_EPOCH => (
                 ErrorCode::MemberFenced,
                 format!(
-                    "the group `{group}` has left this member out, because it was silent or slow for too long, or the server was \
-                     restarted. Records behind its last commit are read again: drop them and join again"
+                    "the group `{group}` has left this member out, because it was silent or slow for too long. \
+                     Records behind its last commit are read again: drop them and join again"
                 ),
             ),
             error::UNKNOWN_TOPIC_OR_PARTITION => return Err(ErrorCode::UnknownLog.into()),

@@ -8,8 +8,8 @@ use kafka_protocol::records::{
     Compression, Record as Theirs, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions,
     TimestampType,
 };
-use pyralog_formats::batch::kafka::{BadRecords, Packing, to_columns};
-use pyralog_formats::batch::{ArrowRows, Buffer, Codec, Owner, reflag, seal};
+use pyralog_formats::batch::kafka::{BadRecords, Packing, Producer, to_columns};
+use pyralog_formats::batch::{ArrowRows, Buffer, Codec, Owner, Session, reflag, seal};
 use pyralog_formats::ids::Offset;
 use pyralog_formats::limits::BATCH_BYTES_MAX;
 use quickcheck::{Arbitrary, Gen, QuickCheck};
@@ -61,8 +61,11 @@ fn append(batches: &mut [u8], mut next: u64) {
 /// What is appended for a batch of a producer.
 fn keep(bytes: &[u8]) -> Result<Vec<u8>, BadRecords> {
     let batch = KafkaBatch::parse(bytes)?;
-    let first = |producer: Producer| producer.first_sequence.unsigned_abs().into();
-    batch.keep(batch.producer().map(|producer| claim(producer, first(producer))))
+    let session = |it: Producer| Session {
+        first_sequence: it.first_sequence.unsigned_abs().into(),
+        ..crate::producer_id::Owner::User("").session(it.id, it.epoch)
+    };
+    batch.keep(batch.producer().map(session))
 }
 
 fn read(ours: &[u8]) -> Bytes {

@@ -164,7 +164,7 @@ impl Broker {
         let name = |name: Option<&String>| {
             name.filter(|it| super::admin::is_name(it)).cloned().ok_or(error::INVALID_REQUEST)
         };
-        let broker = self.settings.reached.and_then(|it| it.try_into().ok()).unwrap_or(-1);
+        let broker = self.settings.broker;
         Ok(Exchange { group: name(group)?, member: name(member)?, broker, ..Default::default() })
     }
 
@@ -228,7 +228,8 @@ impl Broker {
             let log = self.may_read(topic_id)?;
             let number = crate::broker::partition(partition)?.get();
             let found = self.find_offset((log, number), FetchFrom::Latest).await;
-            let OffsetFound { low, high, .. } = found.map_err(|refused| error::of(&refused))?;
+            let OffsetFound { low, high, .. } =
+                found.map_err(|refused| error::of_read(&refused))?;
             let (low, high) = (low.get().cast_signed(), high.get().cast_signed());
             Ok(Extent { topic_id, partition, low, high })
         };

@@ -13,7 +13,7 @@ use crate::messages::transactions::{
     WritableTxnMarkerTopic, WritableTxnMarkerTopicResult, WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 };
-use crate::records::{producer_of, session_of};
+use crate::producer_id::{Owner, for_marker_request, from_marker_request};
 
 impl Broker {
     /// Has the transaction of a session aborted that a partition has open, unless its coordinator will end it anyway. To ask also wakes
@@ -23,7 +23,7 @@ impl Broker {
             name: topic.to_owned(),
             partition_indexes: vec![partition.get().cast_signed()],
         }];
-        let producer_id = producer_of(session);
+        let producer_id = for_marker_request(session);
         let markers = vec![WritableTxnMarker { producer_id, topics, ..Default::default() }];
         let request = WriteTxnMarkersRequest { markers };
         // What could not be done is asked for again.
@@ -66,10 +66,16 @@ impl Transactions {
     }
 
     async fn abort_forgotten(&self, producer_id: i64, place: Place) -> Result<(), i16> {
-        let known = {
-            let all = self.all.borrow();
-            all.iter().find(|(_, it)| it.producer_id == producer_id).map(|(id, _)| id.clone())
-        };
+        let mut session = from_marker_request(producer_id);
+        let known = self.all.borrow().iter().find_map(|(id, it)| {
+            let own = || Owner::Transaction(id).session(it.producer_id, 0).id;
+            let is_named = it.producer_id == producer_id || (producer_id < 0 && own() == session);
+            is_named.then(|| (id.clone(), own()))
+        });
+        let known = known.map(|(id, own)| {
+            session = own;
+            id
+        });
         // Its producer cannot begin another one meanwhile.
         let _turn = match &known {
             Some(id) => Some(self.turn(id).await?),
@@ -79,8 +85,10 @@ impl Transactions {
         if found.is_some_and(|found| found.places.contains(&place)) {
             return Err(error::CONCURRENT_TRANSACTIONS);
         }
+        // A deposed coordinator would take a current transaction for a forgotten one.
+        self.journal.confirm().await?;
         tracing::warn!(producer_id, "aborting a transaction that no producer ends");
         let now = (self.journal.epoch(), self.broker.now());
-        self.mark(place, &marker(session_of(producer_id), 0, Outcome::Aborted, now)).await
+        self.mark(place, &marker(session, 0, Outcome::Aborted, now)).await
     }
 }

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::state::{Place, Position};
-use super::{GroupMember, MayCommit, Transactions};
+use super::{GroupMember, MayCommit, Transactions, code_for};
+use crate::api::Head;
 use crate::broker::{Broker, Reply, partition};
 use crate::error;
 use crate::limits::METADATA_BYTES_MAX;
@@ -20,6 +21,7 @@ impl Transactions {
     pub(super) async fn commit_positions(
         &self,
         request: &TxnOffsetCommitRequest,
+        head: Head,
         ready: Result<(), i16>,
         may_commit: MayCommit<'_>,
     ) -> TxnOffsetCommitResponse {
@@ -41,7 +43,7 @@ impl Transactions {
         let mut positions = Vec::new();
         let mut topics = Vec::new();
         for topic in &request.topics {
-            let log = self.broker.log(&topic.name, 0).await;
+            let log = self.broker.log_or(&topic.name, 0, error::of_coordinator).await;
             let partitions = topic.partitions.iter().map(|it| {
                 let place = log.and_then(|log| Ok(Place::new(log, partition(it.partition_index)?)));
                 let position = place.map(|place| Position {
@@ -66,7 +68,7 @@ impl Transactions {
         }
         if let Err(code) = outcome {
             let all = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-            all.for_each(|it| it.error_code = code);
+            all.for_each(|it| it.error_code = code_for(head, code));
         }
         TxnOffsetCommitResponse { throttle_time_ms: 0, topics }
     }

@@ -85,7 +85,7 @@ messages! {
         stage: Stage [0..],
         /// When the transaction began, or the last one ended.
         changed_ms: i64 [0..],
-        /// It was aborted because it took too long: the producer has the epoch before.
+        /// The producer may still have the previous epoch: its transaction timed out, or it has not received the new epoch.
         is_expired: bool [0..],
         /// Where records were written.
         places: Vec<Place> [0..],
@@ -148,7 +148,7 @@ impl Transaction {
     /// Begins it, unless it was.
     pub(super) fn begin(&mut self, now_ms: i64) {
         if self.stage != Stage::Ongoing {
-            (self.stage, self.changed_ms) = (Stage::Ongoing, now_ms);
+            (self.stage, self.changed_ms, self.is_expired) = (Stage::Ongoing, now_ms, false);
         }
     }
 

@@ -132,8 +132,7 @@ impl Core for Server {
 fn coordinator(disk: &Rc<Disk>) -> Transactions {
     let settings = Settings {
         cluster: 1,
-        brokers: vec![(String::new(), 0)],
-        reached: None,
+        broker: 1,
         client: String::new(),
         creates_topics: false,
         log_defaults: LogConfig::default(),
@@ -243,8 +242,24 @@ fn a_producer_that_takes_too_long_is_fenced_and_may_begin_anew() {
     }
     assert_eq!(*disk.markers.borrow(), [(1, Outcome::Aborted)], "of an epoch that fences it");
     assert_eq!(transactions.end_with(true, slow), error::PRODUCER_FENCED);
-    assert_eq!(transactions.begin(slow), Ok((7, 2)));
+    assert_eq!(transactions.begin(slow), Ok((7, 1)));
+    assert_eq!(transactions.write((7, 1)), error::NONE);
     assert_eq!(transactions.begin(slow), Err(error::PRODUCER_FENCED));
+}
+
+#[test]
+fn a_producer_that_lost_the_response_gets_the_same_epoch_until_another_takes_its_id() {
+    let disk = Rc::new(Disk::default());
+    let first = coordinator(&disk);
+    let producer = first.begin((-1, -1)).unwrap();
+    assert_eq!(first.write(producer), error::NONE);
+    assert_eq!(first.begin(producer), Ok((7, 1)));
+    assert_eq!(*disk.markers.borrow(), [(1, Outcome::Aborted)]);
+    let second = coordinator(&disk);
+    assert_eq!(second.begin(producer), Ok((7, 1)));
+    assert_eq!(second.begin((-1, -1)), Ok((7, 2)));
+    assert_eq!(second.begin((7, 1)), Err(error::PRODUCER_FENCED));
+    assert_eq!(second.read_up_to(9, (7, 1)), error::INVALID_PRODUCER_EPOCH);
 }
 
 #[test]

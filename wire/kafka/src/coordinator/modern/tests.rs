@@ -102,6 +102,35 @@ fn of_three() -> (Room, Vec<Client>) {
 }
 
 #[test]
+fn a_failover_after_every_heartbeat_changes_no_epoch_and_no_assignment() {
+    let run = |fails_over: bool| {
+        let (mut room, mut clients, mut history) = (Room::default(), Vec::new(), Vec::new());
+        for round in 0..30 {
+            match round {
+                0 | 3 | 4 => clients.push(Client::new(&round.to_string())),
+                10 => room.topics = Logs(2, vec![("orders", 9)]),
+                // It stops sending heartbeats, and its session expires.
+                15 => drop(clients.remove(0)),
+                _ => {}
+            }
+            room.now += Duration::from_secs(if round == 20 { 44 } else { 1 });
+            for client in &mut clients {
+                assert_eq!(client.beat(&mut room), error::NONE);
+                history.push((client.epoch, client.reads.clone()));
+                // A failover restarts the timers, so there is none while the session expires.
+                if fails_over && !(15..=20).contains(&round) {
+                    room.fail_over();
+                }
+            }
+            room.groups.expire(room.now, &mut Vec::new());
+        }
+        assert_eq!(clients.iter().map(|client| client.reads.len()).sum::<usize>(), 9);
+        history
+    };
+    assert_eq!(run(true), run(false));
+}
+
+#[test]
 fn partitions_change_hands_once_their_reader_has_let_go() {
     let (mut room, mut clients) = of_three();
     // One leaves.

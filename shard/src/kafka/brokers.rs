@@ -1,0 +1,250 @@
+//! The cluster as Kafka clients see it: brokers, leaders and replicas.
+//!
+//! A node is a broker, or each of its cores is one if they have their own ports. A node that has published no address, or the same
+//! address as this node, is not listed. This node then names itself as the leader of that node's partitions, and forwards.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use pyralog_kafka::{BrokerInfo, LeaderLocation, PartitionLeader};
+use pyralog_log::ids::{Epoch, LogId, PartitionId};
+use pyralog_replication::ids::{NodeId, PartitionKey};
+use pyralog_replication::limits::MEMBERS_MAX;
+use pyralog_runtime::time;
+use pyralog_wire::Response;
+use pyralog_wire::message::{ListReplicas, ShardAddress};
+
+use crate::cluster::endpoints::{self, Endpoints};
+use crate::cluster::{Directory, Home};
+use crate::links::Health;
+use crate::ownership;
+use crate::shard::Shard;
+
+/// The timeout for asking another copyset for its leaders. After it, metadata names a replica, which redirects the client.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The brokers for the client of one connection.
+pub(super) struct BrokerView {
+    shard: Rc<Shard>,
+    /// This node's addresses as the client has reached it: one per core, or the shared one.
+    own: Vec<(String, u16)>,
+    /// The core whose own port the client has connected to.
+    reached: Option<usize>,
+}
+
+impl BrokerView {
+    pub(super) fn new(shard: &Rc<Shard>, reached: SocketAddr) -> Self {
+        let advertised = shard.config.kafka.as_ref().and_then(|kafka| kafka.advertised.clone());
+        let ports = &shard.listening.borrow().for_kafka;
+        let ip = reached.ip().to_canonical().to_string();
+        let own = match advertised {
+            _ if ports.is_empty() => vec![advertised.unwrap_or((ip, reached.port()))],
+            Some((host, first)) => {
+                let above = (first..=u16::MAX).skip(1).take(ports.len());
+                above.map(|port| (host.clone(), port)).collect()
+            }
+            None => ports.iter().map(|port| (ip.clone(), *port)).collect(),
+        };
+        let reached = ports.iter().position(|port| *port == reached.port());
+        Self { shard: Rc::clone(shard), own, reached }
+    }
+
+    /// Returns the id of the broker that the client has connected to.
+    pub(super) fn own_id(&self) -> i32 {
+        let core = self.reached.unwrap_or(0);
+        self.shard
+            .directory
+            .as_ref()
+            .map_or_else(|| standalone_id(core), |it| broker_id(it, it.me, core))
+    }
+
+    pub(super) fn brokers(&self) -> Vec<BrokerInfo> {
+        let own = |id: &dyn Fn(usize) -> i32, rack: Option<String>| -> Vec<BrokerInfo> {
+            let broker = |(core, (host, port))| BrokerInfo {
+                id: id(core),
+                host,
+                port,
+                rack: rack.clone(),
+                is_available: true,
+            };
+            self.own.iter().cloned().enumerate().map(broker).collect()
+        };
+        let Some(directory) = &self.shard.directory else { return own(&standalone_id, None) };
+        let (view, members) = (directory.endpoints.borrow(), directory.members());
+        let rack =
+            |node| members.get(node).map(|it| it.info.rack.clone()).filter(|it| !it.is_empty());
+        if !view.keys().any(|node| peer_addresses(directory, &view, *node).is_some()) {
+            return own(&|core| broker_id(directory, directory.me, core), rack(directory.me));
+        }
+        // An isolated node cannot tell which of the others are alive. It knows only that clients should not stay here.
+        let is_isolated = endpoints::is_isolated(&view);
+        let mut brokers = Vec::new();
+        for (node, member) in &*view {
+            let is_me = *node == directory.me;
+            let is_available = if is_isolated { !is_me } else { member.is_alive() };
+            // Every node must report the same address for a broker, or clients reconnect after each metadata response.
+            let addresses = if is_me {
+                Some(&member.addresses.kafka[..])
+            } else {
+                peer_addresses(directory, &view, *node)
+            };
+            if is_me && member.addresses.kafka.is_empty() {
+                brokers.extend(own(&|core| broker_id(directory, *node, core), rack(*node)));
+            }
+            brokers.extend(addresses.into_iter().flatten().enumerate().map(|(core, it)| {
+                BrokerInfo {
+                    id: broker_id(directory, *node, core),
+                    host: it.host.clone(),
+                    port: it.port,
+                    rack: rack(*node),
+                    is_available,
+                }
+            }));
+        }
+        brokers.sort_by_key(|broker| broker.id);
+        brokers
+    }
+
+    pub(super) async fn leaders(&self, log: LogId, partitions: u32) -> Vec<PartitionLeader> {
+        let keys =
+            (0..partitions).map(|index| PartitionKey { log, partition: PartitionId::new(index) });
+        let Some(directory) = &self.shard.directory else {
+            let alone = |id| PartitionLeader {
+                leader: Some(id),
+                epoch: -1,
+                replicas: vec![id],
+                offline: Vec::new(),
+            };
+            return keys.map(|key| alone(standalone_id(self.own_core(key)))).collect();
+        };
+        let mut remote = BTreeMap::new();
+        let mut leaders = Vec::new();
+        for key in keys {
+            let known = match foreign_replica(directory, key) {
+                Some(replica) => {
+                    if !remote.contains_key(&replica) {
+                        remote.insert(replica, self.leaders_known_to(replica, log).await);
+                    }
+                    remote[&replica].get(&key.partition).copied().or(Some((replica, None)))
+                }
+                None if directory.is_replicated(log) => {
+                    directory.leadership(key).map(|it| (it.leader, Some(it.epoch)))
+                }
+                None => directory.members().first().map(|node| (node, None)),
+            };
+            leaders.push(self.describe(directory, key, known));
+        }
+        leaders
+    }
+
+    /// Asks a node of another copyset who leads the partitions of a log.
+    async fn leaders_known_to(
+        &self,
+        node: NodeId,
+        log: LogId,
+    ) -> BTreeMap<PartitionId, (NodeId, Option<Epoch>)> {
+        let name = self.shard.catalog.borrow().get(log).map(|entry| entry.name.clone());
+        let (Some(links), Some(name)) = (&self.shard.links, name) else { return BTreeMap::new() };
+        let call = links.call(node, ListReplicas { name }.into(), Vec::new());
+        let reply = time::timeout(LOOKUP_TIMEOUT, call).await.ok().and_then(Result::ok);
+        let Some(Response::ListReplicas(found)) = reply.map(|it| it.response) else {
+            return BTreeMap::new();
+        };
+        let partitions = found.partitions.into_iter();
+        partitions
+            .filter_map(|it| Some((it.partition, (NodeId::new(it.leader?), Some(it.epoch)))))
+            .collect()
+    }
+
+    /// Describes a partition whose last known leader and epoch are `known`.
+    fn describe(
+        &self,
+        directory: &Directory,
+        key: PartitionKey,
+        known: Option<(NodeId, Option<Epoch>)>,
+    ) -> PartitionLeader {
+        let (view, members) = (directory.endpoints.borrow(), directory.members());
+        let nodes = match members.partition(key) {
+            Some(place) => place.order.clone(),
+            None => members.first().into_iter().collect(),
+        };
+        let peer = |node: NodeId| {
+            let cores = peer_addresses(directory, &view, node)?.len();
+            Some(broker_id(directory, node, ownership::owner(key.log, key.partition, cores)))
+        };
+        let me = broker_id(directory, directory.me, self.own_core(key));
+        let id = |node: &NodeId| match peer(*node) {
+            _ if *node == directory.me => me,
+            id => id.unwrap_or_else(|| broker_id(directory, *node, 0)),
+        };
+        let leader = known.map(|(node, _)| node);
+        let has_ended = |node: &NodeId| view.get(node).is_some_and(|it| it.health == Health::Gone);
+        let leader = match directory.home(key.log, key.partition) {
+            // The other replicas may have elected a leader, and redirect the client to it.
+            Home::Unknown => {
+                leader.iter().chain(&nodes).filter(|it| !has_ended(it)).find_map(|it| peer(*it))
+            }
+            _ => leader.filter(|it| !has_ended(it)).map(|node| peer(node).unwrap_or(me)),
+        };
+        let epoch = known.and_then(|(_, epoch)| i32::try_from(epoch?.get()).ok());
+        let is_offline = |node: &&NodeId| view.get(node).is_some_and(|it| !it.is_alive());
+        PartitionLeader {
+            leader,
+            epoch: epoch.unwrap_or(-1),
+            replicas: nodes.iter().map(id).collect(),
+            offline: nodes.iter().filter(is_offline).map(id).collect(),
+        }
+    }
+
+    pub(super) fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {
+        if let Some(directory) = &self.shard.directory
+            && let Home::Node(node) = directory.home(log, partition)
+            && peer_addresses(directory, &directory.endpoints.borrow(), node).is_some()
+        {
+            return LeaderLocation::OtherNode;
+        }
+        match self.reached {
+            Some(core) if core != self.own_core(PartitionKey { log, partition }) => {
+                LeaderLocation::OtherCore
+            }
+            _ => LeaderLocation::ThisBroker,
+        }
+    }
+
+    /// Returns which of this node's brokers serves a partition.
+    fn own_core(&self, key: PartitionKey) -> usize {
+        ownership::owner(key.log, key.partition, self.own.len())
+    }
+}
+
+fn standalone_id(core: usize) -> i32 {
+    1 + i32::try_from(core).expect("cores are few")
+}
+
+/// Numbers the first cores of the nodes 1, 2, 3 and so on.
+fn broker_id(directory: &Directory, node: NodeId, core: usize) -> i32 {
+    let slot = directory.members().get(node).map_or(0, |member| member.slot);
+    standalone_id(usize::from(slot) + core * usize::from(MEMBERS_MAX))
+}
+
+/// Returns the addresses of another node, if clients can be sent there.
+fn peer_addresses<'a>(
+    directory: &Directory,
+    view: &'a Endpoints,
+    node: NodeId,
+) -> Option<&'a [ShardAddress]> {
+    let addresses = |node| view.get(&node).map(|it| &it.addresses.kafka[..]);
+    addresses(node).filter(|it| !it.is_empty() && Some(*it) != addresses(directory.me))
+}
+
+/// Returns a live replica of a partition whose copyset this node is not in, so that it does not hear of the leader.
+fn foreign_replica(directory: &Directory, key: PartitionKey) -> Option<NodeId> {
+    let (view, members) = (directory.endpoints.borrow(), directory.members());
+    let place = members.partition(key)?;
+    let (_, nodes) = members.copysets().find(|(group, _)| *group == place.group)?;
+    let is_alive =
+        |node: &&NodeId| view.get(node).is_some_and(endpoints::MemberEndpoints::is_alive);
+    place.order.iter().find(is_alive).copied().filter(|_| !nodes.contains(&directory.me))
+}

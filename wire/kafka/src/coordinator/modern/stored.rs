@@ -1,0 +1,175 @@
+//! The [stored](crate::coordinator::stored) form of a KIP-848 group.
+
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use pyralog_formats::ids::LogId;
+use pyralog_wire::rights::Rights;
+
+use super::assignors::{Assignor, Place};
+use super::{Kind, Member, ModernGroup, Pattern};
+use crate::codec::messages;
+use crate::coordinator::stored::{from_millis, to_millis};
+
+messages! {
+    /// A KIP-848 group.
+    StoredModernGroup {
+        epoch: i32 [0..],
+        assignor: String [0..],
+        /// Whether the targets are for the current members and subscriptions.
+        is_assigned: bool [0..],
+        topics: Vec<StoredTopic> [0..],
+        members: Vec<StoredModernMember> [0..],
+    }
+
+    /// A topic that the group reads.
+    StoredTopic {
+        log: i64 [0..],
+        name: String [0..],
+        partitions: i32 [0..],
+    }
+
+    /// A member of a KIP-848 group.
+    StoredModernMember {
+        id: String [0..],
+        client: String [0..],
+        host: String [0..],
+        instance: Option<String> [0..],
+        rack: Option<String> [0..],
+        epoch: i32 [0..],
+        former_epoch: i32 [0..],
+        topics: Vec<String> [0..],
+        pattern: String [0..],
+        assignor: Option<String> [0..],
+        /// The grants on logs, if the account is limited.
+        grants: Option<Vec<String>> [0..],
+        reads: Vec<i64> [0..],
+        /// Packed by `pack`, because a list of a message has a limit of elements.
+        target: Bytes [0..],
+        assigned: Bytes [0..],
+        revoked: Bytes [0..],
+        rebalance_timeout_ms: i64 [0..],
+    }
+}
+
+/// The epoch of a group, whether its targets are current, its size, and one of its members.
+type StoredPart = (i32, bool, usize, Option<StoredModernMember>);
+
+impl ModernGroup {
+    pub(in crate::coordinator) fn stored(&self) -> StoredModernGroup {
+        let topics = self.topics.iter().map(|(log, (name, partitions))| StoredTopic {
+            log: log.get().cast_signed(),
+            name: name.clone(),
+            partitions: partitions.cast_signed(),
+        });
+        StoredModernGroup {
+            epoch: self.epoch,
+            assignor: self.assignor.name().to_owned(),
+            is_assigned: self.seen.is_some(),
+            topics: topics.collect(),
+            members: self.members.iter().map(|(id, member)| member.stored(id)).collect(),
+        }
+    }
+
+    /// Returns a value that differs after a heartbeat of member `id` if the group has to be stored again.
+    pub(super) fn stored_part(&self, id: &str) -> Option<StoredPart> {
+        (self.kind == Kind::Consumer).then(|| {
+            let member = self.members.get(id).map(|member| member.stored(id));
+            (self.epoch, self.seen.is_some(), self.members.len(), member)
+        })
+    }
+
+    pub(in crate::coordinator) fn restore(
+        stored: StoredModernGroup,
+        now: Duration,
+        session: Duration,
+    ) -> Self {
+        let topics = stored.topics.into_iter();
+        let topics = topics.map(|it| (log_id(it.log), (it.name, it.partitions.cast_unsigned())));
+        let members = stored.members.into_iter();
+        Self {
+            kind: Kind::Consumer,
+            life: 0,
+            epoch: stored.epoch,
+            assignor: Assignor::of(&stored.assignor).unwrap_or_default(),
+            // No catalog has this version, so the next heartbeat compares the topics and keeps the epoch if they are the same.
+            seen: stored.is_assigned.then_some(u64::MAX),
+            topics: topics.collect(),
+            members: members.map(|it| (it.id.clone(), Member::restore(it, now, session))).collect(),
+        }
+    }
+}
+
+impl Member {
+    fn stored(&self, id: &str) -> StoredModernMember {
+        let grants = |rights: &Rights| rights.grants.iter().map(ToString::to_string).collect();
+        StoredModernMember {
+            id: id.to_owned(),
+            client: self.client.clone(),
+            host: self.host.clone(),
+            instance: self.instance.clone(),
+            rack: self.rack.clone(),
+            epoch: self.epoch,
+            former_epoch: self.former_epoch,
+            topics: self.topics.clone(),
+            pattern: self.pattern.text.clone(),
+            assignor: self.assignor.map(|it| it.name().to_owned()),
+            grants: self.rights.as_ref().map(grants),
+            reads: self.reads.iter().map(|log| log.get().cast_signed()).collect(),
+            target: pack(self.target.iter().map(|place| (*place, 0))),
+            assigned: pack(self.has.iter().map(|(place, epoch)| (*place, *epoch))),
+            revoked: pack(self.revoked.iter().map(|place| (*place, 0))),
+            rebalance_timeout_ms: to_millis(self.patience),
+        }
+    }
+
+    fn restore(stored: StoredModernMember, now: Duration, session: Duration) -> Self {
+        let rights = stored.grants.map(|grants| Rights {
+            grants: grants.iter().flat_map(|grant| grant.parse()).collect(),
+            ..Rights::default()
+        });
+        let patience = from_millis(stored.rebalance_timeout_ms);
+        Self {
+            client: stored.client,
+            host: stored.host,
+            instance: stored.instance,
+            rack: stored.rack,
+            epoch: stored.epoch,
+            former_epoch: stored.former_epoch,
+            topics: stored.topics,
+            pattern: Pattern::new(&stored.pattern).unwrap_or_default(),
+            assignor: stored.assignor.and_then(|name| Assignor::of(&name)),
+            rights,
+            reads: stored.reads.into_iter().map(log_id).collect(),
+            target: unpack(&stored.target).map(|(place, _)| place).collect(),
+            has: unpack(&stored.assigned).collect(),
+            revoked: unpack(&stored.revoked).map(|(place, _)| place).collect(),
+            revoked_until: now + patience,
+            patience,
+            lives_until: now + session,
+        }
+    }
+}
+
+fn log_id(stored: i64) -> LogId {
+    LogId::new(stored.cast_unsigned())
+}
+
+/// Encodes partitions, each with an epoch, as `log u64 | partition u32 | epoch i32`, big-endian.
+fn pack(places: impl Iterator<Item = (Place, i32)>) -> Bytes {
+    let mut bytes = Vec::new();
+    for ((log, partition), epoch) in places {
+        bytes.put_u64(log.get());
+        bytes.put_u32(partition);
+        bytes.put_i32(epoch);
+    }
+    bytes.into()
+}
+
+fn unpack(bytes: &[u8]) -> impl Iterator<Item = (Place, i32)> {
+    let entries = bytes.as_chunks::<16>().0.iter();
+    entries.map(|entry| {
+        let mut entry = &entry[..];
+        ((LogId::new(entry.get_u64()), entry.get_u32()), entry.get_i32())
+    })
+}

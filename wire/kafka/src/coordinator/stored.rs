@@ -1,0 +1,190 @@
+//! Group membership in the log of positions, so that the next coordinator continues without a rebalance.
+//!
+//! ```text
+//! key     0 version u8 = 1 | 1 kind u8 = 5 | 2 name of the group
+//! value   0 protocol u8: 1 classic, 2 KIP-848 | 1 the group, in the flexible encoding of Kafka's messages; none without members
+//! ```
+//!
+//! The shell appends [`Groups::take_changes`] before it sends any response that depends on them. Timers are not stored: each restored
+//! member gets a whole session timeout. Share groups are not stored, because a member that rejoins one disturbs no other.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use pyralog_formats::batch::{BuilderConfig, Record, RowsBuilder};
+use pyralog_formats::ids::Timestamp;
+use pyralog_formats::limits::VALUE_BYTES_MAX;
+use pyralog_wire::ErrorReply;
+use pyralog_wire::message::{AskCoordinator, FetchFrom};
+
+use super::modern::stored::StoredModernGroup;
+use super::{Group, Groups, Kind, Member, ModernGroup, State};
+use crate::broker::Broker;
+use crate::codec::{Field, Reader, Writer, messages};
+use crate::limits::SESSION_MAX;
+use crate::messages::groups::JoinGroupRequestProtocol;
+
+const KEY: [u8; 2] = [1, 5];
+const CLASSIC: u8 = 1;
+const MODERN: u8 = 2;
+
+messages! {
+    /// A classic group.
+    StoredGroup {
+        /// 0 stable, 1 joining, 2 assigning.
+        state: i8 [0..],
+        generation: i32 [0..],
+        kind: String [0..],
+        protocol: String [0..],
+        leader: String [0..],
+        members: Vec<StoredMember> [0..],
+    }
+
+    /// A member of a classic group.
+    StoredMember {
+        id: String [0..],
+        client: String [0..],
+        host: String [0..],
+        instance: Option<String> [0..],
+        session_timeout_ms: i64 [0..],
+        rebalance_timeout_ms: i64 [0..],
+        protocols: Vec<JoinGroupRequestProtocol> [0..],
+        assignment: Bytes [0..],
+    }
+}
+
+/// The stored groups, by name, as a new coordinator has read them.
+#[derive(Debug, Default)]
+pub struct StoredGroups(BTreeMap<String, Bytes>);
+
+impl StoredGroups {
+    /// Reads the whole log of positions.
+    ///
+    /// # Errors
+    /// If the log cannot be read now.
+    pub async fn read(broker: &Broker, log: AskCoordinator) -> Result<Self, ErrorReply> {
+        let mut stored = Self::default();
+        broker
+            .read_positions(log, FetchFrom::Earliest, None, |row| stored.apply(row.key, row.value))
+            .await?;
+        Ok(stored)
+    }
+
+    pub(super) fn apply(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
+        let name = key.and_then(|key| str::from_utf8(key.strip_prefix(&KEY)?).ok());
+        match (name, value) {
+            (Some(name), Some(value)) => drop(self.0.insert(name.into(), value.to_vec().into())),
+            (Some(name), None) => drop(self.0.remove(name)),
+            (None, _) => {}
+        }
+    }
+}
+
+impl Groups {
+    /// Continues with stored groups. `session` is the session timeout of KIP-848 members. A group that cannot be decoded rebalances.
+    #[must_use]
+    pub fn restore(stored: StoredGroups, now: Duration, session: Duration) -> Self {
+        let mut groups = Self::default();
+        for (name, value) in stored.0 {
+            let mut reader = Reader::new(value.slice(value.len().min(1)..), 0, true);
+            if value.starts_with(&[CLASSIC])
+                && let Ok(group) = StoredGroup::read(&mut reader)
+            {
+                groups.groups.insert(name, Group::restore(group, now));
+            } else if value.starts_with(&[MODERN])
+                && let Ok(group) = StoredModernGroup::read(&mut reader)
+            {
+                groups.modern.insert(name, ModernGroup::restore(group, now, session));
+            }
+        }
+        groups
+    }
+
+    /// Returns a batch for each group that has changed since the last call, to be appended to the log of positions.
+    pub fn take_changes(&mut self, create_time: Timestamp) -> Vec<Vec<u8>> {
+        let changed = std::mem::take(&mut self.changed);
+        let batches = changed.into_iter().filter_map(|name| {
+            let classic = self.groups.get(&name).filter(|it| !it.members.is_empty());
+            let modern =
+                self.modern.get(&name).filter(|it| !it.is_empty() && it.kind == Kind::Consumer);
+            let value = classic.map(|it| encode(CLASSIC, &it.stored()));
+            let value = value.or_else(|| modern.map(|it| encode(MODERN, &it.stored())));
+            // A group that does not fit a record rebalances after a failover.
+            let value = value.filter(|value| value.len() <= VALUE_BYTES_MAX);
+            let key = [&KEY, name.as_bytes()].concat();
+            let record =
+                Record { key: Some(&key), value: value.as_deref(), create_time, headers: &[] };
+            let mut builder = RowsBuilder::new(BuilderConfig::default());
+            builder.push(&record).ok()?; // a first record within the limits always fits
+            builder.finish(None).ok()
+        });
+        batches.collect()
+    }
+}
+
+impl Group {
+    fn stored(&self) -> StoredGroup {
+        let members = self.members.iter().map(|(id, member)| StoredMember {
+            id: id.clone(),
+            client: member.client.clone(),
+            host: member.host.clone(),
+            instance: member.instance.clone(),
+            session_timeout_ms: to_millis(member.session),
+            rebalance_timeout_ms: to_millis(member.patience),
+            protocols: member.protocols.clone(),
+            assignment: member.assignment.clone(),
+        });
+        StoredGroup {
+            state: match self.state {
+                State::Stable => 0,
+                State::Joining(_) => 1,
+                State::Assigning => 2,
+            },
+            generation: self.generation,
+            kind: self.kind.clone(),
+            protocol: self.protocol.clone(),
+            leader: self.leader.clone(),
+            members: members.collect(),
+        }
+    }
+
+    fn restore(stored: StoredGroup, now: Duration) -> Self {
+        let StoredGroup { state, generation, kind, protocol, leader, members } = stored;
+        let rebalance_timeout = members.iter().map(|it| from_millis(it.rebalance_timeout_ms)).max();
+        let state = match state {
+            0 => State::Stable,
+            2 => State::Assigning,
+            _ => State::Joining(now + rebalance_timeout.unwrap_or_default()),
+        };
+        let members = members.into_iter().map(|it| {
+            let member = Member {
+                client: it.client,
+                host: it.host,
+                instance: it.instance,
+                session: from_millis(it.session_timeout_ms),
+                patience: from_millis(it.rebalance_timeout_ms),
+                protocols: it.protocols,
+                assignment: it.assignment,
+                heard: now,
+                waiting: None,
+            };
+            (it.id, member)
+        });
+        Self { state, generation, kind, protocol, leader, members: members.collect() }
+    }
+}
+
+fn encode(protocol: u8, group: &impl Field) -> Vec<u8> {
+    let mut writer = Writer::new(vec![protocol], 0, true);
+    group.write(&mut writer);
+    writer.finish()
+}
+
+pub(super) fn to_millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
+pub(super) fn from_millis(millis: i64) -> Duration {
+    Duration::from_millis(millis.unsigned_abs()).min(SESSION_MAX)
+}

@@ -1,0 +1,120 @@
+//! The error codes that a producer gets.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, ready};
+use kafka_protocol::records::{
+    Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
+};
+use pyralog_formats::batch::Batch;
+use pyralog_formats::ids::{Offset, Timestamp};
+use pyralog_wire::{ErrorReply, Request};
+
+use super::*;
+use crate::{Core, Pieces};
+
+/// A partition whose next append has a given outcome.
+#[derive(Default)]
+struct Scripted {
+    error: RefCell<Option<ErrorReply>>,
+    last_sequence: Cell<u64>,
+}
+
+impl Core for Scripted {
+    fn ask(&self, _: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
+        let session = Batch::parse(&payload).unwrap().header().session.unwrap();
+        self.last_sequence.set(session.first_sequence);
+        if session.first_sequence > SEQUENCES {
+            self.error.replace(Some(gap(SEQUENCES)));
+        }
+        let (base_offset, append_time) = (Offset::ZERO, Timestamp::ZERO);
+        let appended =
+            Appended { base_offset, next_offset: base_offset, append_time, duplicate: false };
+        let outcome =
+            self.error.take().map_or(Ok((Response::Append(appended), Pieces::default())), Err);
+        let answer: Answer = Box::pin(ready(outcome));
+        Box::pin(ready(answer))
+    }
+
+    fn random(&self) -> u64 {
+        0
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::ZERO
+    }
+}
+
+/// Sends one record for each sequence number and outcome over one connection. Returns the codes, and the last number at the partition.
+fn codes<const N: usize>(script: [(i32, Option<ErrorReply>); N]) -> ([i16; N], u64) {
+    let core = Rc::new(Scripted::default());
+    let broker = Broker::new(Rc::<Scripted>::clone(&core), crate::hostile::settings());
+    let codes = script.map(|(sequence, error)| {
+        core.error.replace(error);
+        let record = Record {
+            transactional: false,
+            control: false,
+            delete_horizon: false,
+            partition_leader_epoch: 0,
+            producer_id: 7,
+            producer_epoch: 0,
+            timestamp_type: TimestampType::Creation,
+            offset: 0,
+            sequence,
+            timestamp: 0,
+            key: None,
+            value: None,
+            headers: kafka_protocol::indexmap::IndexMap::new(),
+        };
+        let options = RecordEncodeOptions { version: 2, compression: Compression::None };
+        let mut batch = bytes::BytesMut::new();
+        RecordBatchEncoder::encode(&mut batch, [&record], &options).unwrap();
+        let (log, partition) = (LogId::new(1), PartitionId::ZERO);
+        let append = Append { log, partition, durability: None, acks: Acks::Quorum };
+        let sending =
+            async { Begun::new(&broker, append, Ok(()), "", &batch).await?.finish(&broker).await };
+        sending.now_or_never().unwrap().map_or_else(|(code, _)| code, |_| error::NONE)
+    });
+    (codes, core.last_sequence.get())
+}
+
+fn gap(expected: u64) -> ErrorReply {
+    ErrorReply::from(ErrorCode::SequenceGap).with_detail(ErrorDetail::SequenceGap { expected })
+}
+
+#[test]
+fn batches_behind_a_failed_one_time_out_until_the_producer_retries() {
+    let gap = |expected| Some(gap(expected));
+    let lost = || Some(ErrorCode::DeadlineExceeded.into());
+    let script = [(1, lost()), (2, gap(1)), (3, gap(1)), (1, None), (2, None), (9, gap(3))];
+    assert_eq!(codes(script).0, [7, 7, 7, 0, 0, 45]);
+    let unknown = Some(ErrorCode::UnknownSession.into());
+    assert_eq!(codes([(0, lost()), (1, unknown), (2, None), (0, None)]).0, [7, 7, 7, 0]);
+}
+
+#[test]
+fn the_code_tells_whether_the_records_may_be_stored() {
+    use ErrorCode::{Busy, DeadlineExceeded, Internal, NotOwner, ShuttingDown, StorageFailed};
+    let errors = [Busy, NotOwner, DeadlineExceeded, Internal, ShuttingDown, StorageFailed];
+    assert_eq!(codes(errors.map(|code| (0, Some(code.into())))).0, [19, 6, 7, 7, 7, 7]);
+}
+
+#[test]
+fn a_batch_is_not_lost_when_sequence_numbers_wrap() {
+    let script = [(0, Some(ErrorCode::DuplicateTooOld.into())), (0, None)];
+    assert_eq!(codes(script), ([7, 0], SEQUENCES));
+}
+
+#[test]
+fn numbers_of_producers_go_on_when_theirs_begin_again() {
+    assert_eq!(meant(0, 0), 0);
+    assert_eq!(meant(7, 7), 7);
+    assert_eq!(meant(3, 7), 3, "sent again");
+    assert_eq!(meant(9, 7), 9, "one is missing");
+    assert_eq!(meant(0, SEQUENCES), SEQUENCES);
+    assert_eq!(meant(5, 3 * SEQUENCES + 5), 3 * SEQUENCES + 5);
+    assert_eq!(meant(i32::MAX, SEQUENCES + 10), SEQUENCES - 1, "sent again");
+    assert_eq!(meant(2, SEQUENCES - 1), SEQUENCES + 2, "one is missing");
+}

@@ -1,0 +1,100 @@
+//! Producer ids, and the sessions by which partitions know them.
+//!
+//! Every reader of a topic sees the producer ids in its batches. So on a server with accounts an id is *bound*: its session is a hash
+//! of the id and its owner, which is the user, or the transactional id for a transactional producer. Another account that presents the
+//! id gets another session, and so cannot fence the producer, use up its sequence numbers or add records to its transaction. Nothing is
+//! stored, so the binding holds on every node and after every restart.
+//!
+//! ```text
+//!           producer id                 session id           session epoch
+//! bound     0x5059 | 48 random bits     01 | 62 hash bits    0xffff0000 + producer epoch
+//! unbound   any other                   1 | producer id      producer epoch
+//! ```
+//!
+//! Native clients choose their session ids freely. The high epochs, which limited accounts may not use, keep them out of bound sessions.
+
+use pyralog_formats::batch::{BatchHeader, Session};
+use pyralog_formats::ids::SessionId;
+
+const RANDOM_BITS: u32 = 48;
+const BOUND_PREFIX: i64 = 0x5059;
+const BOUND_EPOCH_MIN: u32 = 0xffff_0000;
+const UNBOUND_SESSION: u64 = 1 << 63;
+
+/// The owner of a producer id.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Owner<'a> {
+    /// A user and its tokens.
+    User(&'a str),
+    /// Every account that may write under this transactional id.
+    Transaction(&'a str),
+}
+
+impl Owner<'_> {
+    /// Returns the session of a producer, at sequence number 0.
+    pub(crate) fn session(self, producer_id: i64, epoch: i16) -> Session {
+        let epoch = u32::from(epoch.unsigned_abs());
+        if !is_bound(producer_id) {
+            return Session { id: from_marker_request(producer_id), epoch, first_sequence: 0 };
+        }
+        let (kind, name) = match self {
+            Self::User(name) => (0, name),
+            Self::Transaction(name) => (1, name),
+        };
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&producer_id.to_le_bytes()).update(&[kind]).update(name.as_bytes());
+        let mut hash = [0; 8];
+        hasher.finalize_xof().fill(&mut hash);
+        let id = SessionId::new(u64::from_le_bytes(hash) >> 2 | 1 << 62);
+        Session { id, epoch: BOUND_EPOCH_MIN + epoch, first_sequence: 0 }
+    }
+}
+
+/// Whether a batch could take over a bound session or end its transaction, so that a limited account must not append it directly.
+#[must_use]
+pub fn is_reserved(header: &BatchHeader) -> bool {
+    let is_bound = |it: Session| it.id.get() >> 62 == 1 && it.epoch >= BOUND_EPOCH_MIN;
+    header.outcome().is_some() || header.session.is_some_and(is_bound)
+}
+
+pub(crate) fn is_bound(producer_id: i64) -> bool {
+    producer_id >> RANDOM_BITS == BOUND_PREFIX
+}
+
+pub(crate) fn bound(random: u64) -> i64 {
+    BOUND_PREFIX << RANDOM_BITS | (random >> (64 - RANDOM_BITS)).cast_signed()
+}
+
+pub(crate) fn unbound(random: u64) -> i64 {
+    let id = (random >> 1).cast_signed();
+    if is_bound(id) { id >> 1 } else { id }
+}
+
+/// Encodes a session for `WriteTxnMarkers`: as its producer id if it is unbound, and otherwise as a negative number.
+pub(crate) fn for_marker_request(session: SessionId) -> i64 {
+    (session.get() ^ UNBOUND_SESSION).cast_signed()
+}
+
+/// Inverts [`for_marker_request`].
+pub(crate) fn from_marker_request(producer_id: i64) -> SessionId {
+    SessionId::new((producer_id.cast_unsigned() ^ UNBOUND_SESSION).max(1)) // 0 stands for no session
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sessions are in data directories, so a producer must keep its session across upgrades.
+    #[test]
+    fn sessions_of_producers_never_change() {
+        let session = |owner: Owner<'_>, id| {
+            let Session { id, epoch, .. } = owner.session(id, 3);
+            (id.get(), epoch)
+        };
+        assert_eq!(session(Owner::User("ann"), 7), (0x8000_0000_0000_0007, 3));
+        assert_eq!(session(Owner::User("ann"), bound(0)), (0x7282_6ba5_cefb_5b87, 0xffff_0003));
+        for other in [Owner::User("bob"), Owner::Transaction("ann")] {
+            assert_ne!(session(other, bound(0)), session(Owner::User("ann"), bound(0)));
+        }
+    }
+}

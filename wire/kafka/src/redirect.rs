@@ -1,0 +1,99 @@
+//! Requests of group members and transactional producers that reach a broker which cannot coordinate them.
+//!
+//! They are not forwarded to a coordinator that the client can reach itself. A request may wait in the socket of a paused node while
+//! its client continues elsewhere. Forwarded later, an old commit would move an offset back, and an old `EndTxn` would end the next
+//! transaction.
+
+use bytes::Bytes;
+use pyralog_formats::ids::PartitionId;
+
+use crate::api::{self, Head};
+use crate::broker::{Broker, Pending, Reply};
+use crate::codec::{Field, Malformed};
+use crate::error;
+use crate::messages::InitProducerIdResponse;
+use crate::messages::groups::{
+    HeartbeatResponse, JoinGroupResponse, LeaveGroupResponse, OffsetCommitRequest,
+    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+    SyncGroupResponse,
+};
+use crate::messages::modern::GroupHeartbeatResponse;
+use crate::messages::transactions::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
+    AddPartitionsToTxnTopicResult, TxnOffsetCommitRequest, TxnOffsetCommitResponse, TxnResponse,
+};
+
+impl Broker {
+    /// Hands a request to the coordinator, or responds with a code after which the client looks the coordinator up and retries.
+    pub(crate) fn coordinate_or_redirect(&self, frame: Bytes) -> Pending {
+        let broker = self.clone();
+        Box::pin(async move {
+            let positions = broker.positions().await;
+            if positions.is_ok_and(|log| broker.check_leader(log, PartitionId::ZERO).is_err()) {
+                return failure(frame, error::NOT_COORDINATOR).unwrap_or(Reply::Close);
+            }
+            let request = [&frame, broker.settings.client.as_bytes()].concat();
+            match broker.ask_coordinator(request).await {
+                Ok(answer) => Reply::Frame(vec![answer]),
+                // Clients take the outcome as unknown after this code.
+                Err(refused) if error::is_transient(&refused) => {
+                    failure(frame, error::COORDINATOR_NOT_AVAILABLE).unwrap_or(Reply::Close)
+                }
+                Err(refused) => {
+                    tracing::debug!(%refused, "the coordinator rejects a request");
+                    Reply::Close
+                }
+            }
+        })
+    }
+}
+
+/// Returns the response that fails a whole request with one code.
+fn failure(frame: Bytes, error_code: i16) -> Result<Reply, Malformed> {
+    let (head, mut reader) = Head::read(frame)?;
+    macro_rules! failed {
+        ($response:ident) => {
+            head.answer(&$response { error_code, ..Default::default() })
+        };
+    }
+    macro_rules! failed_commit {
+        ($request:ident, $response:ident) => {{
+            let topics = $request::read(&mut reader)?.topics.into_iter().map(|topic| {
+                let partitions = topic.partitions.iter().map(|it| OffsetCommitResponsePartition {
+                    partition_index: it.partition_index,
+                    error_code,
+                });
+                OffsetCommitResponseTopic { partitions: partitions.collect(), name: topic.name }
+            });
+            head.answer(&$response { throttle_time_ms: 0, topics: topics.collect() })
+        }};
+    }
+    let response = match *head.api {
+        api::OFFSET_COMMIT => failed_commit!(OffsetCommitRequest, OffsetCommitResponse),
+        api::TXN_OFFSET_COMMIT => failed_commit!(TxnOffsetCommitRequest, TxnOffsetCommitResponse),
+        api::JOIN_GROUP => failed!(JoinGroupResponse),
+        api::SYNC_GROUP => failed!(SyncGroupResponse),
+        api::HEARTBEAT => failed!(HeartbeatResponse),
+        api::LEAVE_GROUP => failed!(LeaveGroupResponse),
+        api::CONSUMER_GROUP_HEARTBEAT | api::SHARE_GROUP_HEARTBEAT => {
+            failed!(GroupHeartbeatResponse)
+        }
+        api::INIT_PRODUCER_ID => failed!(InitProducerIdResponse),
+        api::ADD_OFFSETS_TO_TXN | api::END_TXN => failed!(TxnResponse),
+        api::ADD_PARTITIONS_TO_TXN => {
+            let failed =
+                |partition_index| AddPartitionsToTxnPartitionResult { partition_index, error_code };
+            let topics = AddPartitionsToTxnRequest::read(&mut reader)?.topics.into_iter();
+            let results = topics.map(|topic| AddPartitionsToTxnTopicResult {
+                name: topic.name,
+                results: topic.partitions.into_iter().map(failed).collect(),
+            });
+            head.answer(&AddPartitionsToTxnResponse {
+                throttle_time_ms: 0,
+                results: results.collect(),
+            })
+        }
+        _ => return Err(Malformed("not a request of a member or a producer")),
+    };
+    Ok(Reply::Frame(vec![response.into()]))
+}
