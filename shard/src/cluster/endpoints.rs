@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select};
-use pyralog_replication::ids::{NodeId, PartitionKey};
+use pyralog_replication::ids::NodeId;
 use pyralog_runtime::time;
 use pyralog_wire::message::{DescribeEndpoints, NodeEndpoints, ShardAddress};
 use pyralog_wire::{ErrorCode, Response};
@@ -18,7 +18,6 @@ use pyralog_wire::{ErrorCode, Response};
 use super::Cluster;
 use crate::links::{Health, LinkError};
 use crate::message::{Listening, Question};
-use crate::ownership;
 use crate::server::Addresses;
 use crate::shard::{Shard, shard_number};
 
@@ -58,11 +57,6 @@ pub(crate) fn update(shard: &Shard, endpoints: Endpoints) {
     if !is_isolated(&shard.directory().endpoints.replace(endpoints)) && is_isolated_now {
         shard.coordinator.isolated.notify_all();
     }
-}
-
-/// Selects the address for a partition from one list of [`NodeEndpoints`]: that of the owning core, or the shared one.
-pub(crate) fn address_for(addresses: &[ShardAddress], key: PartitionKey) -> Option<&ShardAddress> {
-    addresses.get(ownership::owner(key.log, key.partition, addresses.len().max(1)))
 }
 
 /// Returns the addresses that this node publishes.
