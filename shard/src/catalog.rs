@@ -19,10 +19,11 @@ use pyralog_wire::message::{ChangeAccount, SpaceConfig, WrappedKey};
 use pyralog_wire::name::{self, NameError};
 use pyralog_wire::{LogConfig, limits as wire};
 
-use crate::limits::{LOGS_MAX, PARTITIONS_TOTAL_MAX};
+use crate::limits::{CATALOG_BYTES_MAX, LOGS_MAX, PARTITIONS_TOTAL_MAX};
 
 mod accounts;
 mod saved;
+mod size;
 mod spaces;
 mod stored;
 
@@ -176,6 +177,8 @@ pub enum Refusal {
     Space(String),
     /// The node has as many logs as it may.
     TooManyLogs,
+    /// Logs and accounts together would take more bytes than a snapshot has room for.
+    TooLarge,
     /// The node would have more partitions than it may.
     TooManyPartitions {
         /// How many more it may have.
@@ -211,6 +214,11 @@ impl fmt::Display for Refusal {
             Self::TooManyLogs => {
                 write!(formatter, "there are {LOGS_MAX} logs already: delete some first")
             }
+            Self::TooLarge => write!(
+                formatter,
+                "the definitions of all logs and accounts may take {} MiB: delete logs or accounts, or replace grants by roles and prefixes",
+                CATALOG_BYTES_MAX >> 20
+            ),
             Self::TooManyPartitions { free } => write!(
                 formatter,
                 "a node holds at most {PARTITIONS_TOTAL_MAX} partitions, {free} more are possible: use fewer partitions or delete logs"

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pyralog_log::limits::{self as log, Limit, declare_limits};
+use pyralog_replication::limits as replication;
 use pyralog_wire::limits as wire;
 
 declare_limits! {
@@ -74,6 +75,8 @@ declare_limits! {
     pub const COUNTERS_OPEN_MAX: usize = 128, "counters";
     /// Logs in the catalog: the replicas on all cores hold it in memory, at about 400 bytes a log.
     pub const LOGS_MAX: usize = 100_000, "logs";
+    /// Bytes of the definitions of all logs and accounts: half of a snapshot of group 0. A log takes 160 bytes and its name.
+    pub const CATALOG_BYTES_MAX: usize = replication::SNAPSHOT_BYTES_MAX / 2, "bytes";
     /// Largest id of a log that is restored: every id below it is made and deleted again, two commands of the catalog, which takes
     /// a minute. A backup that says more was changed by hand.
     pub const RESTORED_LOG_ID_MAX: u64 = 1 << 20, "id";
@@ -218,6 +221,18 @@ const _: () = assert!(IN_FLIGHT_BYTES >= 2 * wire::FRAME_BYTES_MAX as u64, "one 
 const _: () = assert!(FETCHED_BYTES >= wire::OUTBOX_BYTES_MAX);
 const _: () = assert!(LANE_MESSAGES >= wire::CREDIT_REQUESTS as usize);
 const _: () = assert!(PARTITIONS_TOTAL_MAX >= wire::PARTITIONS_MAX as u64);
+// A snapshot of group 0 fits its file at all limits together. The constants are upper bounds of lengths, tags and fixed fields.
+const _: () = {
+    let counters = replication::COUNTERS_MAX * (wire::COUNTER_NAME_BYTES_MAX + 32);
+    // A log has at least one partition, so each partition is counted with a log of its own.
+    let places = PARTITIONS_TOTAL_MAX * (40 + 8 * replication::REPLICAS_MAX as u64);
+    let member = (wire::NODE_SHARDS_MAX + 4) * (wire::NODE_TEXT_BYTES_MAX + 8);
+    let members = replication::MEMBERS_MAX as usize * member;
+    // Copysets, removed nodes and the Raft membership.
+    let rest = 1 << 20;
+    let bytes = (CATALOG_BYTES_MAX + counters + members + rest) as u64 + places;
+    assert!(bytes <= replication::SNAPSHOT_BYTES_MAX as u64);
+};
 const _: () = assert!(CONNECTIONS_PER_SHARD <= CONNECTIONS_PER_SHARD_MAX);
 const _: () = assert!(wire::SEGMENT_BYTES_MIN >= log::SEGMENT_BYTES_MIN);
 const _: () = assert!(wire::SEGMENT_BYTES_MAX <= log::SEGMENT_BYTES_MAX);

@@ -75,6 +75,7 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
         }
     };
     shard.catalog.borrow().check(&command).map_err(|error| refusal(&error))?;
+    shard.catalog.borrow().check_size(&command).map_err(|error| refusal(&error))?;
     require_space(shard, &command).await?;
     Ok(command)
 }

@@ -72,7 +72,9 @@ pub(crate) fn refusal(refusal: &Refusal) -> ErrorReply {
         Refusal::Account(_) => ErrorCode::AccountRefused,
         Refusal::NameTaken { .. } => ErrorCode::LogExists,
         Refusal::UnknownLog { .. } => ErrorCode::UnknownLog,
-        Refusal::TooManyLogs | Refusal::TooManyPartitions { .. } => ErrorCode::TooManyLogs,
+        Refusal::TooManyLogs | Refusal::TooManyPartitions { .. } | Refusal::TooLarge => {
+            ErrorCode::TooManyLogs
+        }
     };
     ErrorReply::new(code, refusal.to_string())
 }
