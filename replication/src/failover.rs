@@ -9,12 +9,15 @@
 //! mislead it. Nothing here is needed for safety beyond the answers to seals and the condition in [`epochs`]: several coordinators
 //! at once, or one with an old view, only get in each other's way.
 
+mod pace;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pyralog_log::ids::{Epoch, LogId, Offset};
 use pyralog_runtime::time::Monotonic;
 
+use self::pace::Pace;
 use crate::epochs::{self, Epochs, Leaders, Leadership};
 use crate::ids::{NodeId, PartitionKey};
 use crate::limits::QUORUM_SETS_MAX;
@@ -78,6 +81,8 @@ pub struct View<'a> {
     pub health: &'a BTreeMap<NodeId, Health>,
     /// Whether a node should not lead a partition if another can.
     pub avoids: &'a dyn Fn(PartitionKey, NodeId) -> bool,
+    /// Whether a node has stopped leading a partition because of its disk. It cannot always report that itself.
+    pub has_handed_over: &'a dyn Fn(PartitionKey, NodeId) -> bool,
     /// Nodes that were members and will never answer again.
     pub removed: &'a BTreeSet<NodeId>,
     /// Whether a log was deleted. A log that this node has not heard of yet was not.
@@ -143,13 +148,6 @@ enum Target {
     /// Any other replica.
     Other,
     Node(NodeId),
-}
-
-/// When the next attempt may begin.
-#[derive(Debug, Default)]
-struct Pace {
-    next: Monotonic,
-    attempts: u32,
 }
 
 /// The search for the leader of the next epoch.
@@ -339,7 +337,8 @@ impl Failover {
             let health = plan.health(current.leader);
             let is_there =
                 [Health::Alive { life: current.life }, Health::Unknown].contains(&health);
-            is_there && case.given_up != current.epoch
+            let has_handed_over = (plan.view.has_handed_over)(partition.key, current.leader);
+            is_there && !has_handed_over && case.given_up != current.epoch
         }) else {
             self.trouble = now;
             return Some(Cause::Leaderless);
@@ -400,22 +399,6 @@ impl Case {
             || reports > Epoch::ZERO
             || is_recent(&self.urgent)
             || is_recent(&self.planned)
-    }
-}
-
-impl Pace {
-    /// Whether an attempt may begin now. The next one then has to wait: twice as long each time, until it was calm for as long again.
-    fn attempt(&mut self, now: Monotonic, [first, longest]: [Duration; 2]) -> bool {
-        if now < self.next {
-            return false;
-        }
-        let pause = |attempts: u32| (first * (1 << attempts.min(16))).min(longest);
-        if now > self.next + pause(self.attempts) {
-            self.attempts = 0;
-        }
-        self.next = now + pause(self.attempts);
-        self.attempts += 1;
-        true
     }
 }
 
@@ -558,7 +541,15 @@ impl<'a> Plan<'a> {
             let rank = last.and_then(|_| answers.get(node)).map(|own| own.rank);
             let place = order.iter().position(|other| other == node).unwrap_or(order.len());
             let is_avoided = (self.view.avoids)(partition.key, *node);
-            (has_given_up, rank, case.moving != Some(Target::Node(*node)), is_avoided, place)
+            let has_handed_over = (self.view.has_handed_over)(partition.key, *node);
+            (
+                has_handed_over,
+                has_given_up,
+                rank,
+                case.moving != Some(Target::Node(*node)),
+                is_avoided,
+                place,
+            )
         };
         let is_alive = |node: &NodeId| self.life(*node).is_some();
         let has_finals = |own: &Sealed| has_finals(own.rank, sets, &answers, self.view.removed);

@@ -196,6 +196,12 @@ impl Leading {
         self.leader.confirm().await
     }
 
+    /// Ends the epoch at once, also if the disk is stalled.
+    pub fn give_up(&self) {
+        self.leader.enter(EpochState::Over);
+        self.leader.partition.stop_leading(self.leader.leadership.epoch);
+    }
+
     /// Calls followers at once that did not answer: one of them may be there again.
     pub fn call_again(&self) {
         self.leader.call_again.notify_all();

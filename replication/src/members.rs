@@ -486,7 +486,8 @@ impl Members {
     }
 
     /// A place for a log: `replicas` nodes for each of its partitions, of which `writes` must have a record. What the log has now
-    /// stays where it is, and gets more replicas or more partitions.
+    /// stays where it is, and gets more replicas or more partitions. Drained and `unavailable` nodes get a replica only if the others
+    /// are too few.
     ///
     /// # Errors
     /// How many nodes there are, if they are too few.
@@ -495,8 +496,9 @@ impl Members {
         log: Option<LogId>,
         partitions: u32,
         (replicas, writes): (u32, u32),
+        unavailable: &BTreeSet<NodeId>,
     ) -> Result<Place, usize> {
-        placement::find(self, log, partitions, (replicas, writes))
+        placement::find(self, log, partitions, (replicas, writes), unavailable)
     }
 
     /// What to agree on, all at once, to forget a node that will not come back: others take its replicas over. The caller makes sure
@@ -547,6 +549,13 @@ impl Place {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
+    }
+
+    /// Returns how many replicas each partition has.
+    #[must_use]
+    pub fn replicas(&self) -> u32 {
+        let replicas = self.partitions.first().map_or(1, |partition| partition.order.len());
+        u32::try_from(replicas).unwrap_or(u32::MAX)
     }
 
     fn wanted(&self, partition: &PartitionPlace) -> Wanted {

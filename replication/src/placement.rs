@@ -47,18 +47,19 @@ pub(crate) fn find(
     log: Option<LogId>,
     partitions: u32,
     (replicas, writes): (u32, u32),
+    unavailable: &BTreeSet<NodeId>,
 ) -> Result<Place, usize> {
     let (present, replicas) = (log.and_then(|log| members.place(log)), replicas as usize);
     let origin = match (log, present) {
         (Some(_), None) => members.first(),
         (_, present) => present.and_then(|place| place.origin),
     };
-    let ring = usable(members);
+    let ring = Ring::new(members, unavailable);
     let mut places = present.map_or(Vec::new(), |place| place.partitions.clone());
     for place in &mut places {
         fill(members, &ring, place, replicas)?;
     }
-    let mut leads = Leads::new(members, &ring, &places);
+    let mut leads = Leads::new(members, &ring.preferred, &places);
     for number in places.len()..partitions as usize {
         let mut place = leads.next(members, origin.filter(|_| present.is_none()))?;
         fill(members, &ring, &mut place, replicas)?;
@@ -66,7 +67,7 @@ pub(crate) fn find(
             && !others.is_empty()
         {
             // If its first node fails, each of the others takes over as many partitions.
-            others.rotate_left(number / ring.len() % others.len());
+            others.rotate_left(number / ring.preferred.len() % others.len());
         }
         places.push(place);
     }
@@ -75,7 +76,9 @@ pub(crate) fn find(
 
 /// Where the partitions of a log are once `node` is gone for good, if others can take its place everywhere.
 pub(crate) fn replace(members: &Members, place: &Place, node: NodeId) -> Option<Place> {
-    let ring: Vec<NodeId> = usable(members).into_iter().filter(|other| *other != node).collect();
+    let mut ring = Ring::new(members, &[node].into());
+    ring.preferred.retain(|other| *other != node);
+    ring.spare.retain(|other| *other != node);
     let mut place = place.clone();
     for partition in place.partitions.iter_mut().filter(|it| it.order.contains(&node)) {
         let replicas = partition.order.len();
@@ -83,6 +86,31 @@ pub(crate) fn replace(members: &Members, place: &Place, node: NodeId) -> Option<
         fill(members, &ring, partition, replicas).ok()?;
     }
     Some(place)
+}
+
+/// The nodes that may get replicas, by slot.
+struct Ring {
+    /// The nodes that are neither drained nor unavailable; all nodes if there is no such node.
+    preferred: Vec<NodeId>,
+    /// The other nodes, drained ones first. They get a replica only if a partition would have too few without them: a log that is
+    /// created during maintenance must be as safe afterwards as any other.
+    spare: Vec<NodeId>,
+}
+
+impl Ring {
+    fn new(members: &Members, unavailable: &BTreeSet<NodeId>) -> Self {
+        let is_preferred = |node: &NodeId| {
+            let is_active = members.get(*node).is_some_and(|it| it.state == MemberState::Active);
+            is_active && !unavailable.contains(node)
+        };
+        let nodes = members.by_slot().into_iter().map(|(node, _)| node);
+        let (preferred, mut spare): (Vec<_>, Vec<_>) = nodes.partition(is_preferred);
+        spare.sort_by_key(|node| unavailable.contains(node));
+        if preferred.is_empty() {
+            return Self { preferred: spare, spare: Vec::new() };
+        }
+        Self { preferred, spare }
+    }
 }
 
 /// How many partitions of a log each node should lead. Every log begins with another node, so that logs with one partition are
@@ -123,7 +151,7 @@ impl Leads {
 /// How many nodes there are, if they are too few.
 fn fill(
     members: &Members,
-    ring: &[NodeId],
+    Ring { preferred: ring, spare }: &Ring,
     place: &mut PartitionPlace,
     replicas: usize,
 ) -> Result<(), usize> {
@@ -136,23 +164,38 @@ fn fill(
             let is_outside = copyset.is_none_or(|(_, nodes)| !nodes.contains(*node));
             let rack = rack_of(node);
             let is_shared = place.order.iter().any(|other| rack_of(other) == rack);
-            (is_outside, is_shared && !rack.is_empty())
+            (spare.contains(node), is_outside, is_shared && !rack.is_empty())
         };
-        let free = after.iter().chain(before).filter(|node| !place.order.contains(node));
-        place.order.push(*free.min_by_key(rank).ok_or(ring.len())?);
+        let free =
+            after.iter().chain(before).chain(spare).filter(|node| !place.order.contains(node));
+        place.order.push(*free.min_by_key(rank).ok_or(ring.len() + spare.len())?);
     }
     place.order.truncate(replicas);
     Ok(())
 }
 
-/// The nodes that may get partitions, by slot: none that is drained, unless all are.
-fn usable(members: &Members) -> Vec<NodeId> {
-    let nodes = |state| {
-        let members = members.by_slot().into_iter().filter(move |(_, it)| it.state == state);
-        members.map(|(node, _)| node).collect::<Vec<_>>()
-    };
-    let active = nodes(MemberState::Active);
-    if active.is_empty() { nodes(MemberState::Draining) } else { active }
+/// How many replicas the internal logs of a cluster with so many nodes have. Every client depends on them, so they survive the loss
+/// of two nodes as soon as group 0 does.
+#[must_use]
+pub const fn internal_replicas(nodes: usize) -> u32 {
+    match nodes {
+        0 | 1 => 1,
+        2 => 2,
+        3 | 4 => 3,
+        _ => 5,
+    }
+}
+
+/// The place of an internal log once `node` is removed, if the remaining cluster wants fewer replicas than the log has.
+#[must_use]
+pub fn shrink_internal(members: &Members, log: LogId, node: NodeId) -> Option<Place> {
+    let replicas = internal_replicas(members.by_slot().len().saturating_sub(1));
+    let mut place = members.place(log).filter(|place| place.replicas() > replicas)?.clone();
+    for partition in &mut place.partitions {
+        partition.order.retain(|other| *other != node);
+        partition.order.truncate(replicas as usize);
+    }
+    Some(Place { writes: replicas / 2 + 1, ..place })
 }
 
 /// The nodes that should vote in group 0.

@@ -189,7 +189,10 @@ fn is_joining(shard: &Shard) -> bool {
 /// Holds a request back that the node would forward in its own name.
 async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
     let deadline = time::now() + LEADER_WAIT;
-    let is_own = matches!(kind, Kind::Ping | Kind::Stats | Kind::Health | Kind::DescribeCluster);
+    let is_own = matches!(
+        kind,
+        Kind::Ping | Kind::Stats | Kind::Health | Kind::DescribeCluster | Kind::DescribeHealth
+    );
     while !is_own && is_joining(shard) {
         if time::now() >= deadline {
             return Err(busy("the node has not caught up with its cluster yet"));

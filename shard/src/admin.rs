@@ -149,6 +149,9 @@ struct Status<'s> {
     uptime_seconds: u64,
     ready: bool,
     problems: Vec<String>,
+    /// Problems of other nodes of the cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     logs: u64,
     catalog_version: u64,
     shards: Vec<ShardStatus<'s>>,
@@ -257,6 +260,7 @@ impl<'s> Status<'s> {
             uptime_seconds: snapshot.uptime_seconds,
             ready: problems.is_empty(),
             problems,
+            warnings: snapshot.warnings(),
             logs: first.map_or(0, |shard| shard.logs),
             catalog_version: first.map_or(0, |shard| shard.catalog_version),
             shards: snapshot.shards.iter().map(ShardStatus::of).collect(),

@@ -26,7 +26,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, Kind, Request, Response};
 use crate::catalog::Applied;
 use crate::catalog_log::CatalogLog;
 use crate::limits::ADMIN_WAITING_MAX;
-use crate::request::full_description;
+use crate::request::available_description;
 use crate::service::busy;
 use crate::shard::{Phase, Shard};
 use apply::Replicas;
@@ -109,7 +109,8 @@ async fn answer(shard: &Rc<Shard>, kind: Kind, applied: Applied) -> Result<Respo
         Applied::Deleted(entry) => return Ok(Response::DeleteLog(Deleted { id: entry.id })),
         Applied::Account => return Ok(Response::ChangeAccount(AccountChanged {})),
     };
-    let description = full_description(shard, &entry, false).await?;
+    // The change is made, so an unavailable partition must not make the request fail.
+    let description = available_description(shard, &entry, false).await?;
     Ok(match kind {
         Kind::CreateLog => Response::CreateLog(description),
         Kind::CreateLogWith => Response::CreateLogWith(description),

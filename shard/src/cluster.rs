@@ -7,15 +7,18 @@
 //! | who leads which epoch | the group of the copyset: [`machine::Leaders`] | every core hears of it: [`directory`]; the owner leads: [`leading`] |
 //!
 //! The Raft leader of a copyset has its partitions get leaders ([`coordinator`]). That of group 0 gives nodes their votes and logs
-//! their places ([`members`]). A node that belongs to no cluster has none of this.
+//! their places ([`members`]). A node that is not fit to lead hands over ([`health`]). A node that belongs to no cluster has none of this.
 
 mod answer;
 mod checkpoints;
 mod coordinator;
 mod counting;
 mod directory;
+mod disk;
 pub(crate) mod endpoints;
 mod global_state;
+mod health;
+mod internal_logs;
 mod isolated;
 mod leading;
 mod machine;
@@ -23,11 +26,12 @@ mod members;
 mod objects;
 pub(crate) mod restored;
 mod seeds;
+mod view;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use futures_util::future::{LocalBoxFuture, select};
 use pyralog_replication::failover::Failover;
@@ -43,7 +47,6 @@ use crate::config::DataConfig;
 use crate::limits::CALL_WAIT;
 use crate::links::{Health, Links};
 use crate::membership::{self, First};
-use crate::message::Question;
 use crate::partitions::recycle_folder;
 use crate::shard::{Phase, Shard};
 
@@ -54,6 +57,7 @@ pub(crate) use global_state::GlobalState;
 pub(crate) use leading::Reign;
 use machine::Copyset;
 pub(crate) use objects::key_of;
+pub(crate) use view::HealthView;
 
 /// The Raft groups of a node. Core 0 has it.
 pub(crate) struct Cluster {
@@ -68,6 +72,8 @@ pub(crate) struct Cluster {
     machine: Rc<machine::Global>,
     copysets: RefCell<BTreeMap<GroupId, Rc<Copyset>>>,
     reports: leading::Reports,
+    disk: RefCell<disk::DiskHealth>,
+    assessment: RefCell<health::Assessment>,
     /// Changes that rest on where partitions are: the second one has to see what the first has changed.
     placing: Turns,
     /// Something has changed that decisions rest on.
@@ -83,7 +89,7 @@ impl fmt::Debug for Cluster {
 }
 
 /// Carries messages of Raft over the links.
-struct Carrier(Links);
+struct Carrier(Links, Weak<Shard>);
 
 impl Transport for Carrier {
     fn call(
@@ -93,7 +99,12 @@ impl Transport for Carrier {
         message: Vec<u8>,
     ) -> LocalBoxFuture<'static, Result<Vec<u8>, Unreachable>> {
         let links = self.0.clone();
+        let is_muted =
+            self.1.upgrade().is_some_and(|it| it.directory().view().muted.contains(&group));
         Box::pin(async move {
+            if is_muted {
+                return Err(Unreachable("this node is on standby".to_owned()));
+            }
             let range = 0..message.len();
             let payload = vec![Slice::of_shared(Rc::new(message), range)];
             let reply = links.call(to, Consensus { group: group.get() }.into(), payload).await;
@@ -120,7 +131,7 @@ impl Cluster {
         let host = Host {
             node: shard.directory().me,
             store: store.map_err(|error| error.to_string())?,
-            transport: Rc::new(Carrier(links.clone())),
+            transport: Rc::new(Carrier(links.clone(), Rc::downgrade(shard))),
             timing: Timing { heartbeat: config.beat, silence: config.silence, ..Timing::default() },
         };
         let changed = Event::new();
@@ -136,6 +147,8 @@ impl Cluster {
             machine,
             copysets: RefCell::default(),
             reports: leading::Reports::default(),
+            disk: RefCell::new(disk::DiskHealth::new(config.silence)),
+            assessment: RefCell::default(),
             placing: Turns::default(),
             changed,
             was_removed: Cell::new(false),
@@ -146,7 +159,10 @@ impl Cluster {
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let status = self.global.status();
         let is_ready = status.is_leader || status.leader != Some(self.host.node);
-        status.leader.filter(|_| is_ready)
+        let view = self.shard.directory().view();
+        let is_fit =
+            |node: &NodeId| !view.standby.contains(node) && !view.unreachable.contains(node);
+        status.leader.filter(|node| is_ready && view.has_quorum() && is_fit(node))
     }
 
     /// Waits until `is_so`, but not for long, and not while the node stops: then it hears nothing of the others.
@@ -175,7 +191,10 @@ impl Cluster {
             Box::pin(Rc::clone(self).search_seeds()),
             Box::pin(Rc::clone(self).meet_strangers()),
             Box::pin(Rc::clone(self).keep_up()),
+            Box::pin(Rc::clone(self).watch_health()),
+            Box::pin(Rc::clone(self).probe_disk()),
             Box::pin(Rc::clone(self).govern()),
+            Box::pin(Rc::clone(self).grow_internal_logs()),
             Box::pin(Rc::clone(self).report()),
             Box::pin(Rc::clone(self).tell_leader()),
             Box::pin(Rc::clone(self).note_ids()),
@@ -204,34 +223,17 @@ impl Cluster {
                 known = now;
             }
             self.open_copysets().await;
-            self.look_for_cuts();
             self.remember().await;
             let others: Vec<NodeId> =
                 self.shard.directory().members().by_slot().iter().map(|(node, _)| *node).collect();
             for node in others {
-                if self.links.health(node) == Health::Gone {
+                if self.links.health(node) == Health::Gone && !self.shard.directory().is_standby() {
                     self.global.bury(node);
                     self.copysets.borrow().values().for_each(|copyset| copyset.group.bury(node));
                 }
             }
             futures_util::future::select_all(wakes).await;
         }
-    }
-
-    /// Tells all cores in which copysets the others may have agreed on leaders without this node.
-    fn look_for_cuts(&self) {
-        let is_missing =
-            |node: &&NodeId| matches!(self.health(**node), Health::Silent | Health::Gone);
-        let copysets = self.copysets.borrow();
-        let cut_off = copysets.values().filter(|copyset| {
-            let voters = copyset.group.status().voters;
-            voters.iter().filter(is_missing).count() * 2 > voters.len()
-        });
-        let cut_off: BTreeSet<GroupId> = cut_off.map(|copyset| copyset.id).collect();
-        for to in (0..self.shard.shards).filter(|to| *to != self.shard.index) {
-            drop(self.shard.tell(to, Question::CutOff(cut_off.clone())));
-        }
-        self.shard.directory().set_cut_off(cut_off);
     }
 
     /// Opens the copysets that this node belongs to and has not opened.

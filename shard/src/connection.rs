@@ -18,6 +18,7 @@ use std::time::Duration;
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::net::PeerKey;
 use pyralog_runtime::time::{self, Monotonic};
+use pyralog_wire::message::Relay;
 use pyralog_wire::message::Welcome;
 use pyralog_wire::server::{
     RequestToken, ServerConfig as ProtocolConfig, ServerConnection, ServerStep,
@@ -64,6 +65,8 @@ pub(crate) struct Connection {
     pub(crate) visitor: Rc<Visitor>,
     /// What the other node has proven, and those who know whose key that is.
     node: OnceCell<(Links, PeerKey)>,
+    /// Set once the other node has asked that its requests are passed on.
+    pub(crate) relay: Cell<Option<Relay>>,
     protocol: RefCell<Protocol>,
     /// There is something to send, or nothing ever again.
     outgoing: Event,
@@ -108,6 +111,7 @@ impl Connection {
             port,
             visitor: Visitor::new("native", peer),
             node: OnceCell::new(),
+            relay: Cell::new(None),
             protocol: RefCell::new(Protocol { machine, outbox: Outbox::default() }),
             outgoing: Event::new(),
             relief: Event::new(),
@@ -136,12 +140,22 @@ impl Connection {
     pub(crate) fn may_ask(&self, kind: Kind) -> bool {
         self.port == Port::Clients
             || matches!(kind, Kind::Ping | Kind::JoinCluster)
-            || self.is_node()
+            || self.is_member()
+    }
+
+    /// Whether the other end is a member of the cluster. Members come and go, so this may change.
+    fn is_member(&self) -> bool {
+        self.node.get().is_some_and(|(links, key)| links.knows(*key))
+    }
+
+    /// Whether it carries requests of another node's clients, which that node has authorized.
+    fn is_proxy(&self) -> bool {
+        self.relay.get() == Some(Relay { to: None })
     }
 
     /// Why the client may ask for nothing, if the server has accounts and the client none.
     pub(crate) fn lacks_login(&self, shard: &Shard) -> Option<ErrorReply> {
-        (!self.is_node()).then(|| self.visitor.rights(shard).err()).flatten()
+        (!self.is_member()).then(|| self.visitor.rights(shard).err()).flatten()
     }
 
     /// The same for a client that has had its time to log in.
@@ -378,12 +392,15 @@ impl Caller for Connection {
     }
 
     fn visitor(&self) -> Option<&Rc<Visitor>> {
-        Some(&self.visitor)
+        (!self.is_proxy() || !self.is_member()).then_some(&self.visitor)
     }
 
-    /// Members come and go, so this may change.
     fn is_node(&self) -> bool {
-        self.node.get().is_some_and(|(links, key)| links.knows(*key))
+        self.is_member() && !self.is_proxy()
+    }
+
+    fn reads_any_body(&self) -> bool {
+        self.is_member()
     }
 
     /// Also when the client has closed its direction, because then it may not be there any more.

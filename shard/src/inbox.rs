@@ -82,8 +82,8 @@ pub(crate) async fn answer(shard: &Rc<Shard>, question: Question) -> Answer {
             shard.links.iter().for_each(|links| links.learn(nodes.clone()));
             shard.call_replicas_again();
         }
-        Question::CutOff(groups) => shard.directory().set_cut_off(groups),
         Question::Endpoints(endpoints) => crate::cluster::endpoints::update(shard, endpoints),
+        Question::Health(view) => shard.take_health(view),
         Question::Seal(partitions) => {
             return Answer::Sealed(request::replicas::seal(shard, partitions).await);
         }

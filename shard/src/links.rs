@@ -9,20 +9,24 @@
 //! ```
 //!
 //! The credit that the other node grants bounds what is on its way. The rest waits with its callers and is forgotten with them. A link
-//! that breaks fails its calls, and the next call dials again.
+//! that breaks fails its calls, and the next call dials again. If only the path between two nodes is broken, their links lead through
+//! a third one: see [`route`].
 
 mod dial;
 mod health;
 mod link;
+mod route;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 pub(crate) use pyralog_replication::failover::Health;
 use pyralog_replication::ids::NodeId;
 use pyralog_runtime::buffer::Slice;
@@ -31,7 +35,7 @@ use pyralog_runtime::file::blocking;
 use pyralog_runtime::net::{NodeIdentity, PeerKey};
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{IoErrorKind, rng, spawn};
-use pyralog_wire::message::{Beat, Ping};
+use pyralog_wire::message::{Beat, ClusterHealth, Ping};
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, Request, Response};
 
 use self::dial::DialError;
@@ -140,6 +144,8 @@ enum Purpose {
     Replicas,
     /// Requests of clients, and what replicas read of each other beside.
     Clients,
+    /// Requests of clients that the other node routes for this one.
+    Proxy,
 }
 
 impl Purpose {
@@ -151,7 +157,9 @@ impl Purpose {
             | Kind::KeepCheckpoint
             | Kind::CopyTree => Self::Replicas,
             Kind::ReadReplica => Self::Clients,
-            kind if kind.is_for_nodes() || kind == Kind::Ping => Self::Control,
+            kind if kind.is_for_nodes() || matches!(kind, Kind::Ping | Kind::DescribeHealth) => {
+                Self::Control
+            }
             _ => Self::Clients,
         }
     }
@@ -187,6 +195,12 @@ struct Peer {
     /// A link that had been open has ended.
     link_ended: Event,
     health: Cell<Health>,
+    /// Shard 0 only: when it last responded to a heartbeat, and what it reported. An older release reports nothing.
+    heard: Cell<Monotonic>,
+    report: RefCell<Option<Rc<ClusterHealth>>>,
+    /// The member that relays its links, if the direct path is broken.
+    relay: Cell<Option<NodeId>>,
+    rerouted: Event,
     redial: Cell<Redial>,
     /// False once it is no member of the cluster any more.
     is_member: Cell<bool>,
@@ -267,12 +281,17 @@ impl Links {
             links: RefCell::default(),
             link_ended: Event::new(),
             health: Cell::default(),
+            heard: Cell::default(),
+            report: RefCell::default(),
+            relay: Cell::default(),
+            rerouted: Event::new(),
             redial: Cell::default(),
             is_member: Cell::new(true),
         });
         if self.0.me.shard == CATALOG_SHARD {
             // Ends when the node is no member any more, or with the core.
             spawn(health::watch(self.clone(), Rc::clone(&peer))).detach();
+            spawn(route::maintain(self.clone(), Rc::clone(&peer))).detach();
         }
         peer
     }
@@ -288,8 +307,30 @@ impl Links {
         request: Request,
         payload: Vec<Slice>,
     ) -> Result<LinkReply, LinkError> {
-        let peer = self.0.peers.borrow().get(&to).cloned();
-        let Some(peer) = peer else {
+        self.call_for(Purpose::of(request.kind()), to, request, payload).await
+    }
+
+    /// As [`Links::call`], for an authorized request of a client that the other node routes like one of its own clients.
+    ///
+    /// # Errors
+    /// See [`LinkError`].
+    pub(crate) async fn call_proxy(
+        &self,
+        proxy: NodeId,
+        request: Request,
+        payload: Vec<Slice>,
+    ) -> Result<LinkReply, LinkError> {
+        self.call_for(Purpose::Proxy, proxy, request, payload).await
+    }
+
+    async fn call_for(
+        &self,
+        purpose: Purpose,
+        to: NodeId,
+        request: Request,
+        payload: Vec<Slice>,
+    ) -> Result<LinkReply, LinkError> {
+        let Some(peer) = self.peer(to) else {
             return Err(LinkError::Unreachable(format!("node {to} is no member of the cluster")));
         };
         if peer.shards.get() == 0 {
@@ -297,12 +338,50 @@ impl Links {
             link.call(Ping { token: 0 }.into(), Vec::new()).await?;
         }
         let owner = Subject::of(&request).owner(peer.shards.get()).unwrap_or(CATALOG_SHARD);
-        let link = self.link(&peer, (Purpose::of(request.kind()), owner))?;
+        let link = self.link(&peer, (purpose, owner))?;
         let reply = link.call(request, payload).await;
         if reply.is_ok() {
             peer.redial.take();
         }
         reply
+    }
+
+    fn peer(&self, node: NodeId) -> Option<Rc<Peer>> {
+        self.0.peers.borrow().get(&node).cloned()
+    }
+
+    /// Returns how many cores another node has; 0 before it has responded.
+    pub(crate) fn shards_of(&self, node: NodeId) -> usize {
+        self.peer(node).map_or(0, |peer| peer.shards.get())
+    }
+
+    /// Returns what a node reported in its last heartbeat, while it responds. For shard 0.
+    pub(crate) fn report(&self, node: NodeId) -> Option<Rc<ClusterHealth>> {
+        let peer = self.peer(node).filter(|peer| matches!(peer.health.get(), Health::Alive { .. }));
+        peer?.report.borrow().clone()
+    }
+
+    /// Returns the member through which this core reaches a node, unless it does so directly.
+    pub(crate) fn relay_of(&self, node: NodeId) -> Option<NodeId> {
+        self.peer(node)?.relay.get()
+    }
+
+    /// Reaches a node through `relay` from now on, or directly. Shard 0 decides that for all cores.
+    pub(crate) fn set_relay(&self, node: NodeId, relay: Option<NodeId>) {
+        if let Some(peer) = self.peer(node)
+            && peer.relay.replace(relay) != relay
+        {
+            peer.redial.take();
+            peer.rerouted.notify_all();
+            self.0.health_changed.notify_all();
+        }
+    }
+
+    /// Ends the idle links to a node. If its machine has restarted, the next call over one would fail with an unknown outcome.
+    pub(crate) fn close_idle(&self, node: NodeId) {
+        if let Some(peer) = self.peer(node) {
+            peer.links.borrow().values().filter(|link| link.is_idle()).for_each(|link| link.cut());
+        }
     }
 
     /// What shard 0 knows about the process of another node.
@@ -345,23 +424,34 @@ impl Links {
 
     /// The life of a link: dials, carries calls until the connection ends, and fails those that are left.
     async fn run(self, peer: Rc<Peer>, key: (Purpose, usize), link: Rc<Link>) {
-        let dialled = time::timeout(self.0.silence, dial::dial(&self.0.me, &peer, key.1)).await;
-        let dialled = dialled.unwrap_or_else(|_elapsed| Err(DialError::new("it does not answer")));
-        let was_open = dialled.is_ok();
-        let problem = match dialled {
-            Ok((machine, stream)) => link.serve(machine, stream, self.0.silence).await,
-            Err(error) => {
-                if error.is_refused && self.0.me.shard == CATALOG_SHARD {
-                    self.set_health(&peer, Health::Gone);
+        let (relay, mut was_open) = (peer.relay.get(), false);
+        let carrying = async {
+            let dialling = route::connect(&self, &peer, relay, key);
+            let dialled = time::timeout(self.0.silence, Box::pin(dialling)).await;
+            match dialled.unwrap_or_else(|_elapsed| Err(DialError::new("it does not answer"))) {
+                Ok((machine, stream)) => {
+                    was_open = true;
+                    link.serve(machine, stream, self.0.silence).await
                 }
-                error.problem
+                Err(error) => {
+                    if error.is_refused && self.0.me.shard == CATALOG_SHARD {
+                        self.set_health(&peer, Health::Gone);
+                    }
+                    error.problem
+                }
             }
+        };
+        let outdated = route::until_outdated(&self, &peer, relay, &link);
+        let (problem, is_rerouted) = match select(pin!(carrying), pin!(outdated)).await {
+            Either::Left((problem, _)) => (problem, false),
+            Either::Right(_) => ("the route to it has changed".to_owned(), true),
         };
         tracing::debug!(node = %peer.node, purpose = ?key.0, shard = key.1, problem, "a link ended");
         peer.links.borrow_mut().remove(&key);
-        peer.pause(if link.has_answered() { Duration::ZERO } else { self.0.beat / 2 });
+        let is_well = link.has_answered() || is_rerouted;
+        peer.pause(if is_well { Duration::ZERO } else { self.0.beat / 2 });
         link.end(&format!("node {} cannot be reached: {problem}", peer.node));
-        if was_open {
+        if was_open || is_rerouted {
             peer.link_ended.notify_all();
         }
     }

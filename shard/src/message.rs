@@ -14,7 +14,7 @@ use pyralog_log::partition_file::ObjectsWanted;
 use pyralog_log::proof::NodeKey;
 use pyralog_log::tier::AgreedObjects;
 use pyralog_replication::counters::{Command as CounterChange, Reserved};
-use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
+use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::Members;
 use pyralog_replication::raft::Lead;
 use pyralog_wire::message::{
@@ -26,8 +26,8 @@ use pyralog_wire::{ErrorReply, Request, Response};
 use crate::access::quota::Usage;
 use crate::catalog::Catalog;
 use crate::changes::part::Part;
-use crate::cluster::Led;
 use crate::cluster::endpoints::Endpoints;
+use crate::cluster::{HealthView, Led};
 use crate::links::NodeAddress;
 use crate::metrics::ShardSnapshot;
 use crate::service::threads::ThreadRequest;
@@ -107,8 +107,8 @@ pub(crate) enum Question {
     Objects(PartitionKey, AgreedObjects),
     /// For shard 0: have the replicas of a partition that this core leads agree on objects.
     AgreeOnObjects(PartitionKey, ObjectsWanted),
-    /// Most voters of these copysets do not answer this node.
-    CutOff(BTreeSet<GroupId>),
+    /// This is the health of the cluster now.
+    Health(HealthView),
     /// These are the members of the cluster, and where they listen for nodes.
     Meet(Vec<NodeAddress>),
     /// The client addresses and the health of the members.

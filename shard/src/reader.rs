@@ -14,7 +14,7 @@ use crate::connection::{Connection, End, unless};
 use crate::limits::{APPEND_WAIT, LINGER, STOP_WAIT};
 use crate::metrics::Counter;
 use crate::receive::ReceiveBuffer;
-use crate::service::{self, PendingRequest, busy};
+use crate::service::{self, PendingRequest, busy, relay};
 use crate::shard::Shard;
 
 /// What a reader owns.
@@ -135,10 +135,12 @@ impl Reader {
                 ServerStep::Request { admitted, payload, consumed } => {
                     self.connection.note_partial(false);
                     let pending = self.pending(&admitted);
-                    if self.connection.may_ask(admitted.request.kind()) {
-                        service::enter(pending, admitted.request, payload).await;
-                    } else {
+                    if !self.connection.may_ask(admitted.request.kind()) {
                         pending.refuse(ErrorCode::NodesOnly);
+                    } else if relay::concerns(&self.connection, &admitted.request) {
+                        relay::take(&self.connection, pending, admitted.request, payload);
+                    } else {
+                        service::enter(pending, admitted.request, payload).await;
                     }
                     self.buffer.consume(consumed);
                 }

@@ -28,7 +28,7 @@ mod scrub;
 mod sequence;
 mod truncate;
 
-pub(crate) use logs::{describe_local, full_description, measure_local};
+pub(crate) use logs::{available_description, describe_local, measure_local};
 pub(crate) use node::{IDS_MARK, stats_local};
 
 /// Carries out a request about a partition of this core.

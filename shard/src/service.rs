@@ -15,7 +15,9 @@
 //! connection. The callers bound the number of such tasks.
 
 pub(crate) mod asking;
+mod nodes;
 mod pending;
+pub(crate) mod relay;
 pub(crate) mod threads;
 pub(crate) mod waiting;
 
@@ -37,11 +39,10 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request};
 
 use crate::access::{self, Visitor};
-use crate::cluster::{self, Home};
+use crate::cluster;
 use crate::counters;
 use crate::kafka::coordinator;
 use crate::limits::{APPEND_WAIT, BUSY_RETRY, FORWARDED_FETCH_BYTES_MAX, LEADER_LOOK, LEADER_WAIT};
-use crate::links::Health;
 use crate::message::{Forward, Message, Replied};
 use crate::ownership::{self, CATALOG_SHARD};
 use crate::partitions::Owned;
@@ -77,6 +78,8 @@ enum Location {
     There(usize),
     /// That node.
     Node(NodeId),
+    /// The node that this one finds: this node is on standby, and its view of the cluster may be old.
+    Proxy(NodeId),
     /// None just now, for this reason.
     Later(&'static str),
     /// None, for this reason.
@@ -124,6 +127,7 @@ impl<'r> Subject<'r> {
             Request::Consensus(_)
             | Request::ReportEpochs(_)
             | Request::DescribeCluster(_)
+            | Request::DescribeHealth(_)
             | Request::ListReplicas(_)
             | Request::DescribePartition(_)
             | Request::SetReplicas(_)
@@ -149,6 +153,7 @@ impl<'r> Subject<'r> {
             | Request::DealIds(_)
             | Request::ListCounters(_)
             | Request::Beat(_)
+            | Request::Relay(_)
             | Request::HandOverKey(_)
             | Request::DescribeEndpoints(_)
             | Request::SealPartitions(_) => Self::Node,
@@ -295,7 +300,9 @@ fn carry_out(
             return request::append::take(pending, &owned, append, payload);
         }
         Location::There(owner) => forward(pending, owner, append.into(), payload.to_vec()),
-        Location::Node(node) => forward_to_node(pending, node, append.into(), payload.to_vec()),
+        Location::Node(_) | Location::Proxy(_) => {
+            forward_to_node(pending, location, append.into(), payload.to_vec());
+        }
         Location::Here | Location::Later(_) | Location::Nowhere(_) => {
             unreachable!("a partition is somewhere")
         }
@@ -313,7 +320,9 @@ fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
             spawn(waiting).detach(); // holds its request
         }
         Location::There(owner) => forward(pending, owner, request, payload.to_vec()),
-        Location::Node(node) => forward_to_node(pending, node, request, payload.to_vec()),
+        to @ (Location::Node(_) | Location::Proxy(_)) => {
+            forward_to_node(pending, to, request, payload.to_vec());
+        }
         Location::Partition(owned) => {
             if let Request::Replicate(replicate) = request {
                 return request::replicas::replicate(pending, &owned, replicate, payload);
@@ -390,7 +399,7 @@ fn forward(mut pending: PendingRequest, owner: usize, mut request: Request, payl
 /// Has another node carry a request out. Requests about one partition arrive there in the order of these calls.
 fn forward_to_node(
     mut pending: PendingRequest,
-    node: NodeId,
+    to: Location,
     mut request: Request,
     payload: Vec<u8>,
 ) {
@@ -404,13 +413,20 @@ fn forward_to_node(
         if let Err(error) = make_room(&mut pending, &mut request).await {
             return pending.refuse(error);
         }
-        let range = 0..payload.len();
-        let payload = vec![Slice::of_shared(Rc::new(payload), range)];
-        let outcome = links.call(node, request, payload).await;
+        let outcome = match to {
+            Location::Node(node) => links.call(node, request, slices(payload)).await,
+            Location::Proxy(node) => links.call_proxy(node, request, slices(payload)).await,
+            _ => unreachable!("only requests for other nodes are forwarded"),
+        };
         let outcome = outcome.map(|reply| (reply.response, vec![reply.payload]));
         pending.relay(outcome.map_err(ErrorReply::from));
     };
     spawn(task).detach(); // holds its request
+}
+
+fn slices(payload: Vec<u8>) -> Vec<Slice> {
+    let range = 0..payload.len();
+    vec![Slice::of_shared(Rc::new(payload), range)]
 }
 
 /// Makes room for the records that another core or node will answer with.
@@ -455,67 +471,6 @@ impl Caller for OtherCore {
 }
 
 impl Shard {
-    /// Whether the process of another node has ended, as far as this core knows.
-    fn has_gone(&self, node: NodeId) -> bool {
-        self.links.as_ref().is_some_and(|links| links.health(node) == Health::Gone)
-    }
-
-    /// Which other node leads a partition, or that none does just now.
-    fn elsewhere(&self, log: LogId, partition: PartitionId) -> Option<Location> {
-        let directory = self.directory.as_ref()?;
-        match directory.home(log, partition) {
-            Home::Node(node) if self.has_gone(node) => {
-                Some(Location::Later("the node that leads the partition has ended"))
-            }
-            Home::Node(node) => Some(Location::Node(node)),
-            Home::Nobody => Some(Location::Later("the partition gets another leader")),
-            Home::Unknown => {
-                let text = "the node is cut off from the others: ask one of them";
-                Some(Location::Nowhere(ErrorReply::new(ErrorCode::NotOwner, text)))
-            }
-            Home::Here => {
-                let owned = self.partitions.get(log, partition)?;
-                let is_ready = self.serves(&owned);
-                (!is_ready).then_some(Location::Later("the node is about to lead the partition"))
-            }
-        }
-    }
-
-    /// Which other node carries out a change that concerns the whole cluster. This is shard 0.
-    fn node_for(&self, request: &Request, is_from_node: bool) -> Option<Location> {
-        let directory = self.directory.as_ref()?;
-        let is_agreed = match request {
-            // The leader takes it for the word of a member, which needs no proof. That of a stranger without one is refused here.
-            Request::JoinCluster(join) => is_from_node || join.knows(directory.members().token()),
-            Request::SetReplicas(_) | Request::ChangeMember(_) | Request::RenewToken(_) => true,
-            Request::ExportCatalog(_) => !self.cluster()?.is_isolated(),
-            _ => matches!(Subject::of(request), Subject::Catalog) || self.may_be_behind(request),
-        };
-        if is_agreed {
-            return match self.cluster()?.leader() {
-                Some(leader) if leader == directory.me => None,
-                Some(leader) => Some(Location::Node(leader)),
-                None => Some(Location::Later("the cluster elects a leader")),
-            };
-        }
-        None
-    }
-
-    /// Whether a request is about logs that this node may not have heard of, because it is behind: the leader knows.
-    fn may_be_behind(&self, request: &Request) -> bool {
-        let catalog = self.catalog.borrow();
-        let is_unknown = |name: &String| catalog.by_name(name).is_none();
-        match request {
-            Request::Metadata(metadata) => metadata.names.iter().any(is_unknown),
-            Request::DescribeLog(describe) => is_unknown(&describe.name),
-            Request::DescribeKey(describe) => is_unknown(&describe.name),
-            Request::ListReplicas(list) => is_unknown(&list.name),
-            Request::DescribePartition(describe) => is_unknown(&describe.name),
-            Request::ListLogs(_) | Request::ListSpaces(_) => true,
-            _ => false,
-        }
-    }
-
     /// Who carries out a request. A log that this core has not heard of may be new: shard 0 knows.
     fn locate(&self, pending: &PendingRequest, request: &Request) -> Location {
         let (kind, subject) = (request.kind(), Subject::of(request));
@@ -529,6 +484,11 @@ impl Shard {
             return Location::Nowhere(error);
         }
         let Subject::Partition(log, partition) = subject else {
+            if !pending.is_from_node()
+                && let Some(location) = self.instead_of_this_node(request)
+            {
+                return location;
+            }
             let is_for_leader = is_member && self.may_be_behind(request);
             let owner = subject.owner(self.shards);
             return match owner.or(is_for_leader.then_some(CATALOG_SHARD)) {

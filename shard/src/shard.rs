@@ -465,6 +465,8 @@ impl Shard {
             sequencers: self.counters_snapshot(),
             tier: self.tier.as_ref().map(Tier::stats).unwrap_or_default(),
             cluster: self.cluster_snapshot(),
+            cluster_problems: self.cluster().map(|it| it.problems()).unwrap_or_default(),
+            cluster_warnings: self.cluster().map(|it| it.warnings()).unwrap_or_default(),
             draining: self.phase() >= Phase::Quiet,
             ..self.metrics.snapshot()
         }

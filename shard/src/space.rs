@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::select;
-use pyralog_log::limits::{NO_SPACE_RETRY_AFTER, PREALLOCATE_STEP_MIN};
+use pyralog_log::limits::{NO_SPACE_RETRY_AFTER, PREALLOCATE_STEP_MIN, RESERVE_BYTES};
 use pyralog_log::partition::Fault;
 use pyralog_log::reserve;
 use pyralog_runtime::channel::Event;
@@ -107,6 +107,15 @@ async fn is_over(shard: &Shard) -> bool {
     }
     let Some(recycle) = recycle(shard) else { return true };
     fault.kind != IoErrorKind::NoSpace || has_room(&recycle).await
+}
+
+/// Whether partitions of any core refuse appends, or the disk is nearly full. For shard 0.
+pub(crate) async fn is_exhausted(shard: &Shard) -> bool {
+    // More than the reserve: a full node releases that, and must not take it for a recovery.
+    const FREE_BYTES_MIN: u64 = 2 * RESERVE_BYTES;
+    let Some(recycle) = recycle(shard) else { return false };
+    let is_starved = !shard.partitions.space.cores.borrow().is_empty();
+    is_starved || reserve::room(&recycle, FREE_BYTES_MIN).await.is_ok_and(|it| it < FREE_BYTES_MIN)
 }
 
 /// Whether the smallest segment fits on the disk.

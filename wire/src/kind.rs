@@ -145,6 +145,8 @@ kinds! {
     ReadReplica = 106,
     /// From a node: the addresses at which Kafka and Redis clients reach this one.
     DescribeEndpoints = 110,
+    /// From a node: pass the following requests of this connection on.
+    Relay = 111,
     /// The members of the cluster and its groups.
     DescribeCluster = 112,
     /// Where the replicas of a log are.
@@ -161,6 +163,8 @@ kinds! {
     RenewToken = 118,
     /// A partition, and what each node has of it.
     DescribePartition = 119,
+    /// The condition of each member, as the node sees it.
+    DescribeHealth = 124,
 }
 
 impl Kind {

@@ -15,6 +15,7 @@ pub mod encryption;
 pub mod export;
 pub mod groups;
 pub mod handshake;
+pub mod health;
 pub mod ids;
 mod joining;
 pub mod keys;
@@ -52,6 +53,7 @@ pub use encryption::{
 pub use export::{CatalogExport, CatalogSection, ExportCatalog, ExportedCounter, ExportedLog};
 pub use groups::{GroupAssignment, GroupHeartbeat, GroupPosition, MemberIntent};
 pub use handshake::{ConnectionLimits, Hello, ShardAddress, Welcome};
+pub use health::{ClusterHealth, DescribeHealth, MemberCondition, Relay, Relaying};
 pub use ids::{DealIds, IdsDealt};
 pub use keys::{FetchKey, KeyFetched};
 pub use logs::{
@@ -225,6 +227,7 @@ messages! {
     CopyTree => CopyTree, TreeCopied;
     ReadReplica => ReadReplica, ReplicaRead;
     DescribeEndpoints => DescribeEndpoints, NodeEndpoints;
+    Relay => Relay, Relaying;
     DescribeCluster => DescribeCluster, ClusterDescription;
     ListReplicas => ListReplicas, LogReplicas;
     SetReplicas => SetReplicas, LogReplicas;
@@ -233,6 +236,7 @@ messages! {
     ChangeMember => ChangeMember, ClusterDescription;
     RenewToken => RenewToken, TokenRenewed;
     DescribePartition => DescribePartition, PartitionDescription;
+    DescribeHealth => DescribeHealth, ClusterHealth;
 }
 
 /// Appends an error reply to `out`. `kind` is the number of the request's kind, 0 for an error of

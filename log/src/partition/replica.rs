@@ -226,6 +226,11 @@ impl Machine {
         self.joined.get(at).filter(|append| append.start < offset).cloned()
     }
 
+    /// Fails all waiting appends, also committed ones that still wait for this replica's disk.
+    pub(crate) fn abandon_appends(&mut self) {
+        self.answer_above(Offset::ZERO, AppendError::NotLeader);
+    }
+
     /// Takes nothing for now.
     pub(crate) fn stand_down(&mut self) {
         self.enter(Role::Idle, self.settings.epoch);

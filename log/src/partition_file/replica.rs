@@ -158,6 +158,14 @@ impl Partition {
         Ok(())
     }
 
+    /// Stops leading `epoch` without waiting for the disk. All waiting appends fail with an unknown outcome.
+    pub fn stop_leading(&self, epoch: Epoch) {
+        if self.leads(epoch) {
+            self.shell.machine.borrow_mut().abandon_appends();
+            self.stand_down();
+        }
+    }
+
     /// Leads `epoch`: takes appends, which are answered once they are final. An epoch is led once, because a replica that was
     /// restarted may have lost what its followers have. Dropped midway, the replica is idle.
     ///

@@ -66,6 +66,7 @@ impl Group {
             wanted: &self.wanted,
             health: &self.health,
             avoids: &|_, node| self.draining.contains(&node),
+            has_handed_over: &|_, _| false,
             removed: &self.removed,
             is_deleted,
         };

@@ -13,7 +13,7 @@ use pyralog_log::ids::{Epoch, Offset};
 use pyralog_log::limits::{APPEND_BYTES_MAX, GATHER_LARGE_BYTES};
 use pyralog_log::partition::{Read, ReadError};
 use pyralog_runtime::buffer::Slice;
-use pyralog_runtime::time;
+use pyralog_runtime::time::{self, Monotonic};
 
 use super::{FollowError, Leader, Peer, Position};
 
@@ -29,6 +29,10 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Failures in a row before the log mentions them: a restart or an election causes one or two.
 const FAILURES_QUIET: u32 = 3;
+
+/// Silences for which a follower may lag before appends with `acks=all` stop waiting for it. A stalled disk still responds to the
+/// leader, so nothing else would end that wait.
+const LAG_SILENCES: u32 = 3;
 
 /// What the task waits for, beside changes of the log.
 enum Event {
@@ -60,6 +64,8 @@ struct Shipping<'a> {
     unanswered: usize,
     /// Bytes of batches in them.
     unanswered_bytes: usize,
+    /// An offset that the follower has not reached yet, and since when it lacks it.
+    lag: Option<(Offset, Monotonic)>,
 }
 
 impl Leader {
@@ -135,6 +141,7 @@ impl<'a> Shipping<'a> {
             waits_for_quiet: false,
             unanswered: 0,
             unanswered_bytes: 0,
+            lag: None,
         }
     }
 
@@ -235,6 +242,7 @@ impl<'a> Shipping<'a> {
                 self.unanswered_bytes -= bytes;
                 self.answered();
                 self.peer.note(position, level);
+                self.note_lag(position.reached);
                 self.leader.advance();
                 if self.unanswered == 0 && position.end < self.next && !self.is_reading {
                     return Err(FollowError::OutOfTurn { expected: position.end });
@@ -258,6 +266,17 @@ impl<'a> Shipping<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Takes a follower out of sync that has lacked the same committed records for too long.
+    fn note_lag(&mut self, reached: Offset) {
+        let (now, committed) = (time::now(), self.leader.log.get().committed);
+        let lacked = self.lag.filter(|(offset, _)| reached < *offset);
+        self.lag = lacked.or((reached < committed).then_some((committed, now)));
+        let longest = self.leader.leadership.silence * LAG_SILENCES;
+        if self.lag.is_some_and(|(_, since)| now.since(since) >= longest) {
+            self.peer.is_in_sync.set(false);
+        }
     }
 
     /// Sends batches, or none to ask how far the follower has come.

@@ -23,7 +23,9 @@ fn apply(members: &mut Members, command: &Command) {
 
 /// Creates a log.
 fn create(members: &mut Members, log: u64, partitions: u32, replicas: u32) {
-    let place = members.find_place(None, partitions, (replicas, replicas / 2 + 1)).unwrap();
+    let place = members
+        .find_place(None, partitions, (replicas, replicas / 2 + 1), &BTreeSet::new())
+        .unwrap();
     apply(members, &Command::Place { log: LogId::new(log), place });
 }
 
@@ -48,7 +50,7 @@ quickcheck! {
         let (nodes, replicas) = (usize::from(nodes % 20) + 1, u32::from(replicas % 3) + 1);
         let mut members = cluster(&vec![""; nodes]);
         if nodes < replicas as usize {
-            return members.find_place(None, 1, (replicas, 1)) == Err(nodes);
+            return members.find_place(None, 1, (replicas, 1), &BTreeSet::new()) == Err(nodes);
         }
         create(&mut members, 1, u32::from(partitions) + 1, replicas);
         let orders = orders(&members);
@@ -108,7 +110,7 @@ fn every_node_of_a_large_cluster_is_in_a_copyset() {
 #[test]
 fn a_log_that_gets_replicas_keeps_the_node_that_has_its_records() {
     let members = cluster(&["", "", "", ""]);
-    let place = members.find_place(Some(LogId::new(1)), 8, (3, 2)).unwrap();
+    let place = members.find_place(Some(LogId::new(1)), 8, (3, 2), &BTreeSet::new()).unwrap();
     assert_eq!(place.origin, Some(NodeId::new(1)));
     let orders: Vec<_> = place.partitions.iter().map(|it| it.order.clone()).collect();
     assert!(orders.iter().all(|order| order.contains(&NodeId::new(1))));
@@ -120,7 +122,7 @@ fn more_replicas_and_partitions_leave_those_that_are_there() {
     let mut members = cluster(&["", "", "", "", ""]);
     create(&mut members, 1, 5, 2);
     let before = orders(&members);
-    let place = members.find_place(Some(LogId::new(1)), 10, (3, 2)).unwrap();
+    let place = members.find_place(Some(LogId::new(1)), 10, (3, 2), &BTreeSet::new()).unwrap();
     apply(&mut members, &Command::Place { log: LogId::new(1), place });
     let after = orders(&members);
     assert!(before.iter().zip(&after).all(|(before, after)| after.starts_with(before)));
@@ -148,7 +150,7 @@ fn other_nodes_take_over_from_one_that_is_removed() {
 fn only_partitions_that_a_node_had_alone_wait_for_it() {
     let (mut members, log) = (cluster(&["", "", "", ""]), LogId::new(1));
     for partitions in [1, 8] {
-        let place = members.find_place(Some(log), partitions, (3, 2)).unwrap();
+        let place = members.find_place(Some(log), partitions, (3, 2), &BTreeSet::new()).unwrap();
         apply(&mut members, &Command::Place { log, place });
     }
     let groups: Vec<_> = members.copysets().map(|(group, _)| group).collect();
@@ -161,8 +163,9 @@ fn only_partitions_that_a_node_had_alone_wait_for_it() {
 fn a_log_keeps_partitions_that_came_while_a_place_was_looked_for() {
     let (mut members, log) = (cluster(&["", "", ""]), LogId::new(1));
     create(&mut members, 1, 2, 1);
-    let [early, late] =
-        [2, 4].map(|partitions| members.find_place(Some(log), partitions, (3, 2)).unwrap());
+    let [early, late] = [2, 4].map(|partitions| {
+        members.find_place(Some(log), partitions, (3, 2), &BTreeSet::new()).unwrap()
+    });
     apply(&mut members, &Command::Place { log, place: late.clone() });
     apply(&mut members, &Command::Place { log, place: early });
     assert_eq!(members.place(log), Some(&late));
@@ -287,4 +290,30 @@ fn nodes_heed_the_smallest_limits_and_take_no_node_with_smaller_ones_later() {
     assert_eq!([join(1, 16, 20), join(2, 16, 30)], [(16, 10, 2), (16, 20, 2)]);
     // One goes back, or is too old.
     assert_eq!([join(2, 8, 30), join(3, 16, 10)], [(16, 20, 2), (16, 20, 2)]);
+}
+
+#[test]
+fn drained_and_unavailable_nodes_get_replicas_only_if_the_others_are_too_few() {
+    let mut members = cluster(&["", "", "", ""]);
+    apply(&mut members, &Command::Drain { node: NodeId::new(2), is_drained: true });
+    let place = |replicas| members.find_place(None, 6, (replicas, 1), &[NodeId::new(1)].into());
+    for (replicas, nodes) in [(2, vec![3, 4]), (3, vec![2, 3, 4]), (4, vec![1, 2, 3, 4])] {
+        for partition in place(replicas).unwrap().partitions {
+            assert!(partition.order[0].get() > 2, "{partition:?}");
+            assert_eq!(ids(&partition.order.into_iter().collect()), nodes);
+        }
+    }
+    assert_eq!(place(5), Err(4));
+}
+
+#[test]
+fn an_internal_log_shrinks_with_its_cluster() {
+    let (log, gone) = (LogId::new(1), NodeId::new(1));
+    for (nodes, after) in [(2, Some((1, 1))), (3, Some((2, 2))), (4, None), (5, Some((3, 2)))] {
+        let mut members = cluster(&vec![""; nodes]);
+        create(&mut members, 1, 1, internal_replicas(nodes));
+        let place = shrink_internal(&members, log, gone);
+        assert_eq!(place.as_ref().map(|place| (place.replicas(), place.writes)), after);
+        assert!(place.is_none_or(|place| !place.partitions[0].order.contains(&gone)));
+    }
 }

@@ -23,6 +23,12 @@ pub trait StateMachine: 'static {
     /// to the same state. They may hear of the same command twice, if its sender did not learn what came of it.
     fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, Self::Outcome>;
 
+    /// Whether a restarted node must still have this command once it has applied it, also if no other member answers. It costs one
+    /// more sync before the command is applied.
+    fn must_outlast_restart(&self, _command: &[u8]) -> bool {
+        false
+    }
+
     /// The whole state.
     fn save(&self) -> Vec<u8>;
 
@@ -77,11 +83,17 @@ impl<S: StateMachine> RaftStateMachine<Types> for Applier<S> {
     where
         Entries: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin,
     {
+        let mut is_commit_durable = false;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let outcome = match entry.payload {
                 EntryPayload::Blank => None,
                 EntryPayload::Normal(Command(command)) => {
+                    // openraft has saved the commit index of all these entries, and a restart applies up to that index.
+                    if !is_commit_durable && self.machine.must_outlast_restart(&command) {
+                        self.store.flushed().await?;
+                        is_commit_durable = true;
+                    }
                     let outcome = self.machine.apply(&command).await;
                     Some(Box::new(outcome) as Box<dyn Any>)
                 }

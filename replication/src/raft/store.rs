@@ -132,6 +132,20 @@ impl RaftStore {
         self.snapshots.remove(group).await
     }
 
+    /// Resolves when all changes so far are on stable storage, commit indexes included.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub(super) async fn flushed(&self) -> io::Result<()> {
+        self.log.flushed().await
+    }
+
+    /// Whether a write has failed or the store is closed. The groups of the node do not work again before a restart.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.log.has_failed()
+    }
+
     /// Counters of the log. Each group that was written is one write with its own sync.
     #[must_use]
     pub fn stats(&self) -> PartitionStats {
@@ -204,7 +218,8 @@ impl RaftLogStorage<Types> for GroupLog {
         self.log.flushed().await
     }
 
-    /// Written with the next entries: what is committed is known to others, too.
+    /// Written with the next entries, or before a command is applied that
+    /// [must outlast a restart](super::StateMachine::must_outlast_restart).
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
         self.log.change(self.group, Change::Committed(committed))
     }

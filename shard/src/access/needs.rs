@@ -167,7 +167,10 @@ impl Limited<'_> {
             Request::CreateCounter(it) => rights.require(Manage, Scope::Counter, &it.name),
             Request::RaiseCounter(it) => rights.require(Manage, Scope::Counter, &it.name),
 
-            Request::Stats(_) | Request::Health(_) | Request::DescribeCluster(_) => on_server(Read),
+            Request::Stats(_)
+            | Request::Health(_)
+            | Request::DescribeCluster(_)
+            | Request::DescribeHealth(_) => on_server(Read),
             Request::MoveLeader(_) | Request::ChangeMember(_) => on_server(Manage),
             Request::ChangeAccount(change) => self.changes(change),
             Request::ExportCatalog(export) => match export.section {
@@ -182,6 +185,7 @@ impl Limited<'_> {
 
             Request::Consensus(_)
             | Request::Beat(_)
+            | Request::Relay(_)
             | Request::SealPartitions(_)
             | Request::FollowLeader(_)
             | Request::Replicate(_)

@@ -8,13 +8,13 @@ use pyralog_runtime::mesh::{Inbox, Mesh};
 use pyralog_runtime::sim::Simulation;
 use pyralog_runtime::{MachineConfig, spawn, time};
 use pyralog_wire::LogConfig;
-use pyralog_wire::message::{AddPartitions, CreateLog, DeleteLog};
+use pyralog_wire::message::{AddPartitions, CreateLog, DeleteLog, DescribeLog};
 
 use super::*;
 use crate::config::DataConfig;
-use crate::inbox;
 use crate::limits::LANE_MESSAGES;
 use crate::message::Message;
+use crate::{inbox, request};
 
 /// The core that follows shard 0.
 #[derive(Default)]
@@ -159,10 +159,13 @@ fn a_log_that_some_cores_have_removed_is_not_described_without_their_partitions(
             let mut changes = Changes::new(&shard, CatalogLog::in_memory());
             changes.make(&create("a")).await.unwrap();
             let entry = shard.catalog.borrow().by_name("a").unwrap().clone();
-            assert_eq!(full_description(&shard, &entry, false).await.unwrap().partitions.len(), 2);
+            let describe =
+                || request::of_node(&shard, DescribeLog { name: "a".into() }.into(), false);
+            let described = describe().await.unwrap();
+            assert!(matches!(described, Response::DescribeLog(log) if log.partitions.len() == 2));
 
             assert_eq!(follower.shard().partitions.remove_log(entry.id).len(), 1);
-            let refused = full_description(&shard, &entry, false).await.unwrap_err();
+            let refused = describe().await.unwrap_err();
             assert!(refused.is(ErrorCode::DeadlineExceeded), "{refused}");
         })
     });

@@ -17,8 +17,8 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Request, Response};
 
-use super::Cluster;
-use super::members::{can_have_replicas, find_place};
+use super::members::can_have_replicas;
+use super::{Cluster, Home};
 use crate::catalog::LogEntry;
 use crate::changes::part::Part;
 use crate::membership;
@@ -48,6 +48,7 @@ pub(crate) async fn answer(
             Ok(Response::ReportEpochs(EpochsReported {}))
         }
         Request::DescribeCluster(_) => Ok(Response::DescribeCluster(cluster.describe())),
+        Request::DescribeHealth(_) => Ok(Response::DescribeHealth(cluster.describe_health())),
         Request::ListReplicas(ListReplicas { name }) => {
             cluster.replicas(&name, is_from_node).await.map(Response::ListReplicas)
         }
@@ -105,7 +106,7 @@ impl Cluster {
         };
         let global = ClusterGroup {
             group: GroupId::GLOBAL.get(),
-            leader: status.leader.map(NodeId::get),
+            leader: self.leader().map(NodeId::get),
             nodes: members.by_slot().iter().map(|(node, _)| node.get()).collect(),
             partitions: 0,
         };
@@ -143,7 +144,7 @@ impl Cluster {
             let list = ListReplicas { name: name.to_owned() };
             // Err: it is not known how far they are.
             let others = shard.ask_leaders(std::slice::from_ref(&entry), list.into()).await;
-            for answer in others.unwrap_or_default() {
+            for answer in others.into_iter().flatten() {
                 let Response::ListReplicas(theirs) = answer else { continue };
                 let led = theirs.partitions.into_iter();
                 let led =
@@ -176,6 +177,9 @@ impl Cluster {
             Some(leadership) => Some(leadership.leader),
             None => nodes.first().copied().filter(|_| place.is_none()),
         };
+        let is_known =
+            !matches!(directory.home(key.log, key.partition), Home::Unknown | Home::Nobody);
+        let leader = leader.filter(|node| is_known && !directory.is_unreachable(*node));
         let status = |node: NodeId| {
             let known = progress.iter().find(|replica| replica.node == node.get()).copied();
             let unknown =
@@ -214,7 +218,9 @@ impl Cluster {
             self.partition_replicas(key, &[]);
         let nodes: Vec<_> = replicas.iter().map(|replica| replica.node).collect();
         if !is_from_node {
+            let directory = self.shard.directory();
             let others = nodes.iter().filter(|node| **node != self.host.node.get());
+            let others = others.filter(|node| !directory.is_unreachable(NodeId::new(**node)));
             let calls = others.map(|node| {
                 self.links.call(NodeId::new(*node), describe.clone().into(), Vec::new())
             });
@@ -254,12 +260,12 @@ impl Cluster {
                 None
             } else {
                 let counts = (replicas, quorum);
-                Some(find_place(&members, Some(entry.id), entry.config.partitions, counts)?)
+                Some(self.find_place(Some(entry.id), entry.config.partitions, counts)?)
             }
         };
         if let Some(place) = place {
             let change = Command::Place { log: entry.id, place };
-            self.agree(&[Part::Members(change.encode())]).await?;
+            self.administer(&[Part::Members(change.encode())]).await?;
         }
         drop(turn);
         self.replicas(&name, false).await
@@ -365,7 +371,7 @@ impl Cluster {
     /// Has the nodes agree on another token.
     async fn renew_token(&self) -> Result<TokenRenewed, ErrorReply> {
         let command = Command::Token { token: membership::draw_token() };
-        self.agree(&[Part::Members(command.encode())]).await?;
+        self.administer(&[Part::Members(command.encode())]).await?;
         Ok(TokenRenewed {})
     }
 
@@ -403,13 +409,12 @@ impl Cluster {
                     );
                     return Err(refused(text));
                 }
-                let replaced = self.shard.directory().members().replace(node);
-                replaced.map_err(|error| refused(error.to_string()))?
+                self.removal(node).map_err(|error| refused(error.to_string()))?
             }
         };
         let parts: Vec<_> =
             commands.iter().map(|command| Part::Members(command.encode())).collect();
-        self.agree(&parts).await?;
+        self.administer(&parts).await?;
         Ok(self.describe())
     }
 }

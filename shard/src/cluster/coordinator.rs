@@ -55,6 +55,9 @@ impl Cluster {
 
     fn plan(&self, copyset: &Copyset, commands: &mut Vec<Command>) -> Monotonic {
         let directory = self.shard.directory();
+        if directory.view().muted.contains(&copyset.id) {
+            return Monotonic::MAX; // Another node is about to coordinate, or does already.
+        }
         let (members, catalog) = (directory.members(), self.shard.catalog.borrow());
         let health = members.by_slot().into_iter().map(|(node, _)| (node, self.health(node)));
         let epochs = copyset.machine.epochs.borrow();
@@ -64,7 +67,9 @@ impl Cluster {
         };
         let avoids = |key, node| {
             members.get(node).is_some_and(|member| {
-                member.state == MemberState::Draining || !member.info.has_store && is_tiered(key)
+                member.state == MemberState::Draining
+                    || directory.view().standby.contains(&node)
+                    || !member.info.has_store && is_tiered(key)
             })
         };
         let view = View {
@@ -72,6 +77,7 @@ impl Cluster {
             wanted: &members.wanted(copyset.id),
             health: &health.collect(),
             avoids: &avoids,
+            has_handed_over: &|key, node| directory.has_handed_over(key, node),
             removed: members.removed(),
             is_deleted: &|log: LogId| catalog.has_dealt(log) && catalog.get(log).is_none(),
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, select};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use pyralog_replication::counters::{Command, Reserved};
 use pyralog_replication::failover::Health;
@@ -38,7 +38,7 @@ impl Cluster {
     pub(super) async fn tell_leader(self: Rc<Self>) {
         let mut told = None;
         loop {
-            let changed = self.global.changed();
+            let changed = select(self.global.changed(), self.changed.listen());
             let leader = self.leader();
             if leader != told {
                 told = leader;

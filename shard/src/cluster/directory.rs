@@ -9,15 +9,16 @@ use hashbrown::HashMap;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::tier::AgreedObjects;
 use pyralog_replication::epochs::Leadership;
-use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
+use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::Members;
 use pyralog_wire::message::{LogRoute, ShardAddress};
-use pyralog_wire::{ErrorReply, Request, Response};
+use pyralog_wire::{Request, Response};
 
-use super::Reign;
 use super::endpoints::Endpoints;
+use super::{HealthView, Reign};
 use crate::catalog::LogEntry;
 use crate::limits::SHARDS_MAX;
+use crate::links::LinkError;
 use crate::ownership;
 use crate::partitions::Owned;
 use crate::shard::{Shard, shard_number};
@@ -36,8 +37,7 @@ pub(crate) struct Directory {
     leaders: RefCell<HashMap<PartitionKey, Leadership>>,
     /// What the partitions of this core have in the object store.
     objects: RefCell<HashMap<PartitionKey, Rc<AgreedObjects>>>,
-    /// Copysets most of whose voters do not answer this node: they may have agreed on other leaders.
-    cut_off: RefCell<BTreeSet<GroupId>>,
+    view: RefCell<HealthView>,
     /// Which replica is asked next of a partition whose leader this node does not know.
     turn: Cell<usize>,
 }
@@ -51,7 +51,7 @@ pub(crate) enum Home {
     Node(NodeId),
     /// None at the moment: a leader is being chosen.
     Nobody,
-    /// This node cannot know: it is cut off from the others.
+    /// This node cannot know: it is cut off from the others, or on standby.
     Unknown,
 }
 
@@ -64,7 +64,7 @@ impl Directory {
             members: RefCell::default(),
             leaders: RefCell::default(),
             objects: RefCell::default(),
-            cut_off: RefCell::default(),
+            view: RefCell::default(),
             turn: Cell::default(),
         }
     }
@@ -136,12 +136,33 @@ impl Directory {
         self.objects.borrow_mut().insert(key, agreed)
     }
 
-    pub(crate) fn set_cut_off(&self, groups: BTreeSet<GroupId>) {
-        self.cut_off.replace(groups);
+    /// Returns the health of the cluster.
+    pub(crate) fn view(&self) -> Ref<'_, HealthView> {
+        self.view.borrow()
+    }
+
+    /// Returns the previous view.
+    pub(super) fn replace_view(&self, view: HealthView) -> HealthView {
+        self.view.replace(view)
+    }
+
+    /// Whether the heartbeats to another node fail.
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        self.view().unreachable.contains(&node)
+    }
+
+    /// Whether this node is not fit to lead, and leaves that to others.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.view().standby.contains(&self.me)
+    }
+
+    /// Whether a node on standby leaves this partition to others.
+    pub(super) fn has_handed_over(&self, key: PartitionKey, node: NodeId) -> bool {
+        self.view().has_handed_over(&self.members(), key, node)
     }
 
     fn is_cut_off(&self, key: PartitionKey) -> bool {
-        let cut_off = self.cut_off.borrow();
+        let cut_off = &self.view().cut_off;
         let group = || self.members().partition(key).map(|place| place.group);
         !cut_off.is_empty() && group().is_some_and(|group| cut_off.contains(&group))
     }
@@ -149,11 +170,12 @@ impl Directory {
     /// Which node carries out what concerns a partition.
     pub(crate) fn home(&self, log: LogId, partition: PartitionId) -> Home {
         let key = PartitionKey { log, partition };
-        if self.is_cut_off(key) {
+        if self.is_cut_off(key) || self.has_handed_over(key, self.me) {
             return Home::Unknown;
         }
         if let Some(leadership) = self.leaders.borrow().get(&key) {
             return match leadership.leader {
+                leader if self.has_handed_over(key, leader) => Home::Nobody,
                 leader if leader != self.me => Home::Node(leader),
                 _ if leadership.life == self.life => Home::Here,
                 _ => Home::Nobody,
@@ -229,7 +251,9 @@ impl Directory {
         let members = self.members();
         let replicas = members.partition(key).map_or(&[][..], |place| &place.order);
         let after_me = replicas.iter().skip_while(|node| **node != self.me).skip(1);
-        after_me.chain(replicas).copied().next().unwrap_or(self.me)
+        let (view, mut others) = (self.view(), after_me.chain(replicas).copied());
+        let healthy = others.clone().find(|node| *node != self.me && view.healthy.contains(node));
+        healthy.filter(|_| self.is_standby()).or_else(|| others.next()).unwrap_or(self.me)
     }
 
     /// The number of a core of this node within the cluster.
@@ -275,17 +299,14 @@ impl Shard {
         told.unwrap_or_else(|| self.listening.borrow().for_clients.clone())
     }
 
-    /// Asks the other nodes that lead partitions of these logs.
-    ///
-    /// # Errors
-    /// If one of them does not answer.
+    /// Asks the other nodes that lead partitions of these logs, and returns one result for each node.
     pub(crate) async fn ask_leaders(
         &self,
         logs: &[LogEntry],
         request: Request,
-    ) -> Result<Vec<Response>, ErrorReply> {
+    ) -> Vec<Result<Response, LinkError>> {
         let (Some(directory), Some(links)) = (&self.directory, &self.links) else {
-            return Ok(Vec::new());
+            return Vec::new();
         };
         let leader = |entry: &LogEntry, partition| match directory.home(entry.id, partition) {
             Home::Node(node) => Some(node),
@@ -298,8 +319,12 @@ impl Shard {
                 partitions.filter_map(|partition| leader(entry, partition)).collect::<Vec<_>>()
             })
             .collect();
-        let calls = nodes.into_iter().map(|node| links.call(node, request.clone(), Vec::new()));
-        let answers = join_all(calls).await.into_iter();
-        answers.map(|answer| Ok(answer?.response)).collect()
+        let ask = async |node| {
+            if directory.is_unreachable(node) {
+                return Err(LinkError::Unreachable(format!("node {node} does not respond")));
+            }
+            Ok(links.call(node, request.clone(), Vec::new()).await?.response)
+        };
+        join_all(nodes.into_iter().map(&ask)).await
     }
 }

@@ -87,8 +87,12 @@ impl Shard {
             return self.coordinator.look();
         };
         let epoch = leadership.epoch;
-        if owned.reign().as_ref().is_some_and(|reign| reign.epoch == epoch) {
-            return;
+        let current = owned.reign().as_ref().filter(|it| it.epoch == epoch).map(Reign::leading);
+        if let Some(leading) = current {
+            if leading.is_serving() && directory.has_handed_over(key, directory.me) {
+                leading.give_up();
+            }
+            return self.coordinator.look();
         }
         let led = replicas::lead(self, links, owned, &leadership);
         match led.and_then(|leading| Ok((Rc::new(leading), owned.partition()?))) {
@@ -231,6 +235,12 @@ async fn watch(
             EpochState::Serving => {
                 shard.serves_now(key);
                 spawn(tiering::introduce_objects(Rc::clone(&shard), key)).detach(); // ends when it has, or with the epoch
+            }
+            // It was chosen although it is on standby, because only it had all records. Now others have them.
+            EpochState::Established
+                if shard.directory().has_handed_over(key, shard.directory().me) =>
+            {
+                leading.give_up();
             }
             EpochState::Established => {
                 shard.serves_now(key);

@@ -1,6 +1,6 @@
 //! The state machines of a node's Raft groups: what they agree on takes effect on all cores.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use futures_util::future::LocalBoxFuture;
@@ -14,7 +14,7 @@ use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::GlobalState;
 use super::directory::Led;
-use crate::catalog::Applied;
+use crate::catalog::{Applied, Command};
 use crate::changes::apply::{Replicas, record};
 use crate::changes::part::{self, Part};
 use crate::counters::superseded;
@@ -28,6 +28,8 @@ pub(crate) struct Global {
     replicas: RefCell<Option<Replicas>>,
     /// Other cores ask for them.
     pub(super) counters: RefCell<Counters>,
+    /// The accounts have not changed since this version of the catalog.
+    pub(super) accounts_version: Cell<u64>,
     changed: Event,
 }
 
@@ -35,7 +37,13 @@ impl Global {
     pub(super) fn new(shard: &Rc<Shard>, changed: &Event) -> Self {
         let replicas = RefCell::new(Some(Replicas::new(shard)));
         let (shard, changed) = (Rc::clone(shard), changed.clone());
-        Self { shard, replicas, counters: RefCell::default(), changed }
+        Self {
+            shard,
+            replicas,
+            counters: RefCell::default(),
+            accounts_version: Cell::new(0),
+            changed,
+        }
     }
 
     /// Whether the cluster has not begun, as far as this node knows. The first node begins it with what it has.
@@ -68,6 +76,9 @@ impl StateMachine for Global {
             if let [Part::Counters(command)] = &parts[..] {
                 return self.change_counters(command);
             }
+            if let [Part::Log(Command::Account(_))] = &parts[..] {
+                self.accounts_version.set(self.shard.catalog.borrow().version() + 1);
+            }
             if self.shard.phase() == Phase::Booting {
                 // The other cores get the whole when all that is known was applied, and open partitions then.
                 let recorded = record(&self.shard, &parts).map_err(|error| refusal(&error));
@@ -81,6 +92,12 @@ impl StateMachine for Global {
         })
     }
 
+    /// A node authorizes requests by its own catalog, so it must never forget that an account or a log was removed. Reservations of
+    /// counters are frequent, and only a leader reads them, which has all committed entries.
+    fn must_outlast_restart(&self, command: &[u8]) -> bool {
+        !part::decode(command).is_ok_and(|parts| matches!(parts[..], [Part::Counters(_)]))
+    }
+
     fn save(&self) -> Vec<u8> {
         let (catalog, counters) =
             (self.shard.catalog.borrow().clone(), self.counters.borrow().clone());
@@ -92,6 +109,9 @@ impl StateMachine for Global {
         Box::pin(async move {
             let GlobalState { catalog, members, counters } = restored?;
             self.counters.replace(counters);
+            if catalog.accounts() != self.shard.catalog.borrow().accounts() {
+                self.accounts_version.set(catalog.version());
+            }
             if self.shard.phase() == Phase::Booting {
                 self.shard.catalog.replace(catalog);
                 self.shard.directory().replace_members(members);

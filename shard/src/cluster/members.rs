@@ -25,7 +25,7 @@ use crate::catalog::{self, Applied, Catalog, LogEntry};
 use crate::changes::part::{self, Part};
 use crate::changes::propose;
 use crate::config::DataConfig;
-use crate::limits::{CALL_WAIT, LEADER_LOOK};
+use crate::limits::{CALL_WAIT, LEADER_LOOK, LEADER_WAIT};
 use crate::links::{LinkError, LinkReply, NodeAddress};
 use crate::membership::{self, KnownMember};
 use crate::message::Question;
@@ -35,7 +35,7 @@ use crate::shard::Phase;
 /// Replicas of a log whose creator does not say.
 const REPLICAS_DEFAULT: u32 = 3;
 /// How long until a node tries again to say where it is, or to change the votes.
-const TRY_AGAIN: Duration = Duration::from_millis(500);
+pub(super) const TRY_AGAIN: Duration = Duration::from_millis(500);
 
 impl Cluster {
     /// Begins the cluster, or tells it where this node is now, and again whenever another member takes it for a stranger.
@@ -371,6 +371,14 @@ impl Cluster {
         }
     }
 
+    /// As [`Cluster::agree`], for an operator's command. A leader without a quorum would append the change, report a timeout, and
+    /// maybe commit it hours later. So this first confirms the quorum, and otherwise fails without an effect.
+    pub(super) async fn administer(&self, parts: &[Part]) -> Result<Option<Applied>, ErrorReply> {
+        let confirmed = self.global.confirm().await;
+        confirmed.map_err(|_| busy("the node has no quorum, and nothing was changed"))?;
+        self.agree(parts).await
+    }
+
     /// Makes a change of logs that a client has asked for.
     pub(crate) async fn change_logs(&self, request: &Request) -> Result<Applied, ErrorReply> {
         let turn = self.placing.take().await;
@@ -390,8 +398,8 @@ impl Cluster {
             command => Part::Log(command),
         };
         let mut parts = vec![part];
-        parts.extend(self.follow_log(&parts[0]).map(|change| Part::Members(change.encode())));
-        let applied = self.agree(&parts).await?.ok_or(ErrorCode::Internal)?;
+        parts.extend(self.follow_log(&parts[0])?.map(|change| Part::Members(change.encode())));
+        let applied = self.administer(&parts).await?.ok_or(ErrorCode::Internal)?;
         drop(turn);
         if let Applied::Created(entry) | Applied::Extended(entry) = &applied {
             let directory = self.shard.directory();
@@ -409,16 +417,20 @@ impl Cluster {
     /// # Errors
     /// If they do not in time, or this node stops. They will.
     async fn until_followed(&self, entry: &LogEntry) -> Result<(), ErrorReply> {
-        let deadline = time::now() + CALL_WAIT;
+        let (failed_over, deadline) = (time::now() + LEADER_WAIT, time::now() + CALL_WAIT);
         while time::now() < deadline && self.shard.phase() < Phase::Quiet {
             // As they are now: another client may have altered the log meanwhile.
             let config = self.shard.catalog.borrow().get(entry.id).map(|entry| entry.config);
             let Some(config) = config else { return Ok(()) };
             let describe = DescribeLog { name: entry.name.clone() };
             let answers = self.shard.ask_leaders(slice::from_ref(entry), describe.into()).await;
-            let follows = |answer: &Response| matches!(answer, Response::DescribeLog(it) if it.config == config);
-            // Err: a leader has just died, and another takes over.
-            if answers.is_ok_and(|answers| answers.iter().all(follows)) {
+            let follows = |answer: &Result<Response, LinkError>| match answer {
+                Ok(answer) => matches!(answer, Response::DescribeLog(it) if it.config == config),
+                // No other replica has taken over: the partition is unavailable, and its leader applies the change when it returns.
+                Err(LinkError::Unreachable(_)) => time::now() > failed_over,
+                Err(_) => false,
+            };
+            if answers.iter().all(follows) {
                 return Ok(());
             }
             time::sleep(LEADER_LOOK).await;
@@ -428,48 +440,47 @@ impl Cluster {
     }
 
     /// What changes of its place when a log does.
-    fn follow_log(&self, part: &Part) -> Option<Command> {
+    fn follow_log(&self, part: &Part) -> Result<Option<Command>, ErrorReply> {
         let members = self.shard.directory().members();
-        match part {
+        Ok(match part {
             Part::Log(catalog::Command::Delete { id }) => {
                 members.place(*id).map(|_| Command::Forget { log: *id })
             }
             Part::Log(catalog::Command::AddPartitions { id, partitions }) => {
-                let place = members.place(*id)?;
-                let replicas = place.partitions.first().map_or(1, |it| it.order.len());
-                let counts = (u32::try_from(replicas).unwrap_or(1), place.writes);
-                let place = members.find_place(Some(*id), *partitions, counts).ok()?;
+                let Some(place) = members.place(*id) else { return Ok(None) };
+                let counts = (place.replicas(), place.writes);
+                let place = self.find_place(Some(*id), *partitions, counts)?;
                 Some(Command::Place { log: *id, place })
             }
             _ => None,
-        }
+        })
     }
 
     fn place_new(&self, partitions: u32) -> Result<Place, ErrorReply> {
-        let members = self.shard.directory().members();
-        let nodes = u32::try_from(members.by_slot().len()).unwrap_or(u32::MAX);
-        let replicas = REPLICAS_DEFAULT.min(nodes);
-        find_place(&members, None, partitions, (replicas, 0))
+        let nodes = self.shard.directory().members().by_slot().len();
+        let replicas = REPLICAS_DEFAULT.min(u32::try_from(nodes).unwrap_or(u32::MAX));
+        self.find_place(None, partitions, (replicas, 0))
+    }
+
+    /// A place for a log; `writes` 0 stands for more than half of the replicas.
+    pub(super) fn find_place(
+        &self,
+        log: Option<LogId>,
+        partitions: u32,
+        (replicas, writes): (u32, u32),
+    ) -> Result<Place, ErrorReply> {
+        let writes = if writes == 0 { replicas / 2 + 1 } else { writes };
+        let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
+        members.find_place(log, partitions, (replicas, writes), &unavailable).map_err(|nodes| {
+            let text = format!("{replicas} replicas are wanted, and {nodes} nodes could have one: add nodes, or ask for fewer");
+            ErrorReply::new(ErrorCode::InvalidConfig, text)
+        })
     }
 }
 
 /// Whether the partitions of such a log can have replicas.
 pub(super) fn can_have_replicas(config: &LogConfig) -> bool {
     config.storage == LogStorage::Durable && (!config.is_tiered || objects::can_be_shared(config))
-}
-
-/// A place for a log; `writes` 0 stands for more than half of the replicas.
-pub(super) fn find_place(
-    members: &Members,
-    log: Option<LogId>,
-    partitions: u32,
-    (replicas, writes): (u32, u32),
-) -> Result<Place, ErrorReply> {
-    let writes = if writes == 0 { replicas / 2 + 1 } else { writes };
-    members.find_place(log, partitions, (replicas, writes)).map_err(|nodes| {
-        let text = format!("{replicas} replicas are wanted, and {nodes} nodes could have one: add nodes, or ask for fewer");
-        ErrorReply::new(ErrorCode::InvalidConfig, text)
-    })
 }
 
 /// Why a node cannot be a member, if its release is too old for that.

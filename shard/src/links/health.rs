@@ -6,6 +6,7 @@
 use std::rc::Rc;
 
 use pyralog_runtime::time;
+use pyralog_wire::message::DescribeHealth;
 use pyralog_wire::{ErrorCode, Response};
 
 use super::{Health, LinkError, Links, Peer};
@@ -14,10 +15,22 @@ use super::{Health, LinkError, Links, Peer};
 pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
     let (beat, silence) = (links.0.beat, links.0.silence);
     let mut deadline = time::now() + silence;
+    // The incarnation of the node that is known to run a release without `DescribeHealth`.
+    let mut older_life = None;
+    peer.heard.set(time::now());
     while peer.is_member.get() {
         let link_ended = peer.link_ended.listen();
-        let call = links.call(peer.node, links.beat().into(), Vec::new());
-        let outcome = time::timeout_at(deadline, call).await;
+        let is_older = older_life.is_some_and(|life| peer.health.get() == Health::Alive { life });
+        let call = async {
+            if !is_older {
+                match links.call(peer.node, DescribeHealth {}.into(), Vec::new()).await {
+                    Err(LinkError::Refused(error)) if error.is(ErrorCode::UnknownKind) => {}
+                    outcome => return outcome,
+                }
+            }
+            links.call(peer.node, links.beat().into(), Vec::new()).await
+        };
+        let outcome = time::timeout_at(deadline, Box::pin(call)).await;
         if let Ok(Err(LinkError::Refused(error))) = &outcome
             && error.is(ErrorCode::NodesOnly)
         {
@@ -25,9 +38,20 @@ pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
         }
         match outcome {
             Ok(Ok(reply)) => {
-                if let Response::Beat(theirs) = reply.response {
-                    links.set_health(&peer, Health::Alive { life: theirs.life });
+                match reply.response {
+                    Response::DescribeHealth(report) => {
+                        let life = report.life;
+                        peer.report.replace(Some(Rc::new(report)));
+                        links.set_health(&peer, Health::Alive { life });
+                    }
+                    Response::Beat(theirs) => {
+                        older_life = older_life.filter(|_| is_older).or(Some(theirs.life));
+                        peer.report.take();
+                        links.set_health(&peer, Health::Alive { life: theirs.life });
+                    }
+                    _ => {}
                 }
+                peer.heard.set(time::now());
                 deadline = time::now() + silence;
             }
             Ok(Err(LinkError::Refused(error))) if error.is(ErrorCode::ShuttingDown) => {

@@ -146,6 +146,12 @@ impl Link {
         self.received.get() > 0
     }
 
+    /// Whether no call is waiting or under way.
+    pub(super) fn is_idle(&self) -> bool {
+        let state = self.state.borrow();
+        state.waiting.is_empty() && state.sent.is_empty()
+    }
+
     /// Fails all calls.
     pub(super) fn end(&self, problem: &str) {
         let State { waiting, sent, .. } = self.state.take();

@@ -155,7 +155,10 @@ impl Script {
             Request::Ping(Ping { token }) => {
                 Response::Ping(Pong { token: *token, server_time: Timestamp::ZERO })
             }
-            Request::Beat(_) => Response::Beat(Beat { node: self.id.get(), life: self.life.get() }),
+            Request::DescribeHealth(_) => {
+                let life = self.life.get();
+                Response::DescribeHealth(ClusterHealth { life, ..ClusterHealth::default() })
+            }
             Request::Append(_) => {
                 let appends = &mut self.appends.borrow_mut()[usize::from(core)];
                 let base_offset = Offset::new(*appends);

@@ -52,6 +52,10 @@ pub struct ShardSnapshot {
     pub tier: TierStats,
     /// Its replicas, if the node belongs to a cluster.
     pub cluster: Option<ClusterSnapshot>,
+    /// Shard 0 only: why the node cannot do its part in its cluster.
+    pub cluster_problems: Vec<String>,
+    /// Shard 0 only: what is wrong with other nodes and with partitions that they should lead.
+    pub cluster_warnings: Vec<String>,
     /// Whether the core is draining for a stop.
     pub draining: bool,
 }
@@ -166,6 +170,12 @@ impl NodeSnapshot {
         all
     }
 
+    /// Returns what is wrong elsewhere in the cluster, one sentence each. It does not make this node unready.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        self.shards.iter().flat_map(|shard| &shard.cluster_warnings).cloned().collect()
+    }
+
     /// Why the node does not serve all that it should: one sentence each, none if it does.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
@@ -174,6 +184,7 @@ impl NodeSnapshot {
             problems.push("the server is going down".to_string());
         }
         for shard in &self.shards {
+            problems.extend_from_slice(&shard.cluster_problems);
             if !shard.ids.problem.is_empty() {
                 let (index, cause) = (shard.shard, &shard.ids.problem);
                 problems.push(format!("shard {index} deals no ids and takes no appends: {cause}"));

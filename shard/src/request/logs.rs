@@ -17,6 +17,7 @@ use crate::limits::{LEADER_LOOK, LEADER_WAIT, PARTITIONS_MEASURED_MAX};
 use crate::message::{Answer, Question};
 use crate::ownership;
 use crate::request::errors::unknown_log;
+use crate::service::busy;
 use crate::shard::{Shard, shard_number};
 
 /// Where the partitions of logs live.
@@ -88,8 +89,33 @@ pub(super) async fn describe(
 /// The description of a log with the state of all its partitions, also of those that could not be opened.
 ///
 /// # Errors
-/// [`ErrorCode::DeadlineExceeded`] if a core does not answer, or if some of the partitions are not made yet or gone already.
-pub(crate) async fn full_description(
+/// [`ErrorCode::DeadlineExceeded`] if a core does not answer, or if some of the partitions are not made yet or gone already. In a
+/// cluster, `Busy` if a partition has no leader that responds.
+async fn full_description(
+    shard: &Rc<Shard>,
+    entry: &LogEntry,
+    is_from_node: bool,
+) -> Result<LogDescription, ErrorReply> {
+    let description = available_description(shard, entry, is_from_node).await?;
+    if is_from_node || description.partitions.len() == entry.config.partitions as usize {
+        return Ok(description);
+    }
+    let name = &entry.name;
+    if shard.directory.is_some() {
+        return Err(busy(&format!(
+            "a partition of log {name} has no leader that responds (see `pyralog partition list {name}`)"
+        )));
+    }
+    // Cores make and remove the partitions of a log one after the other.
+    let text = format!("log {name} is just being made or deleted: try again");
+    Err(ErrorReply::new(ErrorCode::DeadlineExceeded, text))
+}
+
+/// Describes a log with the partitions that are available. In a cluster it waits for an election before it leaves one out.
+///
+/// # Errors
+/// [`ErrorCode::DeadlineExceeded`] if a core does not answer.
+pub(crate) async fn available_description(
     shard: &Rc<Shard>,
     entry: &LogEntry,
     is_from_node: bool,
@@ -97,15 +123,10 @@ pub(crate) async fn full_description(
     let give_up = time::now().after(LEADER_WAIT);
     loop {
         let mut partitions = gather(shard, entry, is_from_node).await?;
-        // Cores make and remove the partitions of a log one after the other.
-        if is_from_node || partitions.len() == entry.config.partitions as usize {
+        let is_complete = is_from_node || partitions.len() == entry.config.partitions as usize;
+        if is_complete || shard.directory.is_none() || time::now() > give_up {
             partitions.sort_by_key(|partition| partition.partition);
             return Ok(description(entry, partitions));
-        }
-        // In a cluster, a partition may be getting a leader.
-        if shard.directory.is_none() || time::now() > give_up {
-            let text = format!("log {} is just being made or deleted: try again", entry.name);
-            return Err(ErrorReply::new(ErrorCode::DeadlineExceeded, text));
         }
         time::sleep(LEADER_LOOK).await;
     }
@@ -126,7 +147,7 @@ async fn gather(
         let describe = DescribeLog { name: entry.name.clone() };
         // Err: a leader has just died, and another takes over.
         let others = shard.ask_leaders(std::slice::from_ref(entry), describe.into()).await;
-        for answer in others.unwrap_or_default() {
+        for answer in others.into_iter().flatten() {
             if let Response::DescribeLog(theirs) = answer {
                 partitions.extend(theirs.partitions);
             }
@@ -171,7 +192,8 @@ pub(super) async fn measure(
         asked.filter_map(|log| catalog.get(*log).cloned()).collect()
     };
     let measure = MeasureLogs { names: measured };
-    for answer in shard.ask_leaders(&entries, measure.into()).await? {
+    // Err: the partitions of that leader are unavailable, and are left out.
+    for answer in shard.ask_leaders(&entries, measure.into()).await.into_iter().flatten() {
         if let Response::MeasureLogs(theirs) = answer {
             partitions.extend(theirs.partitions);
         }

@@ -79,8 +79,13 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     // Not among the problems of the snapshot: those make the node unready.
     let has_accounts = !shard.catalog.borrow().accounts().are_open();
     let exposure = shard.config.exposure(has_accounts, shard.certificates.current().is_some());
-    let mut problems =
-        [Vec::from_iter(exposure), shard.certificates.warnings(), snapshot.problems()].concat();
+    let mut problems = [
+        Vec::from_iter(exposure),
+        shard.certificates.warnings(),
+        snapshot.problems(),
+        snapshot.warnings(),
+    ]
+    .concat();
     let untold = problems.len().saturating_sub(PROBLEMS_TOLD_MAX);
     if untold > 0 {
         problems.truncate(PROBLEMS_TOLD_MAX);

@@ -51,7 +51,7 @@ pub(super) fn queue(shard: &Shard, append: &Append, location: &Location) -> Opti
     let owned = || shard.partitions.get(append.log, append.partition);
     match location {
         Location::Partition(owned) => owned.waiting.is_used().then(|| Rc::clone(owned)),
-        Location::Node(_) => owned().filter(|owned| owned.waiting.is_used()),
+        Location::Node(_) | Location::Proxy(_) => owned().filter(|owned| owned.waiting.is_used()),
         Location::Later(_) => owned(),
         _ => None,
     }

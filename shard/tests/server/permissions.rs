@@ -138,6 +138,7 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         ChangeMember { node: 1, change: MemberChange::Drain }.into(),
         RenewToken {}.into(),
         DescribePartition { name: name(), partition }.into(),
+        pyralog_wire::message::DescribeHealth {}.into(),
     ]
 }
 

@@ -88,7 +88,9 @@ impl Request {
             | Self::DescribeEndpoints(_)
             | Self::KeepCheckpoint(_)
             | Self::ReadReplica(_)
+            | Self::Relay(_)
             | Self::DescribeCluster(_)
+            | Self::DescribeHealth(_)
             | Self::RenewToken(_)
             | Self::ChangeMember(_) => Ok(()),
             Self::ReadTree(ReadTree { count, .. }) | Self::CopyTree(CopyTree { count, .. }) => {

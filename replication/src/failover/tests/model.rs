@@ -226,6 +226,7 @@ impl World {
             wanted: &self.wanted,
             health: &self.replicas.iter().map(health).collect(),
             avoids: &|_, _| false,
+            has_handed_over: &|_, _| false,
             removed: &BTreeSet::new(),
             is_deleted: &|_| false,
         };

@@ -171,6 +171,10 @@ impl Log {
         self.partition.watermarks().end == Offset::ZERO
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed.get().is_some()
+    }
+
     pub(super) fn stats(&self) -> PartitionStats {
         self.partition.stats()
     }

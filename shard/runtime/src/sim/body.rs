@@ -165,7 +165,8 @@ pub(crate) async fn blocking<R>(call: impl FnOnce() -> R) -> R {
     let universe = universe::current();
     let (least, most) =
         if universe.between(1, BLOCKING_LONG_ONE_IN) == 1 { BLOCKING_LONG } else { BLOCKING };
-    Timer::after(Duration::from_nanos(universe.between(least, most))).await;
+    let delay = universe.here_index().map_or(0, |node| universe.node(node).disk_delay.get());
+    Timer::after(Duration::from_nanos(universe.between(least, most) + delay)).await;
     call()
 }
 
@@ -195,6 +196,7 @@ async fn operate<T: 'static>(
             waker.wake();
         }
     };
+    let nanos = nanos + universe.node(node).disk_delay.get();
     universe.at(universe.now.get() + nanos, Due::Act(node, Box::new(act)));
     poll_fn(|context| {
         if let Some(value) = answer.value.take() {

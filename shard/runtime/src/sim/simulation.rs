@@ -303,6 +303,11 @@ impl Simulation {
         self.node(node).disk.borrow_mut().set_faults(faults);
     }
 
+    /// Makes every operation that a node's disk begins from now on take `delay` longer. A long delay is a stall.
+    pub fn set_disk_delay(&self, node: NodeId, delay: Duration) {
+        self.node(node).disk_delay.set(u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX / 2));
+    }
+
     /// Which faults may strike which files of a node; without it, all may.
     pub fn set_shield(&self, node: NodeId, may_strike: Shield) {
         self.node(node).disk.borrow_mut().set_shield(Some(may_strike));

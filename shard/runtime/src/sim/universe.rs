@@ -83,6 +83,8 @@ pub(super) struct Node {
     pub(super) life: Cell<u64>,
     pub(super) booted_at: Cell<u64>,
     pub(super) paused_until: Cell<u64>,
+    /// Nanoseconds that each operation of its disk takes longer.
+    pub(super) disk_delay: Cell<u64>,
     /// How it ends when its disk has had its last call, or its last message has left.
     pub(super) death: Cell<Crash>,
     /// Messages that may still leave it in this life; `None` is unlimited.
@@ -553,6 +555,7 @@ impl Universe {
             life: Cell::new(0),
             booted_at: Cell::new(0),
             paused_until: Cell::new(0),
+            disk_delay: Cell::new(0),
             death: Cell::new(Crash::Power),
             messages_left: Cell::new(None),
             crashed: Cell::new(None),

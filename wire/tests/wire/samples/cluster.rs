@@ -17,6 +17,17 @@ fn epochs() -> Vec<EpochBegan> {
     vec![began(3, 0), began(5, 1000)]
 }
 
+fn health() -> ClusterHealth {
+    let member = MemberCondition {
+        node: NODE,
+        is_unreachable: false,
+        relay: Some(3),
+        problem: "disk full".to_owned(),
+        is_standby: true,
+    };
+    ClusterHealth { life: LIFE, disk_latency_ms: 12, accounts_version: 7, members: vec![member] }
+}
+
 fn node() -> ClusterNode {
     ClusterNode {
         node: NODE,
@@ -69,6 +80,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
         ("copy-tree", CopyTree { log, partition, from_node: 16_384, count: 100 }.into(), 0),
         ("read-replica", read.into(), 0),
         ("describe-endpoints", DescribeEndpoints {}.into(), 0),
+        ("relay", Relay { to: Some(NODE) }.into(), 0),
+        ("describe-health", DescribeHealth {}.into(), 0),
         ("describe-cluster", DescribeCluster {}.into(), 0),
         ("list-replicas", ListReplicas { name: name() }.into(), 0),
         ("set-replicas", SetReplicas { name: name(), replicas: 3, quorum: 2 }.into(), 0),
@@ -112,6 +125,8 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("tree-copied", Response::CopyTree(TreeCopied { checkpoint: vec![7; 128] }), 80),
         ("replica-read", Response::ReadReplica(ReplicaRead { next: offset(1500) }), 192),
         ("endpoints-described", Response::DescribeEndpoints(endpoints), 0),
+        ("relaying", Response::Relay(Relaying { shards: 4 }), 0),
+        ("health-described", Response::DescribeHealth(health()), 0),
         ("cluster-described", Response::DescribeCluster(description()), 0),
         ("replicas-listed", Response::ListReplicas(replicas()), 0),
         ("replicas-set", Response::SetReplicas(replicas()), 0),

@@ -1,0 +1,111 @@
+//! Decides which node of a cluster executes a request.
+
+use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_wire::{ErrorCode, ErrorReply, Request};
+
+use super::{Location, Subject, busy, is_about_counters};
+use crate::cluster::Home;
+use crate::shard::Shard;
+
+const CUT_OFF: &str = "the node is cut off from the quorum of its cluster";
+const ON_STANDBY: &str = "the node is on standby (see `pyralog status`)";
+
+impl Shard {
+    /// Returns which other node leads a partition, or that none does just now.
+    pub(super) fn elsewhere(&self, log: LogId, partition: PartitionId) -> Option<Location> {
+        let directory = self.directory.as_ref()?;
+        match directory.home(log, partition) {
+            Home::Node(node) if directory.is_unreachable(node) => {
+                Some(Location::Later("the node that leads the partition does not respond"))
+            }
+            Home::Node(node) => Some(Location::Node(node)),
+            Home::Nobody => Some(Location::Later("the partition gets another leader")),
+            Home::Unknown => Some(directory.view().proxy.map_or_else(
+                || {
+                    let reason = if directory.is_standby() { ON_STANDBY } else { CUT_OFF };
+                    let text = format!("{reason}: ask another node");
+                    Location::Nowhere(ErrorReply::new(ErrorCode::NotOwner, text))
+                },
+                Location::Proxy,
+            )),
+            Home::Here => {
+                let owned = self.partitions.get(log, partition)?;
+                let is_ready = self.serves(&owned);
+                (!is_ready).then_some(Location::Later("the node is about to lead the partition"))
+            }
+        }
+    }
+
+    /// Returns what becomes of a client's request that depends on leaders, if this node cannot know them. It refuses at once, so that
+    /// the client has time left for another node.
+    pub(super) fn instead_of_this_node(&self, request: &Request) -> Option<Location> {
+        let directory = self.directory.as_ref()?;
+        let (is_standby, view) = (directory.is_standby(), directory.view());
+        if !is_standby && view.has_quorum() {
+            return None;
+        }
+        let needs_leader = is_change(request)
+            || is_about_counters(request)
+            || self.may_be_behind(request)
+            || matches!(request, Request::MoveLeader(_));
+        // Without a proxy these report what this node knows.
+        let is_report = matches!(
+            request,
+            Request::DescribeLog(_)
+                | Request::ExportCatalog(_)
+                | Request::MeasureLogs(_)
+                | Request::ListReplicas(_)
+                | Request::DescribePartition(_)
+        );
+        match view.proxy {
+            Some(proxy) if needs_leader || is_report => Some(Location::Proxy(proxy)),
+            None if needs_leader => {
+                Some(Location::Nowhere(busy(if is_standby { ON_STANDBY } else { CUT_OFF })))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns which other node executes a change that concerns the whole cluster. This is shard 0.
+    pub(super) fn node_for(&self, request: &Request, is_from_node: bool) -> Option<Location> {
+        let directory = self.directory.as_ref()?;
+        let is_agreed = match request {
+            // The leader takes it for the word of a member, which needs no proof. That of a stranger without one is refused here.
+            Request::JoinCluster(join) => is_from_node || join.knows(directory.members().token()),
+            Request::ExportCatalog(_) => !self.cluster()?.is_isolated(),
+            _ => is_change(request) || self.may_be_behind(request),
+        };
+        if is_agreed {
+            return match self.cluster()?.leader() {
+                Some(leader) if leader == directory.me => None,
+                Some(leader) => Some(Location::Node(leader)),
+                None => Some(Location::Later("the cluster elects a leader")),
+            };
+        }
+        None
+    }
+
+    /// Whether a request is about logs that this node may not have heard of, because it is behind: the leader knows.
+    pub(super) fn may_be_behind(&self, request: &Request) -> bool {
+        let catalog = self.catalog.borrow();
+        let is_unknown = |name: &String| catalog.by_name(name).is_none();
+        match request {
+            Request::Metadata(metadata) => metadata.names.iter().any(is_unknown),
+            Request::DescribeLog(describe) => is_unknown(&describe.name),
+            Request::DescribeKey(describe) => is_unknown(&describe.name),
+            Request::ListReplicas(list) => is_unknown(&list.name),
+            Request::DescribePartition(describe) => is_unknown(&describe.name),
+            Request::ListLogs(_) | Request::ListSpaces(_) => true,
+            _ => false,
+        }
+    }
+}
+
+/// Whether group 0 has to agree on a request.
+fn is_change(request: &Request) -> bool {
+    match request {
+        Request::SetReplicas(_) | Request::ChangeMember(_) | Request::RenewToken(_) => true,
+        Request::ExportCatalog(_) => false,
+        _ => matches!(Subject::of(request), Subject::Catalog),
+    }
+}

@@ -1,0 +1,79 @@
+//! Passes on the requests of a node that cannot reach their target itself.
+//!
+//! If the link to the target breaks, the relay closes the connection. The sender then sees what it would see of a direct link: all
+//! calls under way fail together, and no later request overtakes a lost one.
+
+use std::rc::Rc;
+
+use pyralog_replication::ids::NodeId;
+use pyralog_runtime::spawn;
+use pyralog_wire::message::{Ping, Relay, Relaying};
+use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
+
+use super::{PendingRequest, busy, make_room, slices};
+use crate::connection::{Connection, Port};
+use crate::links::{LinkError, Links};
+
+/// Whether a request starts a relay, or is to be relayed to a third node.
+pub(crate) fn concerns(connection: &Connection, request: &Request) -> bool {
+    let is_relayed = connection.relay.get().is_some_and(|relay| relay.to.is_some());
+    is_relayed || connection.port() == Port::Nodes && matches!(request, Request::Relay(_))
+}
+
+/// Takes a request that [`concerns`] the relay.
+pub(crate) fn take(
+    connection: &Rc<Connection>,
+    mut pending: PendingRequest,
+    mut request: Request,
+    payload: &[u8],
+) {
+    let Some(links) = pending.shard().links.clone() else {
+        return pending.refuse(ErrorCode::NotClustered);
+    };
+    let (connection, payload) = (Rc::clone(connection), slices(payload.to_vec()));
+    let task = async move {
+        let to = match (connection.relay.get(), &request) {
+            (None, Request::Relay(relay)) => {
+                let started = start(&links, *relay).await;
+                connection.relay.set(started.is_ok().then_some(*relay));
+                return pending.answer(started.map(|it| Response::Relay(it).into()));
+            }
+            (Some(Relay { to: Some(to) }), other) if !matches!(other, Request::Relay(_)) => {
+                NodeId::new(to)
+            }
+            _ => return pending.refuse(ErrorCode::InvalidRequest),
+        };
+        if let Err(error) = make_room(&mut pending, &mut request).await {
+            return pending.refuse(error);
+        }
+        let outcome = match require_direct(&links, to) {
+            Ok(()) => links.call(to, request, payload).await,
+            Err(error) => Err(error),
+        };
+        if matches!(outcome, Err(LinkError::Unreachable(_) | LinkError::Lost(_))) {
+            connection.cut();
+        }
+        let outcome = outcome.map(|reply| (reply.response, vec![reply.payload]));
+        pending.relay(outcome.map_err(ErrorReply::from));
+    };
+    spawn(task).detach(); // holds its request
+}
+
+/// Checks that the target responds to this node.
+async fn start(links: &Links, relay: Relay) -> Result<Relaying, ErrorReply> {
+    let Some(to) = relay.to.map(NodeId::new) else { return Ok(Relaying { shards: 0 }) };
+    require_direct(links, to)?;
+    links.call(to, Ping { token: 0 }.into(), Vec::new()).await?;
+    let shards = u16::try_from(links.shards_of(to));
+    Ok(Relaying { shards: shards.map_err(|_| busy("the node has too many cores"))? })
+}
+
+/// A request passes one relay at most, so that it cannot circle.
+fn require_direct(links: &Links, to: NodeId) -> Result<(), LinkError> {
+    match links.relay_of(to) {
+        None => Ok(()),
+        Some(_) => {
+            Err(LinkError::Unreachable(format!("the relay has no direct link to node {to}")))
+        }
+    }
+}
