@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pyralog_client::blocking::Client;
 use pyralog_client::{
     ClusterDescription, ClusterMember, ClusterNode, MemberChange, MemberHealth, MemberState,
 };
@@ -165,14 +166,14 @@ fn data_dir(session: &Session, given: Option<&PathBuf>) -> Result<PathBuf, Failu
 fn status(session: &Session, args: &ClusterStatusArgs) -> Result<(), Failure> {
     let client = connect(session, &args.client)?.client;
     let cluster = client.describe_cluster().map_err(|error| explain(&error))?;
-    print(session.output, &cluster)
+    print(session.output, &client, &cluster)
 }
 
 fn change(session: &Session, args: &ClusterNodeArgs, change: MemberChange) -> Result<(), Failure> {
     let client = connect(session, &args.client)?.client;
     let cluster = client.describe_cluster().map_err(|error| explain(&error))?;
     let changed = client.change_member(find(&cluster, &args.node)?, change);
-    print(session.output, &changed.map_err(|error| explain(&error))?)
+    print(session.output, &client, &changed.map_err(|error| explain(&error))?)
 }
 
 /// The id of the node that is called so, by name or id.
@@ -201,9 +202,15 @@ pub(crate) fn name_of(cluster: &ClusterDescription, node: u64) -> String {
     found.filter(is_unique).unwrap_or_else(|| node.to_string())
 }
 
-fn print(output: Output, cluster: &ClusterDescription) -> Result<(), Failure> {
+fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Result<(), Failure> {
+    // Err: a server of an earlier release reports no problems.
+    let health = client.describe_health().unwrap_or_default();
+    let problem = |member: &ClusterMember| {
+        health.member(member.node.node).map(|it| it.problem.as_str()).filter(|it| !it.is_empty())
+    };
     if output.json() {
-        let members: Vec<Value> = cluster.members.iter().map(member_json).collect();
+        let members: Vec<Value> =
+            cluster.members.iter().map(|it| member_json(it, problem(it))).collect();
         let groups = cluster.groups.iter().map(|group| {
             json!({
                 "group": group.group,
@@ -228,7 +235,7 @@ fn print(output: Output, cluster: &ClusterDescription) -> Result<(), Failure> {
         vec![
             member.node.name.clone(),
             member.node.node.to_string(),
-            state(member).to_owned(),
+            problem(member).unwrap_or(state(member)).to_owned(),
             role.to_owned(),
             member.node.address.clone(),
             member.node.rack.clone(),
@@ -254,7 +261,7 @@ fn state(member: &ClusterMember) -> &'static str {
     }
 }
 
-fn member_json(member: &ClusterMember) -> Value {
+fn member_json(member: &ClusterMember, problem: Option<&str>) -> Value {
     let health = match member.health {
         MemberHealth::Unknown => "unknown",
         MemberHealth::Alive => "alive",
@@ -274,6 +281,7 @@ fn member_json(member: &ClusterMember) -> Value {
         "address": member.node.address,
         "state": state,
         "health": health,
+        "problem": problem,
         "voter": member.is_voter,
     })
 }

@@ -84,7 +84,7 @@ pub(crate) fn connect_as(
         ..ClientConfig::default()
     };
     show_warnings(session.output);
-    let client = await_server(session.output, &servers, &config, &security)?;
+    let client = await_server(session.output, &servers, &config, &security)?.with_bounded_reads();
     Ok(Connected { client, settings, servers, config, security })
 }
 

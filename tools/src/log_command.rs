@@ -15,6 +15,8 @@ use pyralog_client::{
     ClientError, ErrorCode, Integrity, LogConfig, LogDescription, LogStorage, PartitionInfo,
 };
 use pyralog_http::moment::rfc3339;
+use pyralog_wire::Request;
+use pyralog_wire::message::SetReplicas;
 use pyralog_wire::name::is_internal;
 use serde_json::{Value, json};
 
@@ -49,10 +51,20 @@ fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
     logs.retain(|log| args.all || args.prefix.starts_with('_') || !is_internal(&log.name));
     let usages = usage::of_logs(&connected.client, &logs)?;
     let output = session.output;
+    // A server of an earlier release measures nothing.
+    let unavailable = |log: &LogDescription| {
+        usages
+            .get(&log.id)
+            .map_or(0, |usage| log.config.partitions.saturating_sub(usage.partitions()))
+    };
+    let usage_of = |log: &LogDescription| usages.get(&log.id).filter(|_| unavailable(log) == 0);
     if output.json() {
         let json = |log: &LogDescription| {
             let mut json = log_json(log, None);
-            if let Some(usage) = usages.get(&log.id) {
+            if unavailable(log) > 0 {
+                json["unavailable_partitions"] = unavailable(log).into();
+            }
+            if let Some(usage) = usage_of(log) {
                 usage.put(&mut json);
                 json["bytes"] = usage.bytes().into();
             }
@@ -66,7 +78,7 @@ fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
     }
     let row = |log: &LogDescription| {
         let of_usage =
-            |cell: fn(&Usage) -> String| usages.get(&log.id).map_or_else(|| "-".to_owned(), cell);
+            |cell: fn(&Usage) -> String| usage_of(log).map_or_else(|| "-".to_owned(), cell);
         vec![
             log.name.clone(),
             log.config.partitions.to_string(),
@@ -81,7 +93,12 @@ fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
     let rows: Vec<Vec<String>> = logs.iter().map(row).collect();
     let header =
         ["NAME", "PARTITIONS", "RECORDS", "SIZE", "RATE", "STORAGE", "DURABILITY", "CREATED (UTC)"];
-    output.table_without(&["CREATED (UTC)", "STORAGE", "DURABILITY"], &header, &rows)
+    output.table_without(&["CREATED (UTC)", "STORAGE", "DURABILITY"], &header, &rows)?;
+    for log in logs.iter().filter(|log| unavailable(log) > 0) {
+        let (name, count) = (&log.name, counted(unavailable(log).into(), "unavailable partition"));
+        output.note(&format!("{name} has {count}: see `pyralog partition list {name}`"));
+    }
+    Ok(())
 }
 
 fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Failure> {
@@ -92,16 +109,58 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
     print(session.output, &log, &usages, key.map(|key| key.master))
 }
 
+/// Describes a log, without its partitions if some are unavailable: the settings of such a log can still be changed.
+fn describe_available(client: &Client, name: &str) -> Result<LogDescription, ClientError> {
+    if client
+        .describe_cluster()
+        .map_or_else(|error| error.code() == Some(ErrorCode::Denied), |_| true)
+        && let Some(log) = client.list_logs(name)?.into_iter().find(|log| log.name == name)
+        && client.measure_logs(&[name])?.len() < log.config.partitions as usize
+    {
+        return Ok(log);
+    }
+    client.describe_log(name)
+}
+
+/// Refuses replicas that the server would refuse, before the command changes anything.
+fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Result<(), Failure> {
+    let Some(replicas) = args.replicas else { return Ok(()) };
+    let set = SetReplicas { name: "log".into(), replicas, quorum: args.quorum.unwrap_or(0) };
+    Request::from(set).check().map_err(|reply| explain(&ClientError::Server(reply)))?;
+    let nodes = match client.describe_cluster() {
+        Ok(cluster) => cluster.members.len(),
+        // The account may still be allowed to set replicas.
+        Err(error) if error.code() == Some(ErrorCode::Denied) => usize::MAX,
+        Err(error) if is_unknown_to_server(&error) => {
+            return Err(Failure::failed("the server is too old for replicas").hint("upgrade it"));
+        }
+        Err(error) => return Err(explain(&error)),
+    };
+    if replicas as usize > nodes {
+        let text = format!(
+            "{replicas} replicas are wanted, and the cluster has {}",
+            counted(nodes as u64, "node")
+        );
+        return Err(Failure::usage(text).hint("add nodes, or ask for fewer"));
+    }
+    let is_unshared = config.compaction.is_on || config.integrity != Integrity::None;
+    let problem = match config.storage {
+        LogStorage::Memory => "logs in memory cannot have replicas: create a durable log",
+        LogStorage::Durable if config.is_tiered && is_unshared => {
+            "a log in the object store cannot have replicas if it is compacted or has proofs"
+        }
+        LogStorage::Durable => return Ok(()),
+    };
+    if replicas > 1 { Err(Failure::usage(problem)) } else { Ok(()) }
+}
+
 /// Has as many nodes keep the log as the flags say, if they say so.
 fn set_replicas(client: &Client, name: &str, args: &ReplicaArgs) -> Result<(), Failure> {
     let Some(replicas) = args.replicas else { return Ok(()) };
-    match client.set_replicas(name, replicas, args.quorum.unwrap_or(0)) {
-        Ok(_) => Ok(()),
-        Err(error) if is_unknown_to_server(&error) => {
-            Err(Failure::failed("the server is too old for replicas").hint("upgrade it"))
-        }
-        Err(error) => Err(explain(&error)),
-    }
+    client
+        .set_replicas(name, replicas, args.quorum.unwrap_or(0))
+        .map(drop)
+        .map_err(|it| explain(&it))
 }
 
 /// Refuses to change an internal log before anybody is asked.
@@ -128,7 +187,7 @@ fn delete(session: &Session, args: &DeleteArgs) -> Result<(), Failure> {
             .hint("without a terminal there is nobody to ask"));
     }
     let connected = connect(session, &args.client)?;
-    let log = match connected.client.describe_log(&args.name) {
+    let log = match describe_available(&connected.client, &args.name) {
         Ok(log) => log,
         Err(ClientError::UnknownLog { .. }) if args.if_exists => {
             return gone(output, &args.name, false);
@@ -136,7 +195,11 @@ fn delete(session: &Session, args: &DeleteArgs) -> Result<(), Failure> {
         Err(error) => return Err(explain(&error)),
     };
     let usage = usage::total(&usage::of_partitions(&connected.client, &log)?);
-    let what = format!("{} with {}", log.name, usage.sentence());
+    let what = if log.partitions.is_empty() {
+        format!("{}, whose size is unknown because partitions are unavailable", log.name)
+    } else {
+        format!("{} with {}", log.name, usage.sentence())
+    };
     if !args.yes && !confirmed(output, &log.name, &what)? {
         return Err(Failure::failed("not deleted"));
     }

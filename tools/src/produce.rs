@@ -92,7 +92,12 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
 }
 
 fn producer_config(args: &ProduceArgs) -> Result<ProducerConfig, Failure> {
+    const DELIVERY_TIMEOUT: Duration = Duration::from_mins(1);
     let defaults = ProducerConfig::default();
+    // A value that is no duration, or zero, is reported when the command connects.
+    let timeout =
+        args.client.timeout.as_deref().and_then(|text| crate::quantity::parse_duration(text).ok());
+    let timeout = timeout.filter(|timeout| *timeout > args.linger);
     let batch_bytes = usize::try_from(args.batch_bytes).unwrap_or(usize::MAX);
     let config = ProducerConfig {
         durability: args.durability.map(Into::into),
@@ -104,7 +109,7 @@ fn producer_config(args: &ProduceArgs) -> Result<ProducerConfig, Failure> {
             Compression::Lz4 => Codec::Lz4,
             Compression::Zstd => Codec::Zstd,
         },
-        delivery_timeout: args.delivery_timeout,
+        delivery_timeout: args.delivery_timeout.or(timeout).unwrap_or(DELIVERY_TIMEOUT),
         partitioner: match args.partition {
             Some(partition) => Partitioner::Fixed(PartitionId::new(partition)),
             None => Partitioner::KeyHash,

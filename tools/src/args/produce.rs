@@ -124,9 +124,9 @@ pub(crate) struct ProduceArgs {
     /// How long a record may wait for others to fill a batch
     #[arg(long, value_name = "DURATION", default_value = "5ms", value_parser = parse_duration)]
     pub(crate) linger: Duration,
-    /// How long to keep trying to deliver a record, for example while the server restarts
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
-    pub(crate) delivery_timeout: Duration,
+    /// How long to keep trying to deliver a record, for example while the server restarts [default: --timeout if given, else 60s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) delivery_timeout: Option<Duration>,
     /// How batches are compressed
     #[arg(long, short = 'z', value_name = "CODEC", value_enum, default_value_t)]
     pub(crate) compression: Compression,

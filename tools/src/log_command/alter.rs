@@ -1,9 +1,12 @@
 //! `pyralog log alter`.
 
 use pyralog_client::blocking::Client;
-use pyralog_client::{LogChanges, LogDescription};
+use pyralog_client::{ClientError, LogChanges, LogDescription};
 
-use super::{is_unknown_to_server, log_json, refuse_internal, set_replicas, summary};
+use super::{
+    check_replicas, describe_available, is_unknown_to_server, log_json, refuse_internal,
+    set_replicas, summary,
+};
 use crate::args::{AlterArgs, Switch};
 use crate::connect::{connect, explain};
 use crate::exit::Failure;
@@ -33,28 +36,40 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     }
     let connected = connect(session, &args.client)?;
     let (client, output) = (&connected.client, session.output);
-    let mut log = match args.partitions {
-        Some(partitions) => Some(add_partitions(output, client, &args.name, partitions)?),
-        None => None,
+    let mut log = describe_available(client, &args.name).map_err(|error| explain(&error))?;
+    // Each change is a request of its own, so all are checked before the first one is made.
+    let wanted = if has_changes { log.config.changed(&changes) } else { Ok(log.config) };
+    let wanted = wanted.map_err(|it| explain(&ClientError::Server(it.into())))?;
+    check_replicas(client, &args.replicas, &wanted)?;
+    let is_growing = args.partitions.is_some_and(|partitions| partitions > log.config.partitions);
+    if is_growing && has_changes && (wanted.compaction.is_on || wanted.key_index) {
+        let text = "a log with compaction or a key index cannot get more partitions";
+        return Err(Failure::usage(text).hint("create another log and copy the records"));
+    }
+    let mut made = Vec::new();
+    let report = |made: &[String], error: Failure| {
+        if !made.is_empty() {
+            output.note(&format!(
+                "{} has {} now; the rest was refused:",
+                args.name,
+                made.join(" and ")
+            ));
+        }
+        error
     };
+    if let Some(partitions) = args.partitions {
+        log = add_partitions(output, client, &log, partitions)?;
+        made.push(counted(log.config.partitions.into(), "partition"));
+    }
     if has_changes {
-        let altered = client.alter_log(&args.name, changes).map_err(|error| {
-            if let Some(log) = &log {
-                let partitions = counted(log.config.partitions.into(), "partition");
-                output.note(&format!("{} has {partitions} now; the rest was refused:", log.name));
-            }
-            explain(&error)
-        });
-        log = Some(altered?);
+        log = client.alter_log(&args.name, changes).map_err(|it| report(&made, explain(&it)))?;
+        made.push("the new settings".to_owned());
     }
     if let Some(master) = &args.encrypt {
-        log = Some(client.rewrap_key(&args.name, master).map_err(|error| explain(&error))?);
+        log = client.rewrap_key(&args.name, master).map_err(|it| report(&made, explain(&it)))?;
+        made.push("the new master key".to_owned());
     }
-    set_replicas(client, &args.name, &args.replicas)?;
-    let log = match log {
-        Some(log) => log,
-        None => client.describe_log(&args.name).map_err(|error| explain(&error))?,
-    };
+    set_replicas(client, &args.name, &args.replicas).map_err(|it| report(&made, it))?;
     if output.json() {
         return output.document(&log_json(&log, None));
     }
@@ -65,11 +80,10 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
 fn add_partitions(
     output: Output,
     client: &Client,
-    name: &str,
+    before: &LogDescription,
     partitions: u32,
 ) -> Result<LogDescription, Failure> {
-    let before = client.describe_log(name).map_err(|error| explain(&error))?;
-    let log = client.add_partitions(name, partitions).map_err(|error| {
+    let log = client.add_partitions(&before.name, partitions).map_err(|error| {
         if is_unknown_to_server(&error) {
             return Failure::failed("the server is too old to add partitions")
                 .hint("upgrade it, or create another log with more partitions");

@@ -2,7 +2,10 @@
 
 use pyralog_client::{ClientError, ErrorCode, LogChanges, LogOptions, LogStorage};
 
-use super::{is_unknown_to_server, log_json, refuse_internal, set_replicas, summary};
+use super::{
+    check_replicas, describe_available, is_unknown_to_server, log_json, refuse_internal,
+    set_replicas, summary,
+};
 use crate::args::CreateArgs;
 use crate::connect::{connect, explain};
 use crate::exit::Failure;
@@ -18,6 +21,7 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let (client, output) = (&connected.client, session.output);
     let options = options(session, args)?;
+    check_replicas(client, &args.replicas, &options.over(connected.settings.log_defaults))?;
     let asked = match &args.encrypt {
         Some(master) => client.create_encrypted_log(&args.name, options, master),
         None => client.create_log_with(&args.name, options),
@@ -29,7 +33,9 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
         outcome => outcome,
     };
     if created.is_ok() {
-        set_replicas(client, &args.name, &args.replicas)?;
+        set_replicas(client, &args.name, &args.replicas).inspect_err(|_| {
+            output.note(&format!("{} was created, but its replicas were not set:", args.name));
+        })?;
     }
     match created {
         Ok(log) if output.json() => output.document(&log_json(&log, None)),
@@ -38,7 +44,7 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
             output.line(&format!("{done} {} ({})", log.name, summary(&log)))
         }
         Err(error) if exists(&error) && args.if_not_exists => {
-            let log = client.describe_log(&args.name).map_err(|error| explain(&error))?;
+            let log = describe_available(client, &args.name).map_err(|error| explain(&error))?;
             let key = || client.wrapped_key(&log.name, log.id).map_err(|error| explain(&error));
             if args.encrypt.is_some() && key()?.is_none() {
                 return Err(Failure::failed(format!(

@@ -14,6 +14,7 @@ use crate::quantity::{bytes_human, count_human, counted};
 /// What some partitions hold together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Usage {
+    partitions: u32,
     /// Records that can be read.
     records: u64,
     /// Whether there are exactly so many, or at most.
@@ -26,6 +27,7 @@ pub(super) struct Usage {
 impl From<&PartitionUsage> for Usage {
     fn from(usage: &PartitionUsage) -> Self {
         Self {
+            partitions: 1,
             records: usage.records,
             is_exact: usage.is_exact,
             bytes: usage.bytes,
@@ -36,11 +38,18 @@ impl From<&PartitionUsage> for Usage {
 }
 
 impl Usage {
-    const NOTHING: Self =
-        Self { records: 0, is_exact: true, bytes: 0, records_per_second: 0, bytes_per_second: 0 };
+    const NOTHING: Self = Self {
+        partitions: 0,
+        records: 0,
+        is_exact: true,
+        bytes: 0,
+        records_per_second: 0,
+        bytes_per_second: 0,
+    };
 
     fn and(self, other: Self) -> Self {
         Self {
+            partitions: self.partitions + other.partitions,
             records: self.records + other.records,
             is_exact: self.is_exact && other.is_exact,
             bytes: self.bytes + other.bytes,
@@ -91,6 +100,11 @@ impl Usage {
         object["bytes_per_second"] = json!(self.bytes_per_second);
     }
 
+    /// Returns how many partitions were measured.
+    pub(super) fn partitions(&self) -> u32 {
+        self.partitions
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -108,6 +122,7 @@ pub(super) fn of_logs(
     let mut sums = BTreeMap::new();
     match client.measure_logs(&names) {
         Ok(partitions) => {
+            sums.extend(logs.iter().map(|log| (log.id, Usage::NOTHING)));
             for usage in &partitions {
                 let sum = sums.entry(usage.log).or_insert(Usage::NOTHING);
                 *sum = sum.and(usage.into());

@@ -6,14 +6,18 @@ use std::time::Duration;
 use pyralog_formats::batch::Buffer;
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{LogRoute, Reply, Response};
-use pyralog_wire::{ErrorCode, Request};
+use pyralog_wire::{ErrorCode, ErrorReply, Request};
 use tokio::sync::oneshot;
 
 use crate::client::Client;
 use crate::directory::{ClusterId, LogIdentity, Target};
 use crate::error::ClientError;
 use crate::exchange::Answered;
+use crate::fleet::rest_after;
 use crate::link::{Ending, Link, Outgoing, ReplyTo, Undone};
+
+/// Time that must be left for another attempt, beyond what the last one took: a connection and a round trip.
+const LAST_ATTEMPT: Duration = Duration::from_millis(100);
 
 /// A log as a cluster has described it: its id, and which shards own its partitions.
 #[derive(Clone, Debug)]
@@ -64,6 +68,11 @@ pub(crate) fn named<T>(log: &str, outcome: Result<T, ClientError>) -> Result<T, 
         }
         outcome => outcome,
     }
+}
+
+/// Whether nothing was done, and another node of the cluster, or this one later, may serve the request.
+pub(crate) fn is_temporary(reply: &ErrorReply) -> bool {
+    matches!(reply.code(), Some(ErrorCode::Busy | ErrorCode::NotOwner | ErrorCode::ShuttingDown))
 }
 
 /// Whether a request may be repeated if its outcome is unknown.
@@ -254,6 +263,9 @@ impl Client {
     }
 
     /// Sends a request over any connection and waits for its answer. One that died unnoticed is worth a second try.
+    ///
+    /// In a cluster, a request that a node cannot serve now goes to the other nodes in turn until the time is up. The error is then
+    /// the last refusal, which names the cause and proves that nothing was done.
     pub(crate) async fn call_within(
         &self,
         after: Duration,
@@ -262,20 +274,44 @@ impl Client {
         repeat: Repeat,
     ) -> Result<Called, ClientError> {
         let by = self.deadline(request.kind().name(), after);
-        let mut is_first = true;
+        // `failure` is what to report when the time is up. An unknown outcome stays, whatever is refused afterwards.
+        let (mut is_first, mut refusals, mut failure) = (true, 0, None::<ClientError>);
         loop {
-            let link = self.link(Target::Any, log, by).await?;
+            let link = self.link(Target::Any, log, by).await;
+            let link = link.map_err(|error| {
+                failure.take().filter(|_| error.is_unavailable()).unwrap_or(error)
+            })?;
+            let (sent, may_repeat) = (self.host().now(), is_first && repeat == Repeat::Harmless);
             match self.ask(&link, request.clone(), None, by).await {
                 Ok(Answered { reply: Reply::Done(response), payload }) => {
                     let payload = payload.unwrap_or_default();
                     return Ok(Called { cluster: link.cluster(), response, payload });
                 }
                 Ok(Answered { reply: Reply::Refused(reply), .. }) => {
-                    return Err(ClientError::Server(reply));
+                    // The node has forwarded it, and lost that connection.
+                    let is_lost = reply.is(ErrorCode::DeadlineExceeded) && may_repeat;
+                    if !link.has_others || !is_temporary(&reply) && !is_lost {
+                        return Err(ClientError::Server(reply));
+                    }
+                    link.note_refusal();
+                    refusals += 1;
+                    let delay = self.config().backoff().delay(refusals, &mut self.rng());
+                    let (delay, now) = (delay.max(rest_after(&reply)), self.host().now());
+                    let unknown = failure.take().filter(ClientError::is_outcome_unknown);
+                    let error = unknown.unwrap_or(ClientError::Server(reply));
+                    // An attempt that the deadline interrupts would end with an unknown outcome.
+                    if now + delay + now.saturating_sub(sent) + LAST_ATTEMPT >= by.at {
+                        return Err(error);
+                    }
+                    failure = Some(error);
+                    self.host().sleep(delay).await;
+                    continue;
                 }
                 Err(Undone::Lost(error @ ClientError::Timeout { .. })) => return Err(error),
                 Err(Undone::Unsent(_)) if is_first => {}
-                Err(Undone::Lost(_)) if is_first && repeat == Repeat::Harmless => {}
+                Err(Undone::Lost(error)) if may_repeat => {
+                    failure = Some(error).filter(|_| link.has_others);
+                }
                 Err(undone) => return Err(undone.into()),
             }
             is_first = false;

@@ -214,6 +214,7 @@ waits! { Client(&self) {
     delete_group(group: &str) -> bool;
     ask_coordinator(request: Vec<u8>) -> Vec<u8>;
     describe_cluster() -> ClusterDescription;
+    describe_health() -> crate::ClusterHealth;
     list_replicas(log: &str) -> LogReplicas;
     describe_partition(log: &str, partition: impl Into<PartitionId>) -> PartitionDescription;
     set_replicas(log: &str, replicas: u32, quorum: u32) -> LogReplicas;
@@ -267,6 +268,12 @@ impl Client {
     #[must_use]
     pub fn with_acks(&self, acks: Acks) -> Self {
         Self { inner: self.inner.with_acks(acks), engine: Arc::clone(&self.engine) }
+    }
+
+    /// See [`crate::Client::with_bounded_reads`].
+    #[must_use]
+    pub fn with_bounded_reads(&self) -> Self {
+        Self { inner: self.inner.with_bounded_reads(), engine: Arc::clone(&self.engine) }
     }
 
     /// See [`crate::Client::with_read_level`].

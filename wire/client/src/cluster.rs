@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{
-    ChangeMember, ClusterDescription, ClusterJoined, ClusterNode, DescribeCluster,
-    DescribePartition, JoinCluster, ListReplicas, LogReplicas, MemberChange, MoveLeader,
-    PartitionDescription, RenewToken, Response, SetReplicas,
+    ChangeMember, ClusterDescription, ClusterHealth, ClusterJoined, ClusterNode, DescribeCluster,
+    DescribeHealth, DescribePartition, JoinCluster, ListReplicas, LogReplicas, MemberChange,
+    MoveLeader, PartitionDescription, RenewToken, Response, SetReplicas,
 };
 use pyralog_wire::{ErrorDetail, Request};
 
@@ -23,6 +23,15 @@ impl Client {
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, ClientError> {
         let described = self.call(DescribeCluster {}, Repeat::Harmless).await?;
         answer!(DescribeCluster, described, "the description of a cluster")
+    }
+
+    /// Returns the condition of each member, as the server sees it: problems of disks, broken links, and who is on standby.
+    ///
+    /// # Errors
+    /// What any call can meet.
+    pub async fn describe_health(&self) -> Result<ClusterHealth, ClientError> {
+        let described = self.call(DescribeHealth {}, Repeat::Harmless).await?;
+        answer!(DescribeHealth, described, "the health of a cluster")
     }
 
     /// Where the replicas of a log are, and who leads its partitions.

@@ -54,6 +54,8 @@ pub struct Directory {
     greeted: BTreeMap<String, u16>,
     /// The node that last owed an answer for too long, until it greets again.
     silent: Option<u16>,
+    /// Nodes that have refused requests which others may serve, the most recent one last.
+    refusing: Vec<u16>,
 }
 
 impl Directory {
@@ -67,10 +69,12 @@ impl Directory {
             shards: BTreeMap::new(),
             greeted: BTreeMap::new(),
             silent: None,
+            refusing: Vec::new(),
         }
     }
 
-    /// Addresses that may lead to the target, in the order in which they are to be tried: those of a silent node last.
+    /// Addresses that may lead to the target, in the order in which they are to be tried: those of a silent node last, and
+    /// before them those of nodes that have refused requests.
     #[must_use]
     pub fn candidates(&self, target: Target) -> Vec<String> {
         let mut candidates: Vec<String> = match target {
@@ -81,17 +85,33 @@ impl Directory {
             }
             Target::Any => self.addresses.iter().chain(self.shards.values()).cloned().collect(),
         };
-        if self.silent.is_some() {
-            candidates.sort_by_key(|address| self.leads_to_silence(address));
+        if self.silent.is_some() || !self.refusing.is_empty() {
+            candidates.sort_by_cached_key(|address| {
+                let node = self.node_at(address);
+                let refusal = self.refusing.iter().position(|refusing| Some(*refusing) == node);
+                let is_wanted = self.own_port(target) == Some(address);
+                (node.is_some() && node == self.silent, refusal.filter(|_| !is_wanted))
+            });
         }
         candidates
     }
 
-    fn leads_to_silence(&self, address: &String) -> bool {
+    fn node_at(&self, address: &String) -> Option<u16> {
         let listens =
             || self.shards.iter().find(|(_, own)| *own == address).map(|(shard, _)| shard);
-        let shard = self.greeted.get(address).or_else(listens);
-        shard.is_some_and(|shard| self.silent == Some(node_of(*shard)))
+        self.greeted.get(address).or_else(listens).copied().map(node_of)
+    }
+
+    /// Notes that the node of this shard has refused a request that another node may serve.
+    pub fn refused(&mut self, shard: u16) {
+        self.refusing.retain(|node| *node != node_of(shard));
+        self.refusing.push(node_of(shard));
+    }
+
+    /// Whether requests that any node can take should avoid the node of this shard.
+    #[must_use]
+    pub fn has_refused(&self, shard: u16) -> bool {
+        self.refusing.contains(&node_of(shard))
     }
 
     /// The node of this shard owes an answer for too long. It may still take connections, as a halted machine does.
@@ -116,6 +136,10 @@ impl Directory {
         self.cluster = Some(cluster);
         self.learn(cluster, &welcome.shards);
         self.silent = self.silent.filter(|silent| *silent != node_of(welcome.shard));
+        if target == Target::Any {
+            // No better node has answered.
+            self.refusing.retain(|node| *node != node_of(welcome.shard));
+        }
         if self.addresses.iter().any(|given| given == address) {
             self.greeted.insert(address.to_owned(), welcome.shard);
         }
@@ -209,6 +233,21 @@ mod tests {
         assert_eq!(directory.candidates(Target::Shard(0)), ["b:7400", "a:1", "a:7400"]);
         directory.welcomed(Target::Any, "a:7400", &both);
         assert_eq!(directory.candidates(Target::Shard(0)), ["a:1", "a:7400", "b:7400"]);
+    }
+
+    #[test]
+    fn nodes_that_refuse_requests_are_tried_in_turn() {
+        let mut directory = Directory::new(vec!["a:7400".to_owned()]);
+        let mut all = welcome(1, 0, &[1]);
+        let other = |shard, host: &str| ShardAddress { shard, port: 1, host: host.to_owned() };
+        all.shards.extend([other(256, "b"), other(512, "c")]);
+        directory.welcomed(Target::Any, "a:7400", &all);
+        directory.refused(256);
+        directory.refused(0);
+        assert_eq!(directory.candidates(Target::Any), ["c:1", "b:1", "a:7400", "a:1"]);
+        assert_eq!(directory.candidates(Target::Shard(0)), ["a:1", "a:7400"]);
+        directory.welcomed(Target::Any, "a:7400", &all);
+        assert!(!directory.has_refused(0) && directory.has_refused(256));
     }
 
     #[test]

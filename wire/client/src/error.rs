@@ -273,9 +273,9 @@ impl ClientError {
         match self {
             Self::Connect { .. } | Self::Disconnected { .. } | Self::Timeout { .. } => true,
             // A server that refused a record was there, unless its reason says otherwise.
-            Self::DeliveryTimeout { .. } | Self::Server(_) => self
-                .reply()
-                .is_none_or(|reply| reply.is(ErrorCode::ShuttingDown) || reply.is(ErrorCode::Busy)),
+            Self::DeliveryTimeout { .. } | Self::Server(_) => {
+                self.reply().is_none_or(crate::ask::is_temporary)
+            }
             Self::NoIds { last, .. } => last.as_ref().is_none_or(|last| last.is_unavailable()),
             Self::NumbersLost { source, .. } => source.is_unavailable(),
             Self::Connection { source, .. } => match &**source {

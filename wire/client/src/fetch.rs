@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use pyralog_formats::ids::{Offset, PartitionId};
-use pyralog_wire::message::{Fetch, FetchFrom, Fetched, ReadLevel};
+use pyralog_wire::ErrorReply;
+use pyralog_wire::message::{Fetch, FetchFrom, Fetched, ReadLevel, Reply};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::ask::RoutedLog;
@@ -119,6 +120,34 @@ struct FetchInFlight {
     whole: oneshot::Receiver<Ending>,
 }
 
+/// Until when a partition may be unavailable: see [`Client::with_bounded_reads`].
+struct Patience {
+    client: Client,
+    deadline: Option<Duration>,
+}
+
+impl Patience {
+    fn new(client: &Client, config: &ConsumerConfig, since: Duration) -> Self {
+        let is_bounded = client.terms().has_bounded_reads && config.stop == Stop::AtEnd;
+        let deadline = is_bounded.then(|| since + client.config().request_timeout);
+        Self { client: client.clone(), deadline }
+    }
+
+    /// Returns the result of `work`, or at the deadline the last refusal or a timeout.
+    async fn bound<T>(
+        &self,
+        work: impl Future<Output = T>,
+        refusal: &mut Option<ErrorReply>,
+    ) -> Result<T, ClientError> {
+        let Some(deadline) = self.deadline else { return Ok(work.await) };
+        let (host, after) = (self.client.host(), self.client.config().request_timeout);
+        let done =
+            if host.now() < deadline { host.by(deadline, Box::pin(work)).await } else { None };
+        let timeout = ClientError::Timeout { operation: "Fetch", after };
+        done.ok_or_else(|| refusal.take().map_or(timeout, ClientError::Server))
+    }
+}
+
 /// The consumer is gone.
 struct Gone;
 
@@ -175,10 +204,17 @@ impl Fetcher {
         if let Some(proving) = &mut self.proving {
             proving.prove().await?;
         }
-        let mut ahead = None;
+        // Since when no fetch has succeeded, and the last refusal.
+        let (mut ahead, mut failing, mut refusal) = (None, None, None);
         loop {
-            let next = match self.fetch(&mut ahead).await {
+            let since = *failing.get_or_insert_with(|| self.client.host().now());
+            let patience = Patience::new(&self.client, &self.config, since);
+            let next = match patience.bound(self.fetch(&mut ahead), &mut refusal).await? {
                 Ok((floor, Answered { reply, payload })) => {
+                    (failing, refusal) = match &reply {
+                        Reply::Done(_) => (None, None),
+                        Reply::Refused(reply) => (failing, Some(reply.clone())),
+                    };
                     let (batches, next) = self.reading.answered((reply, payload), &mut self.rng);
                     self.pass(batches, floor).await?;
                     next
@@ -196,7 +232,10 @@ impl Fetcher {
                 Next::Retry(delay) => self.client.host().sleep(delay).await,
                 Next::Reroute(delay) => {
                     self.client.host().sleep(delay).await;
-                    self.client.reroute(&mut self.log).await?;
+                    let rerouting = self.client.reroute(&mut self.log);
+                    let since = failing.unwrap_or_else(|| self.client.host().now());
+                    let patience = Patience::new(&self.client, &self.config, since);
+                    patience.bound(rerouting, &mut refusal).await??;
                 }
                 Next::Finish => {
                     self.prove_rest().await?;

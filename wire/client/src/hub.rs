@@ -162,13 +162,16 @@ impl HubTask {
             self.directory.fell_silent(shard);
             self.links.retain(|_, link| !link.leads_to(node_of(shard)));
         }
+        for shard in self.links.values().filter_map(Link::take_refusal) {
+            self.directory.refused(shard);
+        }
         self.links.retain(|_, link| !link.is_closed());
     }
 
     fn find(&mut self, target: Target, reply: oneshot::Sender<Result<Link, ClientError>>) {
         self.tidy();
         let known = match target {
-            Target::Any => self.links.values().next(),
+            Target::Any => self.links.values().find(|it| !self.directory.has_refused(it.shard())),
             Target::Shard(shard) => self.links.get(&shard),
         };
         if let Some(link) = known {

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{Fetched, Reply, Response, Welcome};
 use tokio::sync::{mpsc, oneshot};
 
@@ -137,6 +138,10 @@ pub(crate) struct Link {
     shard: u16,
     /// The connection ended because nothing came over it.
     fell_silent: Arc<AtomicBool>,
+    /// The node has refused a request that another node may serve.
+    has_refused: Arc<AtomicBool>,
+    /// The server belongs to a cluster of several nodes.
+    pub(crate) has_others: bool,
     /// It leads to another shard than the one that was wanted, which forwards while it can.
     pub(crate) is_detour: bool,
 }
@@ -155,6 +160,21 @@ impl Link {
     /// The shard that owed an answer for too long, if the connection ended for that.
     pub(crate) fn silent_shard(&self) -> Option<u16> {
         self.fell_silent.load(Ordering::Relaxed).then_some(self.shard)
+    }
+
+    /// Notes that the node has refused a request that another node may serve.
+    pub(crate) fn note_refusal(&self) {
+        self.has_refused.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the shard at the other end if its node has refused such a request since the last call.
+    pub(crate) fn take_refusal(&self) -> Option<u16> {
+        (self.has_refused.swap(false, Ordering::Relaxed) && self.has_others).then_some(self.shard)
+    }
+
+    /// Returns the shard at the other end.
+    pub(crate) const fn shard(&self) -> u16 {
+        self.shard
     }
 
     /// Whether it leads to this node.
@@ -236,6 +256,7 @@ pub(crate) async fn greet(
         was_heard: true,
         silent_looks: 0,
         fell_silent: Arc::default(),
+        has_refused: Arc::default(),
     };
     let welcome = poll_fn(|cx| task.greet(cx)).await?;
     let has_others = welcome.shards.iter().any(|other| node_of(other.shard) > 0);
@@ -247,6 +268,8 @@ pub(crate) async fn greet(
         reset,
         shard: welcome.shard,
         fell_silent: Arc::clone(&task.fell_silent),
+        has_refused: Arc::clone(&task.has_refused),
+        has_others,
         is_detour: false,
     };
     host.spawn(Box::pin(task.run(third, has_others)));
@@ -268,6 +291,7 @@ struct LinkTask {
     was_heard: bool,
     silent_looks: u32,
     fell_silent: Arc<AtomicBool>,
+    has_refused: Arc<AtomicBool>,
 }
 
 impl LinkTask {
@@ -394,7 +418,13 @@ impl LinkTask {
         self.was_heard = true;
         loop {
             match self.exchange.step() {
-                Ok(Got::Reply(Some(reply_to), answered)) => reply_to.tell(Ok(answered)),
+                Ok(Got::Reply(Some(reply_to), answered)) => {
+                    // The node may be cut off, so the next route should come from another one.
+                    if matches!(&answered.reply, Reply::Refused(it) if it.is(ErrorCode::NotOwner)) {
+                        self.has_refused.store(true, Ordering::Relaxed);
+                    }
+                    reply_to.tell(Ok(answered));
+                }
                 Ok(Got::Reply(None, _)) => {}
                 Ok(got) => {
                     if let Some((reply_to, reply)) = self.exchange.incoming() {

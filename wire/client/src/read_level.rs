@@ -37,10 +37,12 @@ pub enum ReadLevel {
 }
 
 /// What a client asks for with its appends and reads.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Terms {
     acks: Acks,
     reads: ReadLevel,
+    /// See [`Client::with_bounded_reads`].
+    pub(crate) has_bounded_reads: bool,
 }
 
 impl Client {
@@ -56,7 +58,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn with_acks(&self, acks: Acks) -> Self {
-        self.with_terms(Terms { acks, reads: self.terms().reads.clone() })
+        self.with_terms(Terms { acks, ..self.terms().clone() })
     }
 
     /// This client, with another read level: its consumers, [`Client::latest`], [`Client::keys`] and [`Client::find_offset`] get
@@ -76,12 +78,23 @@ impl Client {
     /// ```
     #[must_use]
     pub fn with_read_level(&self, level: ReadLevel) -> Self {
-        self.with_terms(Terms { acks: self.terms().acks, reads: level })
+        self.with_terms(Terms { reads: level, ..self.terms().clone() })
+    }
+
+    /// Returns this client with bounded reads: a consumer that stops [at the end](crate::Stop::AtEnd) reports a failure for a
+    /// partition that has been unavailable for [`request_timeout`](crate::ClientConfig::request_timeout). By default it retries for
+    /// ever. The client shares its connections with the present one.
+    #[must_use]
+    pub fn with_bounded_reads(&self) -> Self {
+        self.with_terms(Terms { has_bounded_reads: true, ..self.terms().clone() })
     }
 
     /// This client as it is without other acks and levels, for what must not miss anything.
     pub(crate) fn plain(&self) -> Self {
-        self.with_terms(Terms::default())
+        self.with_terms(Terms {
+            has_bounded_reads: self.terms().has_bounded_reads,
+            ..Terms::default()
+        })
     }
 
     pub(crate) fn acks(&self) -> Acks {

@@ -1,0 +1,206 @@
+//! A simulated cluster that a test can break at chosen moments, and clients for it.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use pyralog_client::{ClientConfig, ClientError, ClusterNode, PartitionReplicas, Security};
+use pyralog_runtime::sim::{Crash, NodeId, Simulation};
+use pyralog_runtime::{MachineConfig, spawn, time};
+use pyralog_shard::membership::{self, Joining};
+use pyralog_shard::{ClusterConfig, DataConfig, Node, ServerConfig};
+use pyralog_sim::client::{Identity, SimClient};
+
+const DATA: &str = "/data";
+/// The `request_timeout` of clients.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(8);
+/// Virtual time after which a wait fails its test.
+const DEADLINE: Duration = Duration::from_mins(1);
+
+type Job = Pin<Box<dyn Future<Output = ()>>>;
+/// The clients that are to run on the machine of a node.
+type Jobs = Rc<RefCell<Vec<Job>>>;
+
+pub(crate) struct Cluster {
+    pub(crate) sim: Simulation,
+    /// The machines of the nodes. Node `n` is called `n{n}`.
+    pub(crate) machines: Vec<NodeId>,
+    /// The ids of the nodes as members.
+    pub(crate) ids: Vec<u64>,
+    nodes: Vec<Option<(Node, Jobs)>>,
+    token: String,
+}
+
+impl Cluster {
+    /// Starts a cluster of `count` nodes with two cores each.
+    pub(crate) fn start(seed: u64, count: usize) -> Self {
+        let sim = Simulation::new(seed);
+        let first = sim.add_node("n0");
+        let founded = sim.on_node(first, || membership::found(Path::new(DATA))).unwrap();
+        let (ids, token) = (vec![founded.identity.node_id], founded.token);
+        let mut cluster = Self { sim, machines: vec![first], ids, nodes: vec![None], token };
+        cluster.boot(0);
+        cluster.grow_to(count);
+        cluster
+    }
+
+    /// Adds nodes, and waits until they have their votes.
+    pub(crate) fn grow_to(&mut self, count: usize) {
+        for at in self.machines.len()..count {
+            let machine = self.sim.add_node(&format!("n{at}"));
+            let joining = self.sim.on_node(machine, || Joining::begin(Path::new(DATA))).unwrap();
+            let info = ClusterNode {
+                node: joining.node(),
+                name: format!("n{at}"),
+                rack: String::new(),
+                address: String::new(),
+                shards: Vec::new(),
+                key: joining.key(),
+                level: membership::FEATURE_LEVEL,
+            };
+            self.ids.push(joining.node());
+            let token = self.token.clone();
+            let joined = self.ask(0, async move |client| client.join_cluster(&token, info).await);
+            self.sim.on_node(machine, || joining.finish(&joined.unwrap())).unwrap();
+            self.machines.push(machine);
+            self.nodes.push(None);
+            self.boot(at);
+        }
+        self.wait(3);
+    }
+
+    pub(crate) fn boot(&mut self, at: usize) {
+        let machine = self.machines[at];
+        let listen = |port| SocketAddr::new(self.sim.address(machine), port);
+        let config = ServerConfig {
+            node_name: format!("n{at}"),
+            listen: ([0, 0, 0, 0], 7400).into(),
+            shards: 2,
+            pin: false,
+            data: DataConfig::Dir(DATA.into()),
+            http: None,
+            spin: Duration::ZERO,
+            cluster: ClusterConfig { listen: listen(7500), ..ClusterConfig::default() },
+            ..ServerConfig::default()
+        };
+        let mut node = self.sim.on_node(machine, || Node::open(config)).unwrap();
+        let (jobs, main) = (Jobs::default(), node.main());
+        self.sim.boot(machine, &node.machine_config(), |core| {
+            let (jobs, main) = (Rc::clone(&jobs), main.clone());
+            async move {
+                let _clients = spawn(async move {
+                    loop {
+                        jobs.take().into_iter().for_each(|job| spawn(job).detach());
+                        time::sleep(Duration::from_millis(100)).await;
+                    }
+                });
+                main(core).await;
+            }
+        });
+        let has_started = || node.try_started().map(Result::unwrap).is_some();
+        assert!(self.sim.run_until(DEADLINE, has_started), "node {at} starts");
+        self.nodes[at] = Some((node, jobs));
+    }
+
+    pub(crate) fn crash(&mut self, at: usize, crash: Crash) {
+        self.sim.crash(self.machines[at], crash);
+        self.nodes[at] = None;
+    }
+
+    /// Breaks the link between two nodes.
+    pub(crate) fn sever(&self, one: usize, other: usize) {
+        self.sim.cut(self.machines[one], self.machines[other]);
+        self.sim.cut(self.machines[other], self.machines[one]);
+    }
+
+    pub(crate) fn wait(&self, seconds: u64) {
+        self.sim.run_for(Duration::from_secs(seconds));
+        assert_eq!(self.sim.panics(), []);
+    }
+
+    /// Runs a client on the machine of a node, where it may create the first account. It reaches the nodes that this one does.
+    pub(crate) fn ask_locally<T: 'static>(
+        &self,
+        at: usize,
+        work: impl AsyncFnOnce(SimClient) -> Result<T, ClientError> + 'static,
+    ) -> Result<T, ClientError> {
+        let (_, jobs) = self.nodes[at].as_ref().unwrap();
+        self.run(([127, 0, 0, 1], 7400).into(), work, |job| jobs.borrow_mut().push(job))
+    }
+
+    /// Runs a client that is given the address of one node.
+    pub(crate) fn ask<T: 'static>(
+        &self,
+        at: usize,
+        work: impl AsyncFnOnce(SimClient) -> Result<T, ClientError> + 'static,
+    ) -> Result<T, ClientError> {
+        self.run(self.address(at), work, |job| self.start_client(&[], job))
+    }
+
+    /// Runs a client that can reach no other node than this one.
+    pub(crate) fn ask_only<T: 'static>(
+        &self,
+        at: usize,
+        work: impl AsyncFnOnce(SimClient) -> Result<T, ClientError> + 'static,
+    ) -> Result<T, ClientError> {
+        let mut others = self.machines.clone();
+        others.remove(at);
+        self.run(self.address(at), work, |job| self.start_client(&others, job))
+    }
+
+    fn address(&self, at: usize) -> SocketAddr {
+        SocketAddr::new(self.sim.address(self.machines[at]), 7400)
+    }
+
+    fn start_client(&self, unreachable: &[NodeId], job: Job) {
+        let (machine, job) = (self.sim.add_node("client"), Cell::new(Some(job)));
+        unreachable.iter().for_each(|node| self.sim.cut(machine, *node));
+        self.sim.boot(machine, &MachineConfig::default(), |_core| job.take().unwrap());
+    }
+
+    fn run<T: 'static>(
+        &self,
+        address: SocketAddr,
+        work: impl AsyncFnOnce(SimClient) -> Result<T, ClientError> + 'static,
+        start: impl FnOnce(Job),
+    ) -> Result<T, ClientError> {
+        let result = Rc::new(RefCell::new(None));
+        let outcome = Rc::clone(&result);
+        start(Box::pin(async move {
+            let config = ClientConfig { request_timeout: TIMEOUT, ..ClientConfig::default() };
+            let identity = Identity { number: 0, seed: 0, security: Security::default() };
+            let ended = match SimClient::connect(&[address], config, identity, Rc::default()).await
+            {
+                Ok(client) => work(client).await,
+                Err(error) => Err(error),
+            };
+            outcome.replace(Some(ended));
+        }));
+        let has_ended = self.sim.run_until(DEADLINE, || result.borrow().is_some());
+        assert_eq!(self.sim.panics(), []);
+        assert!(has_ended, "the client ends");
+        result.take().unwrap()
+    }
+
+    /// Returns the partitions of a log as a node lists them.
+    pub(crate) fn partitions(&self, at: usize, log: &'static str) -> Vec<PartitionReplicas> {
+        self.ask(at, async move |client| client.list_replicas(log).await).unwrap().partitions
+    }
+
+    /// Returns the problems that `pyralog status` shows for a node.
+    pub(crate) fn problems(&self, at: usize) -> String {
+        let problems = self.ask(at, async |client| client.health().await).unwrap().problems;
+        // The simulated addresses are not loopback addresses.
+        let is_exposure = |problem: &String| problem.contains("TLS") || problem.contains("account");
+        problems.into_iter().filter(|it| !is_exposure(it)).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Returns the leader of each Raft group as a node knows it.
+    pub(crate) fn group_leaders(&self, at: usize) -> Vec<Option<u64>> {
+        let cluster = self.ask(at, async |client| client.describe_cluster().await).unwrap();
+        cluster.groups.iter().map(|group| group.leader).collect()
+    }
+}
