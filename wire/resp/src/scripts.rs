@@ -145,16 +145,8 @@ impl Interpreter {
             .set("sha1", lua.create_function(|_, text: LuaString| Ok(sha1(&text.as_bytes())))?)?;
         let ends_soon =
             move |_: &Lua, (text, pattern, at, name): (LuaString, LuaString, usize, String)| {
-                let (is_repeated, may_be_anchored) =
-                    (name.starts_with('g'), name == "gsub" || !name.starts_with('g'));
-                Ok(patterns::ends_soon(
-                    &text.as_bytes(),
-                    &pattern.as_bytes(),
-                    at,
-                    is_repeated,
-                    may_be_anchored,
-                    &|| searching.check().is_err(),
-                ))
+                let is_late = || searching.check().is_err();
+                Ok(patterns::ends_soon(&text.as_bytes(), &pattern.as_bytes(), at, &name, &is_late))
             };
         native.set("ends_soon", lua.create_function(ends_soon)?)?;
         let (environment, runner) =

@@ -100,7 +100,7 @@ fn decode(lua: &Lua, text: &LuaString, budget: &ScriptBudget) -> Result<Value> {
     allowance.spend(1, text.len())?;
     // Counts the values before the parser allocates them.
     let (mut is_quoted, mut is_escaped) = (false, false);
-    for byte in text.iter() {
+    for byte in &text {
         match byte {
             _ if is_escaped => is_escaped = false,
             b'\\' => is_escaped = true,

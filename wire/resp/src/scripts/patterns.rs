@@ -183,15 +183,16 @@ impl Search<'_> {
     }
 }
 
-/// Whether the search for a pattern from `at` on ends soon; with `is_repeated`, that for all its matches. Only `gmatch` has no anchor.
+/// Returns whether the search of a string `function` from `at` on ends soon. `gsub` and `gmatch` repeat it, and `gmatch` has no anchor.
 pub(super) fn ends_soon(
     text: &[u8],
     pattern: &[u8],
     mut at: usize,
-    is_repeated: bool,
-    may_be_anchored: bool,
+    function: &str,
     is_late: &dyn Fn() -> bool,
 ) -> bool {
+    let is_repeated = function.starts_with('g');
+    let may_be_anchored = function == "gsub" || !is_repeated;
     // For Lua a pattern ends at a zero.
     let pattern = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
     let anchored = pattern.strip_prefix(b"^").filter(|_| may_be_anchored);
@@ -240,9 +241,8 @@ mod tests {
     #[test]
     fn only_a_search_that_takes_long_is_refused() {
         let text = "a".repeat(100_000);
-        let ends_soon = |pattern: &str| {
-            ends_soon(text.as_bytes(), pattern.as_bytes(), 0, true, true, &|| false)
-        };
+        let ends_soon =
+            |pattern: &str| ends_soon(text.as_bytes(), pattern.as_bytes(), 0, "gsub", &|| false);
         assert!(ends_soon("(.*)a(.-)$") && ends_soon("[^,]+") && !ends_soon("a*a*a*b"));
     }
 }
