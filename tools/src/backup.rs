@@ -115,6 +115,9 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let elapsed = tally.progress.finish();
     let may_prune_all = has_seen_all || source.rights.are_unlimited() && !source.is_isolated();
     let left = leftovers(dir, &manifest, args.prune, |log| may_prune_all || seen.contains(&log))?;
+    if source.is_isolated() {
+        output.note("warning: the node has no quorum, so this is a backup of its own replicas: the newest records, accounts and counter values may be missing");
+    }
     let done = Done { copied: tally.copied, elapsed, left, is_isolated: source.is_isolated() };
     report(output, dir, &manifest, &done)?;
     require_all_partitions(&logs)
@@ -251,7 +254,7 @@ fn take_log(
     for (number, watermarks) in (0..).zip(watermarks) {
         let mut known = before.log.iter().flat_map(|known| &known.partitions);
         let known = known.find(|one| one.partition == number);
-        // A replica may be behind the last backup.
+        // A replica may have less than the last backup.
         let is_useful =
             |(_, high): &(u64, u64)| !is_isolated || known.is_none_or(|it| it.high <= *high);
         let Some((low, high)) = watermarks.filter(is_useful) else {
@@ -373,9 +376,6 @@ fn leftovers(
 
 fn report(output: Output, dir: &Path, manifest: &Manifest, done: &Done) -> Result<(), Failure> {
     let Done { copied, elapsed, left, is_isolated } = done;
-    if *is_isolated {
-        output.note("warning: the node has no quorum, so this is a backup of its own replicas: the newest records, accounts and counter values may be missing");
-    }
     let (bytes, records) = manifest.totals();
     let holes: u64 = manifest
         .logs

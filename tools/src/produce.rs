@@ -59,7 +59,7 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
         && (args.key_field.is_some() || args.key_separator.is_some())
     {
         return Err(Failure::usage(
-            "--format json takes the key of each line: leave out --key-field and --key-separator",
+            "--format json takes the key of each line: omit --key-field and --key-separator",
         ));
     }
     let sources = Source::all(&args.files)?;

@@ -94,7 +94,7 @@ fn report_catalog(output: Output, manifest: &Manifest) {
     let most = replicated.map(|it| it.replicas).max();
     match manifest.accounts.as_ref().map(Vec::len) {
         None => output.note(&format!(
-            "warning: the backup has no accounts{}: everybody who reaches the restored server may read and change everything until `pyralog user add` creates the first user",
+            "warning: the backup has no accounts{}: any client that reaches the restored server may read and change everything until `pyralog user add` creates the first user",
             if most.is_none() { " and no replica counts" } else { "" }
         )),
         Some(0) => {}

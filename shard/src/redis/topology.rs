@@ -53,8 +53,9 @@ fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
     // A server that is alone, or has published no address, is where this client has reached it.
     if nodes.iter().all(|node| node.server == me) || nodes.iter().all(|node| node.server != me) {
         nodes.retain(|node| node.server != me);
-        let (listening, shared) = (shard.listening.borrow(), [reached.port()]);
-        let ports = if listening.for_redis.is_empty() { &shared[..] } else { &listening.for_redis };
+        let (listening, one_port) = (shard.listening.borrow(), [reached.port()]);
+        let ports =
+            if listening.for_redis.is_empty() { &one_port[..] } else { &listening.for_redis };
         let host = reached.ip().to_canonical().to_string();
         nodes.extend(ports.iter().enumerate().map(|(core, port)| RedisNode {
             server: me,

@@ -56,7 +56,7 @@ pub(crate) async fn ask_for(
     match admitted {
         Err(error) => pending.refuse(error),
         Ok(()) if shard.phase() >= Phase::Quiet && !may_cancel => {
-            pending.refuse(ErrorCode::ShuttingDown)
+            pending.refuse(ErrorCode::ShuttingDown);
         }
         Ok(()) => super::enter(pending, request, payload.as_ref()).await,
     }

@@ -67,6 +67,7 @@ const NO_MEMORY: SpaceConfig =
     SpaceConfig { memory_bytes: 0, evict: Eviction::Refuse, ttl_ms: 0, database: None };
 
 /// A request of each kind that clients have, about this log and this name. None does harm if the name has no log.
+#[expect(clippy::too_many_lines, reason = "one table, with a row for each request")]
 fn requests(log: LogId, name: &str) -> Vec<Request> {
     let (name, names) = (|| name.to_owned(), || vec![name.to_owned()]);
     let (partition, offset, level) = (PartitionId::ZERO, Offset::ZERO, ReadLevel::Committed);

@@ -75,7 +75,7 @@ pub(super) fn require_grants(client: &Client, args: &BackupArgs) -> Result<Right
         missing.join(" ")
     );
     Err(Failure::failed(text).hint(if lacks_accounts {
-        "add them with `pyralog grant`. admin:server includes the others and is needed only to copy the accounts: --no-accounts leaves them out"
+        "add them with `pyralog grant`. admin:server includes the others and is needed only to copy the accounts: --no-accounts skips them"
     } else {
         "add them with `pyralog grant`, or copy single logs with --log"
     }))
@@ -153,7 +153,7 @@ impl<'c> Source<'c> {
         Ok(SourceLog { watermarks: watermarks.collect(), description: log, space, replication })
     }
 
-    /// Requests what an export would have said about a log.
+    /// Requests the space configuration and the replica count of a log that was not exported.
     fn look_up(
         &self,
         log: &LogDescription,

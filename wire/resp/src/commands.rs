@@ -268,7 +268,7 @@ fn timeout(word: &[u8]) -> Result<u64, Refusal> {
 /// Room for popped values in one reply.
 const POP_BYTES_MAX: usize = crate::limits::REPLY_BYTES_MAX - 2 * crate::limits::KEY_BYTES_MAX;
 
-/// Returns the room for popped values. A command on its own pops fewer values than it was asked for if they exceed one reply. In a
+/// Returns the room for popped values. A command on its own pops fewer values than requested if they exceed one reply. In a
 /// transaction or script the next command may rely on the count, so the pop takes all and an oversized reply causes a rollback.
 fn pop_room(call: &Call<'_>) -> usize {
     if call.table.is_in_transaction() { usize::MAX } else { POP_BYTES_MAX }

@@ -17,7 +17,7 @@ const UNPACKED_MAX: usize = 8000;
 
 type Fold = fn(i32, i32) -> i32;
 
-/// What is left for one conversion. Its tree is outside the interpreter's memory limit.
+/// The remaining budget of one conversion. Its tree is outside the interpreter's memory limit.
 struct Allowance<'b> {
     budget: &'b ScriptBudget,
     bytes: usize,
