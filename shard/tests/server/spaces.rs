@@ -343,7 +343,7 @@ fn nothing_is_popped_for_a_login_that_has_ended() {
     pusher.0.write_all(&login).unwrap();
     assert_eq!(pusher.receive(), "OK");
     for (worker, (_, push)) in workers.iter_mut().zip(waits) {
-        worker.0.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+        worker.0.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         assert!(worker.receive().starts_with("NOAUTH"));
         pusher.expect(push);
     }
