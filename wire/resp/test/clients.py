@@ -86,15 +86,18 @@ def failover(program: str) -> None:
         first.run("kv", "create", "s", "--durability", "synced", "--partitions", "3", "--database", "0")
         plain: Any = redis.Redis(port=first.port)
 
-        def is_spread() -> bool:
-            ranges = [[node[1] for node in entry[2:]] for entry in plain.execute_command("cluster", "slots")]
-            return {ports[0] for ports in ranges} == set(nodes) and all(set(ports) == set(nodes) for ports in ranges)
+        def has_real_leaders() -> bool:
+            partitions = json.loads(first.run("partition", "list", "s", "--json"))["partitions"]
+            ranges = [entry[2:] for entry in plain.execute_command("cluster", "slots")]
+            leaders = [int(replicas[0][2][:16], 16) for replicas in ranges]
+            has_all = all({node[1] for node in replicas} == set(nodes) for replicas in ranges)
+            return has_all and leaders == [partition["leader"] for partition in partitions]
 
-        eventually(is_spread)
+        eventually(has_real_leaders)
         ids = {command_line(served, "redis-cli", "cluster", "myid").strip() for served, _ in nodes.values()}
         assert ids == {line.split()[0] for line in command_line(first, "redis-cli", "cluster", "nodes").splitlines()}
         client: Any = redis.RedisCluster(host="127.0.0.1", port=first.port, decode_responses=True)
-        assert len(client.cluster_shards()) == 3
+        assert len(client.get_nodes()) == 3 and client.cluster_shards()
         keys = {f"key:{key}": str(key) for key in range(30)}
         eventually(lambda: all(client.set(key, value) for key, value in keys.items()))
         nodes.pop(first.port)[1].kill()
