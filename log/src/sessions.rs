@@ -183,17 +183,7 @@ impl Sessions {
     /// # Panics
     /// Never: forgetting makes room.
     pub fn record(&mut self, session: &Session, count: u32, base_offset: Offset, time: Timestamp) {
-        self.uses += 1;
-        let used = self.uses;
-        if !self.table.contains_key(&session.id) && self.table.len() >= SESSIONS_MAX {
-            self.forget();
-        }
-        let fresh = State::new(session.epoch);
-        let state = self.table.entry(session.id).or_insert(fresh);
-        if state.epoch != session.epoch {
-            *state = fresh;
-        }
-        state.used = used;
+        let state = self.enter(session);
         let first_sequence = session.first_sequence;
         state.push(Remembered {
             first_sequence,
@@ -203,6 +193,21 @@ impl Sessions {
             fingerprint: 0,
         });
         assert!(self.table.len() <= SESSIONS_MAX, "{} sessions", self.table.len());
+    }
+
+    /// Returns the state of a session in the epoch of `session`, as the most recently used one.
+    fn enter(&mut self, session: &Session) -> &mut State {
+        self.uses += 1;
+        if !self.table.contains_key(&session.id) && self.table.len() >= SESSIONS_MAX {
+            self.forget();
+        }
+        let fresh = State::new(session.epoch);
+        let state = self.table.entry(session.id).or_insert(fresh);
+        if state.epoch != session.epoch {
+            *state = fresh;
+        }
+        state.used = self.uses;
+        state
     }
 
     /// Remembers the content of a transactional batch that was just [recorded](Self::record).
@@ -225,10 +230,10 @@ impl Sessions {
         self.table.get(&id).map_or(0, |state| state.next_sequence)
     }
 
-    /// Has batches of lower epochs refused: the marker of a transaction says that the session was taken over.
+    /// Rejects batches of epochs below that of a transaction marker. The session may be unknown: its first batch may still be in flight.
     pub(crate) fn fence(&mut self, marker: &Session) {
-        if let Some(state) = self.table.get_mut(&marker.id).filter(|it| it.epoch < marker.epoch) {
-            *state = State { used: state.used, ..State::new(marker.epoch) };
+        if self.table.get(&marker.id).map_or(0, |state| state.epoch) < marker.epoch {
+            self.enter(marker);
         }
     }
 

@@ -142,6 +142,12 @@ impl Transactions {
         marker.schema_id < self.coordinator
     }
 
+    /// Whether a session has records that no marker follows.
+    pub(crate) fn is_open(&self, session: SessionId) -> bool {
+        let last = self.recent.iter().rfind(|step| step.session == session);
+        last.map_or_else(|| self.open.contains_key(&session), |step| step.outcome.is_none())
+    }
+
     /// Whether the record at `offset` belongs to the transaction that a session has not ended yet.
     pub(crate) fn is_in_open(&self, session: SessionId, offset: Offset) -> bool {
         for step in self.recent.iter().rev().filter(|step| step.session == session) {

@@ -233,6 +233,15 @@ impl Machine {
             return Ok(());
         };
         let verdict = self.sessions.check(session, header.record_count)?;
+        let begins_epoch = verdict == Verdict::New && session.first_sequence == 0;
+        if begins_epoch
+            && header.flags.contains(Flags::TRANSACTIONAL)
+            && self.transactions.is_open(session.id)
+        {
+            // Records of an earlier epoch arrived after their marker, and this transaction's commit would include them. The error has
+            // the producer abort, which ends both.
+            return Err(AppendError::UnknownSession);
+        }
         if let Verdict::Repeat { base_offset, append_time } = verdict {
             // After an abort, librdkafka reuses the sequence numbers of a request that timed out. Acknowledging the new batch as a
             // duplicate would let its transaction commit without it.

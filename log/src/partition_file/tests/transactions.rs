@@ -213,6 +213,40 @@ fn a_marker_of_a_higher_epoch_fences_the_producer() {
     });
 }
 
+/// Returns the first transactional batch of session 9 in an epoch.
+fn first_batch(epoch: u32) -> Vec<u8> {
+    let mut builder =
+        RowsBuilder::new(BuilderConfig { flags: Flags::TRANSACTIONAL, ..BuilderConfig::default() });
+    builder.push(&Record::default()).unwrap();
+    builder.finish(session(9, 0).map(|it| crate::batch::Session { epoch, ..it })).unwrap()
+}
+
+#[test]
+fn a_marker_fences_a_producer_whose_first_batch_has_not_arrived() {
+    on_core(async |bench: Bench| {
+        let (partition, _) = bench.open().await;
+        let end = marker(SessionId::new(9), 1, Outcome::Aborted, (0, Timestamp::new(0)));
+        bench.append(&partition, &end, Durability::Synced).await.unwrap();
+        let refused = bench.append(&partition, &first_batch(0), Durability::Synced).await;
+        assert_eq!(refused, Err(AppendError::SessionFenced { epoch: 1 }));
+        partition.close().await;
+    });
+}
+
+#[test]
+fn a_transaction_cannot_adopt_the_open_records_of_an_earlier_epoch() {
+    on_core(async |bench: Bench| {
+        let (partition, _) = bench.open().await;
+        bench.append(&partition, &first_batch(0), Durability::Synced).await.unwrap();
+        let refused = bench.append(&partition, &first_batch(1), Durability::Synced).await;
+        assert_eq!(refused, Err(AppendError::UnknownSession));
+        let end = marker(SessionId::new(9), 1, Outcome::Aborted, (0, Timestamp::new(0)));
+        bench.append(&partition, &end, Durability::Synced).await.unwrap();
+        bench.append(&partition, &first_batch(2), Durability::Synced).await.unwrap();
+        partition.close().await;
+    });
+}
+
 #[test]
 fn a_segment_that_is_healed_has_no_aborted_records_either() {
     on_core(async |bench: Bench| {
