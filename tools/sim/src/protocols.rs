@@ -182,7 +182,6 @@ impl Clients {
         }
         if self.runs(Workload::Accounts) && index == 0 {
             tasks.push(spawn(accounts::remove_users(all(), rng())));
-            tasks.push(spawn(kafka::producer::impersonate(all(), rng())));
         }
         for task in tasks {
             task.await.ok(); // A panic is recorded by the simulation.

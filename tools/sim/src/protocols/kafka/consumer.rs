@@ -8,6 +8,7 @@ use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use kafka_protocol::records::RecordBatchDecoder;
 use pyralog_runtime::rng::Rng;
 
+use super::producer::append_sentinel;
 use super::{KafkaClient, Route, TopicPartition};
 use crate::protocols::Clients;
 use crate::protocols::history::Scan;
@@ -34,30 +35,35 @@ pub(in crate::protocols) async fn follow(clients: Rc<Clients>, rng: Rng) {
     clients.history.borrow_mut().sequence(partition).scans.push(scan);
 }
 
-/// Reads every partition up to its high watermark. That takes as long as a transaction stays open.
+/// Reads every partition to its end.
 pub(in crate::protocols) async fn read_all(clients: &Rc<Clients>, rng: Rng) {
     let mut client = KafkaClient::new(clients, rng);
     for partition in clients.partitions() {
-        let mut cursor = Cursor::default();
-        loop {
-            match cursor.fetch(&mut client, &partition).await {
-                Ok(high_watermark) if cursor.next_offset >= high_watermark => break,
-                Ok(_) => {}
-                Err(error) => return client.fail("Fetch", error),
-            }
+        match read_to_end(&mut client, &partition).await {
+            Ok(scan) => clients.history.borrow_mut().sequence(&partition).scans.push(scan),
+            Err(error) => client.fail("the final read", error),
         }
-        let scan = Scan { records: cursor.records, is_complete: true };
-        clients.history.borrow_mut().sequence(&partition).scans.push(scan);
     }
 }
 
+/// Reads up to a new record, so a transaction that stays open for ever cannot pass for the end of the partition.
+async fn read_to_end(
+    client: &mut KafkaClient,
+    partition: &TopicPartition,
+) -> Result<Scan, ResponseError> {
+    let (last, mut cursor) = (append_sentinel(client, partition).await?, Cursor::default());
+    while cursor.next_offset <= last {
+        cursor.fetch(client, partition).await?;
+    }
+    Ok(Scan { records: cursor.records, is_complete: true })
+}
+
 impl Cursor {
-    /// Fetches the next records, and returns the high watermark.
     async fn fetch(
         &mut self,
         client: &mut KafkaClient,
         from: &TopicPartition,
-    ) -> Result<i64, ResponseError> {
+    ) -> Result<(), ResponseError> {
         let partition = FetchPartition::default()
             .with_partition(from.index)
             .with_fetch_offset(self.next_offset)
@@ -91,6 +97,6 @@ impl Cursor {
             }
             self.next_offset = self.next_offset.max(end);
         }
-        Ok(data.high_watermark)
+        Ok(())
     }
 }

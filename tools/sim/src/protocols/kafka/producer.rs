@@ -24,7 +24,7 @@ use pyralog_runtime::time;
 use super::{KafkaClient, Route, TopicPartition, is_retriable, text};
 use crate::protocols::accounts::COLLEAGUE;
 use crate::protocols::history::{Append, Outcome};
-use crate::protocols::{BACKOFF, Clients};
+use crate::protocols::{BACKOFF, Clients, Workload};
 use crate::scenario::below;
 
 /// Kafka's limit of requests in flight for an idempotent producer.
@@ -68,6 +68,9 @@ pub(in crate::protocols) async fn run(clients: Rc<Clients>, rng: Rng) {
     loop {
         if clients.pace(&mut producer.client.rng, 60).await {
             producer.add_batches();
+            if clients.runs(Workload::Accounts) && producer.client.rng.below(20) == 0 {
+                producer.impersonate().await;
+            }
         } else if producer.unacknowledged.is_empty() {
             return;
         }
@@ -85,23 +88,16 @@ pub(in crate::protocols) async fn run(clients: Rc<Clients>, rng: Rng) {
     }
 }
 
-/// Produces under one account with producer ids that another account has obtained. The server must reject each attempt.
-pub(in crate::protocols) async fn impersonate(clients: Rc<Clients>, mut rng: Rng) {
-    let mut owner = KafkaClient::new(&clients, Rng::with_seed(rng.next_u64()));
-    let mut impostor = KafkaClient { user: COLLEAGUE, ..KafkaClient::new(&clients, rng) };
-    let partition = &clients.partitions()[0];
-    while let Some(epoch) = owner.init_producer(None).await
-        && clients.pace(&mut impostor.rng, 2_000).await
-    {
-        let request = epoch.request(partition, &Batch::draw(&mut impostor, 0));
-        if impostor.retry(&Route::Leader(partition.clone()), &request, error_code).await.is_ok() {
-            let what = format!(
-                "{COLLEAGUE} produces with the producer id {} of another account",
-                epoch.id
-            );
-            clients.history.borrow_mut().wrong_response("logins", what);
-        }
-    }
+/// Appends one record, and returns its offset.
+pub(super) async fn append_sentinel(
+    client: &mut KafkaClient,
+    to: &TopicPartition,
+) -> Result<i64, ResponseError> {
+    let epoch = client.init_producer(None).await.ok_or(ResponseError::UnknownServerError)?;
+    let request =
+        epoch.request(to, &Batch { sequence: 0, values: vec![client.clients.new_value()] });
+    let response = client.retry(&Route::Leader(to.clone()), &request, error_code).await?;
+    Ok(response.responses[0].partition_responses[0].base_offset)
 }
 
 impl Producer {
@@ -113,6 +109,17 @@ impl Producer {
                 self.unacknowledged.push_back(batch);
             }
         }
+    }
+
+    /// Sends other records with the numbers of the next batch, under another account. That must not displace the batch.
+    async fn impersonate(&mut self) {
+        let (clients, next) = (Rc::clone(&self.client.clients), &self.unacknowledged[0]);
+        let rng = Rng::with_seed(self.client.rng.next_u64());
+        let mut impostor = KafkaClient { user: COLLEAGUE, ..KafkaClient::new(&clients, rng) };
+        let batch =
+            Batch { values: next.values.iter().map(|_| clients.new_value()).collect(), ..*next };
+        let request = self.epoch.request(&self.partition, &batch);
+        impostor.attempt(&Route::Leader(self.partition.clone()), &request, error_code).await;
     }
 
     /// Sends all unacknowledged batches at once. Returns `None` if some must be sent again.
