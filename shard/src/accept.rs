@@ -15,6 +15,9 @@ use crate::{kafka, reader, redis, tls, writer};
 
 /// Accepts until the core is quiet. Dropping it loses no connection that was accepted.
 pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: Port) {
+    if port != Port::Nodes {
+        shard.until_caught_up().await;
+    }
     let refusing = Rc::new(Cell::new(0_usize));
     loop {
         let changed = shard.phase_changed();

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use futures_util::future::{Either, LocalBoxFuture, pending, select};
 use pyralog_http::tls::Certificates;
@@ -32,6 +33,9 @@ use crate::server::{Addresses, StartError};
 use crate::service::threads::ThreadService;
 use crate::shard::{NodeSettings, Phase, Shard};
 use crate::{inbox, membership, node_key, stop, tier_home};
+
+/// How long a new member waits for the catalog before it reports its start: several elections.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
 /// What a node is once it serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -373,7 +377,13 @@ async fn lead(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Sender<Outcome>) {
         }),
     };
     let (outcome, changes) = match booted {
-        Ok((serving, changes)) => (Ok(serving), Some(changes)),
+        Ok((mut serving, changes)) => {
+            // A new member is ready when it can authorize clients. Elapsed: `/readyz` reports why it cannot.
+            let catching_up = time::timeout(CATCH_UP_WAIT, shard.until_caught_up());
+            select(pin!(catching_up), pin!(core.stopping())).await;
+            serving.has_accounts = !shard.catalog.borrow().accounts().are_open();
+            (Ok(serving), Some(changes))
+        }
         Err(error) => (Err(error), None),
     };
     let failed = outcome.is_err();

@@ -41,7 +41,7 @@ use crate::flight::PendingOperation;
 use crate::ids::Ids;
 use crate::inbox;
 use crate::kafka::coordinator::Coordinator;
-use crate::limits::{CALL_WAIT, CALLS_IN_FLIGHT_MAX};
+use crate::limits::{CALL_WAIT, CALLS_IN_FLIGHT_MAX, LEADER_LOOK};
 use crate::links::{Links, LocalNode, Member};
 use crate::message::{Answer, Forward, Listening, Message, Question};
 use crate::metrics::{Counter, Metrics, PartitionSnapshot, ShardSnapshot};
@@ -225,6 +225,22 @@ impl Shard {
     /// If the node belongs to none: what calls this is for members.
     pub(crate) fn directory(&self) -> &Directory {
         self.directory.as_ref().expect("the node belongs to a cluster")
+    }
+
+    /// Whether this is a new member that has not applied its own admission yet. Its catalog may still lack the accounts, so it must not
+    /// take the cluster for open.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.directory.as_ref().is_some_and(|directory| {
+            let members = directory.members();
+            members.get(directory.me).is_none() && !members.removed().contains(&directory.me)
+        })
+    }
+
+    /// Resolves when the node is no longer [catching up](Self::is_catching_up), or stops.
+    pub(crate) async fn until_caught_up(&self) {
+        while self.is_catching_up() && self.phase() < Phase::Quiet {
+            time::sleep(LEADER_LOOK).await;
+        }
     }
 
     /// The Raft groups of the node, on shard 0 of a member that has opened them.

@@ -13,6 +13,7 @@ use pyralog_wire::scram::{Random, ServerExchange, Verifier};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::quota::{Meter, Seat};
+use crate::service::busy;
 use crate::shard::Shard;
 
 /// The client of one connection, or of one request over HTTP.
@@ -107,6 +108,9 @@ impl Visitor {
     }
 
     fn look_up(&self, shard: &Shard) -> Result<Standing, ErrorReply> {
+        if shard.is_catching_up() {
+            return Err(busy("this node has not received the accounts of its cluster yet"));
+        }
         let catalog = shard.catalog.borrow();
         let accounts = catalog.accounts();
         let ended = |text: String| ErrorReply::new(ErrorCode::LoginRequired, text);
