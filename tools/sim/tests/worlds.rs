@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use clap::ValueEnum;
+use pyralog_sim::protocols::Workload;
 use pyralog_sim::repro;
 use pyralog_sim::run::{Outcome, run};
 use pyralog_sim::scenario::{Fault, Scenario};
@@ -79,6 +81,12 @@ const CLUSTERS: [u64; 10] = [1, 7, 14, 603, 20_038, 42_045, 70_177, 70_226, 91_4
 /// - 91167: a node that stopped waited for leaders of which it could not hear any more.
 const LONG_CLUSTERS: [u64; 2] = [90_383, 91_167];
 
+/// Clusters with Kafka and Redis clients. Together they run every workload and both group protocols, on three and on five nodes.
+///
+/// - 33: a node that had just joined served clients without a login.
+/// - 48: a fenced producer's late batch was committed by the next transaction.
+const PROTOCOLS: [u64; 7] = [1, 2, 5, 6, 14, 33, 48];
+
 /// What a seed means to a cluster, but for a short time: it takes more than all others together.
 fn cluster(seed: u64) -> Scenario {
     Scenario { safety: Duration::from_secs(2), ..Scenario::of_cluster(seed) }
@@ -94,7 +102,8 @@ fn what_is_promised_holds_in_every_world() {
         scenario
     });
     let long = LONG_CLUSTERS.map(Scenario::of_cluster);
-    let clusters = CLUSTERS.map(cluster).into_iter().chain(long);
+    let clusters =
+        CLUSTERS.map(cluster).into_iter().chain(long).chain(PROTOCOLS.map(Scenario::of_protocols));
     let scenarios: Vec<_> = found.chain(SEEDS.map(Scenario::draw)).chain(clusters).collect();
     let next = AtomicUsize::new(0);
     let work = || {
@@ -127,6 +136,17 @@ fn what_is_promised_holds_in_every_world() {
 }
 
 #[test]
+fn the_seeds_with_kafka_and_redis_clients_cover_every_workload() {
+    let scenarios = PROTOCOLS.map(Scenario::of_protocols);
+    let plans = scenarios.iter().filter_map(|scenario| scenario.protocols.as_ref());
+    let workloads: BTreeSet<_> = plans.clone().flat_map(|plan| &plan.workloads).collect();
+    assert_eq!(workloads.len(), Workload::value_variants().len());
+    let groups = plans.filter(|plan| plan.workloads.contains(&Workload::Groups));
+    assert_eq!(groups.map(|plan| plan.has_server_assignment).collect::<BTreeSet<_>>().len(), 2);
+    assert_eq!(scenarios.iter().map(|it| it.servers).collect::<BTreeSet<_>>(), [3, 5].into());
+}
+
+#[test]
 fn one_seed_always_makes_the_same_world() {
     let servers = |seed| Scenario::of_servers(seed, 1);
     for scenario in [
@@ -136,6 +156,7 @@ fn one_seed_always_makes_the_same_world() {
         Scenario::of_replicas(1),
         Scenario::of_groups(1),
         cluster(1),
+        Scenario { safety: Duration::from_secs(1), ..Scenario::of_protocols(29) },
     ] {
         let (first, second) = (run(&scenario, false), run(&scenario, true));
         assert_eq!(first.hash, second.hash, "{scenario}");

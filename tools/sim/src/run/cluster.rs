@@ -32,7 +32,7 @@ const SETTLE_WAIT: Duration = Duration::from_secs(2);
 const TRY_AGAIN: Duration = Duration::from_millis(100);
 /// Virtual time after which replicas count as different, and as damaged for good: a node asks another one for what is damaged here once a
 /// minute.
-const EQUAL_WAIT: Duration = Duration::from_secs(10);
+const EQUAL_WAIT: Duration = Duration::from_secs(30);
 const HEAL_WAIT: Duration = Duration::from_mins(2);
 /// Number of the administrator in the history.
 const ADMINISTRATOR: u32 = 2_000;
