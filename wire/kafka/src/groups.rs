@@ -36,7 +36,7 @@ pub(crate) async fn find(
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     let found = if request.key_type <= TRANSACTION {
-        let text = "the coordinator is being elected: try again";
+        let text = "no broker is available: try again";
         broker.coordinator().await.ok_or((error::COORDINATOR_NOT_AVAILABLE, text.to_owned()))
     } else {
         Err((error::INVALID_REQUEST, "only groups and transactions have a coordinator".to_owned()))
@@ -65,10 +65,19 @@ pub(crate) async fn find(
 }
 
 impl Broker {
-    /// Returns the broker that coordinates groups and transactions, if there is one now.
+    /// Returns the broker that coordinates groups and transactions, or any available one if an election takes long.
+    ///
+    /// librdkafka retries after `NOT_COORDINATOR` from that broker. After an error of `FindCoordinator` itself, its
+    /// `send_offsets_to_transaction` blocks until some connection changes its state.
     async fn coordinator(&self) -> Option<BrokerInfo> {
-        let leader = self.core.leaders(self.positions().await.ok()?, 1).await.pop()?.leader?;
-        self.core.brokers().into_iter().find(|it| it.id == leader)
+        let leader = async || {
+            let log = self.positions().await.map_err(|_refused| error::UNKNOWN)?;
+            let leader = self.core.leaders(log, 1).await.pop().and_then(|it| it.leader);
+            leader.ok_or(error::COORDINATOR_NOT_AVAILABLE)
+        };
+        let leader = self.patiently(leader, |code| *code).await;
+        let mut brokers = self.core.brokers().into_iter();
+        brokers.find(|it| leader.map_or(it.is_available, |id| it.id == id))
     }
 
     /// The log of positions, which is made when it is first needed.
