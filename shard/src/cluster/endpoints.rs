@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select};
 use pyralog_replication::ids::NodeId;
-use pyralog_runtime::time;
+use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::message::{DescribeEndpoints, NodeEndpoints, ShardAddress};
 use pyralog_wire::{ErrorCode, Response};
 
@@ -36,6 +36,8 @@ pub(crate) struct MemberEndpoints {
     pub(crate) addresses: NodeEndpoints,
     /// Its health, which [`Links::health`](crate::links::Links::health) reports on core 0 only.
     pub(crate) health: Health,
+    /// When it stopped responding, unless it is alive.
+    pub(crate) lost_at: Option<Monotonic>,
 }
 
 impl MemberEndpoints {
@@ -109,7 +111,14 @@ impl Cluster {
                 self.shard.directory().members().by_slot().iter().map(|it| it.0).collect();
             let view = members.iter().map(|node| {
                 let addresses = known.get(node).map(|it| it.1.clone()).unwrap_or_default();
-                (*node, MemberEndpoints { addresses, health: self.health(*node) })
+                let mut member =
+                    MemberEndpoints { addresses, health: self.health(*node), lost_at: None };
+                if !member.is_alive() {
+                    let before = self.shard.directory().endpoints.borrow();
+                    member.lost_at =
+                        before.get(node).and_then(|it| it.lost_at).or(Some(time::now()));
+                }
+                (*node, member)
             });
             self.publish_endpoints(view.collect());
             let outdated = members.iter().filter_map(|node| match self.health(*node) {

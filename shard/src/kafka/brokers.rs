@@ -25,6 +25,10 @@ use crate::shard::Shard;
 /// The timeout for asking another copyset for its leaders. After it, metadata names a replica, which redirects the client.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long metadata still lists a node that has stopped responding; about Kafka's `broker.session.timeout.ms`. If librdkafka drops a
+/// broker that it still takes for the coordinator, its `send_offsets_to_transaction` blocks.
+const LISTED_AFTER_LOSS: Duration = Duration::from_secs(10);
+
 /// The brokers for the client of one connection.
 pub(super) struct BrokerView {
     shard: Rc<Shard>,
@@ -68,6 +72,7 @@ impl BrokerView {
                 port,
                 rack: rack.clone(),
                 is_available: true,
+                is_listed: true,
             };
             self.own.iter().cloned().enumerate().map(broker).collect()
         };
@@ -84,6 +89,9 @@ impl BrokerView {
         for (node, member) in &*view {
             let is_me = *node == directory.me;
             let is_available = if is_isolated { !is_me } else { member.is_alive() };
+            let is_recent =
+                member.lost_at.is_some_and(|at| time::now().since(at) < LISTED_AFTER_LOSS);
+            let is_listed = is_available || is_recent;
             // Every node must report the same address for a broker, or clients reconnect after each metadata response.
             let addresses = if is_me {
                 Some(&member.addresses.kafka[..])
@@ -100,6 +108,7 @@ impl BrokerView {
                     port: it.port,
                     rack: rack(*node),
                     is_available,
+                    is_listed,
                 }
             }));
         }

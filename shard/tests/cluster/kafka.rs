@@ -96,7 +96,10 @@ fn every_node_names_all_brokers_and_sends_clients_to_the_leader() {
     let after = until(|| {
         let mut found = metadata(&servers[0]);
         let first = found.topics.remove(0).partitions.remove(0);
-        (found.brokers.len() == 2 && first.error_code == 0).then_some(first)
+        (first.leader_id != before.leader_id
+            && first.error_code == 0
+            && !first.offline_replicas.is_empty())
+        .then_some(first)
     });
     assert!(after.leader_epoch > before.leader_epoch, "{after:?} after {before:?}");
     assert_eq!((after.offline_replicas, after.isr_nodes.len()), (vec![before.leader_id], 2));

@@ -30,8 +30,10 @@ pub struct BrokerInfo {
     pub port: u16,
     /// The rack of the node, if it has one.
     pub rack: Option<String>,
-    /// Whether clients should use it. If not, metadata lists it only while it leads a requested partition.
+    /// Whether clients can be sent to it.
     pub is_available: bool,
+    /// Whether metadata lists it even if it leads none of the requested partitions.
+    pub is_listed: bool,
 }
 
 /// The leader and the replicas of a partition, as broker ids.
@@ -72,7 +74,7 @@ pub(crate) async fn cluster(
     }
     let all = broker.core.brokers();
     let controller_id = controller(&all);
-    let brokers = all.into_iter().filter(|it| it.is_available).map(|it| DescribeClusterBroker {
+    let brokers = all.into_iter().filter(|it| it.is_listed).map(|it| DescribeClusterBroker {
         broker_id: it.id,
         host: it.host,
         port: it.port.into(),

@@ -124,7 +124,7 @@ pub(crate) async fn metadata(broker: Broker, request: MetadataRequest) -> Metada
     let leaders: BTreeSet<i32> = partitions.map(|it| it.leader_id).collect();
     let brokers = broker.core.brokers();
     answer.controller_id = brokers::controller(&brokers);
-    let listed = brokers.into_iter().filter(|it| it.is_available || leaders.contains(&it.id));
+    let listed = brokers.into_iter().filter(|it| it.is_listed || leaders.contains(&it.id));
     let listed = listed.map(|it| MetadataResponseBroker {
         node_id: it.id,
         host: it.host,

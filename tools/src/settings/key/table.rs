@@ -180,6 +180,7 @@ pub(crate) const KEYS: &[Key] = &[
         doc: &[
             "\"host:port\" that Kafka's clients are told to connect to. Empty = the address by which each",
             "has reached the server, which is right unless a port is forwarded to another one.",
+            "In a cluster, empty = the host of the listener or of the node.",
         ],
     },
     Key {
