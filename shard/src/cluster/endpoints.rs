@@ -65,18 +65,18 @@ pub(crate) fn update(shard: &Shard, endpoints: Endpoints) {
 pub(crate) fn of_this_node(shard: &Shard, bound: &Addresses, ports: &Listening) -> NodeEndpoints {
     let node_host = ports.node_address.rsplit_once(':').map_or("", |(host, _)| host);
     let node_host = node_host.trim_matches(['[', ']']);
-    let listed = |shared: Option<SocketAddr>, core_ports: &[u16]| {
-        let Some(shared) = shared else { return Vec::new() };
-        let host = reachable_host(shared.ip(), shard.config.advertised.as_deref(), node_host);
-        let ports = if core_ports.is_empty() { &[shared.port()] } else { core_ports };
+    let published = |listener: Option<SocketAddr>, core_ports: &[u16]| {
+        let Some(listener) = listener else { return Vec::new() };
+        let host = reachable_host(listener.ip(), shard.config.advertised.as_deref(), node_host);
+        let ports = if core_ports.is_empty() { &[listener.port()] } else { core_ports };
         host.map(|host| on_host(&host, ports.iter().copied())).unwrap_or_default()
     };
     let kafka = match shard.config.kafka.as_ref().and_then(|kafka| kafka.advertised.as_ref()) {
         Some((host, port)) if ports.for_kafka.is_empty() => on_host(host, [*port]),
         Some((host, port)) => on_host(host, (*port..=u16::MAX).skip(1).take(ports.for_kafka.len())),
-        None => listed(bound.kafka, &ports.for_kafka),
+        None => published(bound.kafka, &ports.for_kafka),
     };
-    NodeEndpoints { kafka, redis: listed(bound.redis, &ports.for_redis) }
+    NodeEndpoints { kafka, redis: published(bound.redis, &ports.for_redis) }
 }
 
 /// Returns the host at which clients of other nodes reach a listener, or `None` if they cannot.

@@ -4,6 +4,7 @@
 //! address as this node, is not listed. This node then names itself as the leader of that node's partitions, and forwards.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,10 +23,10 @@ use crate::links::Health;
 use crate::ownership;
 use crate::shard::Shard;
 
-/// The timeout for asking another copyset for its leaders. After it, metadata names a replica, which redirects the client.
+/// The timeout of a request for the leaders of another copyset. After it, metadata names a replica, which redirects the client.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long metadata still lists a node that has stopped responding; about Kafka's `broker.session.timeout.ms`. If librdkafka drops a
+/// The time for which metadata still lists a node that has stopped responding; about Kafka's `broker.session.timeout.ms`. If librdkafka drops a
 /// broker that it still takes for the coordinator, its `send_offsets_to_transaction` blocks.
 const LISTED_AFTER_LOSS: Duration = Duration::from_secs(10);
 
@@ -83,7 +84,7 @@ impl BrokerView {
         if !view.keys().any(|node| peer_addresses(directory, &view, *node).is_some()) {
             return own(&|core| broker_id(directory, directory.me, core), rack(directory.me));
         }
-        // An isolated node cannot tell which of the others are alive. It knows only that clients should not stay here.
+        // An isolated node does not know which of the others are alive. It knows only that clients should not stay here.
         let is_isolated = endpoints::is_isolated(&view);
         let mut brokers = Vec::new();
         for (node, member) in &*view {
@@ -133,8 +134,8 @@ impl BrokerView {
         for key in keys {
             let known = match foreign_replica(directory, key) {
                 Some(replica) => {
-                    if !remote.contains_key(&replica) {
-                        remote.insert(replica, self.leaders_known_to(replica, log).await);
+                    if let Entry::Vacant(entry) = remote.entry(replica) {
+                        entry.insert(self.leaders_known_to(replica, log).await);
                     }
                     remote[&replica].get(&key.partition).copied().or(Some((replica, None)))
                 }
@@ -148,7 +149,7 @@ impl BrokerView {
         leaders
     }
 
-    /// Asks a node of another copyset who leads the partitions of a log.
+    /// Requests the leaders of a log's partitions from a node of another copyset.
     async fn leaders_known_to(
         &self,
         node: NodeId,

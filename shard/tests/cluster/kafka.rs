@@ -12,10 +12,14 @@ use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
     FindCoordinatorRequest, GroupId, HeartbeatRequest, JoinGroupRequest, MetadataRequest,
-    MetadataResponse, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, SyncGroupRequest,
+    MetadataResponse, OffsetCommitRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest,
+    ProduceRequest, SyncGroupRequest,
 };
 use pyralog_client::LogConfig;
 use pyralog_shard::Server;
@@ -103,6 +107,15 @@ fn every_node_names_all_brokers_and_sends_clients_to_the_leader() {
     });
     assert!(after.leader_epoch > before.leader_epoch, "{after:?} after {before:?}");
     assert_eq!((after.offline_replicas, after.isr_nodes.len()), (vec![before.leader_id], 2));
+
+    let topic = OffsetForLeaderTopic::default().with_topic(name("orders"));
+    let topic = topic.with_partitions(vec![OffsetForLeaderPartition::default()]);
+    let validate = OffsetForLeaderEpochRequest::default().with_topics(vec![topic]);
+    let end = until(|| {
+        let responses = servers.iter().map(|server| Client::connect(server).ask(&validate, 4));
+        responses.map(|mut it| it.topics[0].partitions.remove(0)).find(|it| it.error_code == 0)
+    });
+    assert_eq!((end.leader_epoch, end.end_offset), (0, 1), "a consumer need not truncate");
 
     servers.pop().unwrap().shutdown().unwrap();
     until(|| {

@@ -48,6 +48,7 @@ apis! {
     DELETE_TOPICS = 20, 1..=6, 4;
     DELETE_RECORDS = 21, 0..=2, 2;
     INIT_PRODUCER_ID = 22, 0..=5, 2;
+    OFFSET_FOR_LEADER_EPOCH = 23, 2..=4, 4;
     ADD_PARTITIONS_TO_TXN = 24, 0..=3, 3;
     ADD_OFFSETS_TO_TXN = 25, 0..=4, 3;
     END_TXN = 26, 0..=4, 3;

@@ -254,6 +254,7 @@ impl Broker {
                 }
                 Ok(ready(head.answer(&produce::init_producer(self))))
             }
+            23 => self.answer(head, reader, offsets::epoch_ends),
             29 => self.answer(head, reader, acls::describe),
             30 => self.answer(head, reader, acls::create),
             31 => self.answer(head, reader, acls::delete),

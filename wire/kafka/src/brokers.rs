@@ -49,7 +49,7 @@ pub struct PartitionLeader {
     pub offline: Vec<i32>,
 }
 
-/// Where a partition is led, relative to the broker that a client has connected to.
+/// The location of a partition's leader, relative to the broker that a client has connected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaderLocation {
     /// This broker leads it, or forwards to a leader that the client cannot reach.

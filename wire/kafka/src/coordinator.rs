@@ -105,7 +105,7 @@ struct Group {
 /// The groups of a core.
 #[derive(Debug, Default)]
 pub struct Groups {
-    groups: BTreeMap<String, Group>,
+    classic: BTreeMap<String, Group>,
     /// Those in which the server assigns partitions. A group with members is in one of the two.
     modern: BTreeMap<String, ModernGroup>,
     /// The groups that have changed since [`Self::take_changes`].
@@ -184,7 +184,7 @@ impl Groups {
 
     /// Removes members that were not heard of for too long. Returns when to look again, if there are any.
     pub fn expire(&mut self, now: Duration, commands: &mut Vec<Command>) -> Option<Duration> {
-        for (name, group) in &mut self.groups {
+        for (name, group) in &mut self.classic {
             let before = (group.generation, group.members.len());
             let silent =
                 |member: &Member| member.waiting.is_none() && now >= member.heard + member.session;
@@ -205,10 +205,10 @@ impl Groups {
                 self.changed.insert(name.clone());
             }
         }
-        self.groups.retain(|_, group| !group.members.is_empty());
+        self.classic.retain(|_, group| !group.members.is_empty());
         let modern = self.expire_modern(now);
         self.modern.retain(|_, group| !group.is_empty());
-        self.groups.values().filter_map(Group::deadline).chain(modern).min()
+        self.classic.values().filter_map(Group::deadline).chain(modern).min()
     }
 
     /// Whether a member may commit positions as part of a transaction; otherwise an error code.
@@ -224,11 +224,11 @@ impl Groups {
         if self.modern.get(&request.group_id).is_some_and(|group| !group.is_empty()) {
             return Err(error::INCONSISTENT_GROUP_PROTOCOL);
         }
-        let is_known = self.groups.contains_key(&request.group_id);
-        if !is_known && self.groups.len() >= GROUPS_MAX {
+        let is_known = self.classic.contains_key(&request.group_id);
+        if !is_known && self.classic.len() >= GROUPS_MAX {
             return Err(error::COORDINATOR_NOT_AVAILABLE);
         }
-        let group = self.groups.entry(request.group_id.clone()).or_default();
+        let group = self.classic.entry(request.group_id.clone()).or_default();
         if !group.takes(&request.protocol_type, &request.protocols) {
             return Err(error::INCONSISTENT_GROUP_PROTOCOL);
         }
@@ -250,7 +250,7 @@ impl Groups {
         }
         self.joinable(&request)?;
         self.changed.insert(request.group_id.clone());
-        let group = self.groups.entry(request.group_id).or_default();
+        let group = self.classic.entry(request.group_id).or_default();
         let (id, instance) = (request.member_id, request.group_instance_id);
         let patience =
             u64::try_from(request.rebalance_timeout_ms).map_or(session, Duration::from_millis);
@@ -348,7 +348,7 @@ impl Groups {
         let one = MemberIdentity { member_id: request.member_id, ..Default::default() };
         let members = if request.members.is_empty() { vec![one] } else { request.members };
         for MemberIdentity { member_id, group_instance_id, .. } in members {
-            let group = self.groups.get_mut(&request.group_id);
+            let group = self.classic.get_mut(&request.group_id);
             let left = group.and_then(|group| {
                 let id = match &group_instance_id {
                     Some(instance) => group.of_instance(instance)?,
@@ -378,7 +378,7 @@ impl Groups {
         let (id, generation) = (&request.member_id, request.generation_id);
         if generation < 0 && id.is_empty() {
             // A client that chooses its partitions itself, unless others share them.
-            let is_shared = self.groups.contains_key(&request.group_id);
+            let is_shared = self.classic.contains_key(&request.group_id);
             return if is_shared { error::UNKNOWN_MEMBER_ID } else { error::NONE };
         }
         let instance = request.group_instance_id.as_ref();
@@ -400,7 +400,7 @@ impl Groups {
         instance: Option<&String>,
         generation: i32,
     ) -> Result<&mut Group, i16> {
-        let group = self.groups.get_mut(group).ok_or(error::UNKNOWN_MEMBER_ID)?;
+        let group = self.classic.get_mut(group).ok_or(error::UNKNOWN_MEMBER_ID)?;
         if instance.and_then(|instance| group.of_instance(instance)).is_some_and(|now| now != id) {
             return Err(error::FENCED_INSTANCE);
         }

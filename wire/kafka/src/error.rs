@@ -141,7 +141,7 @@ pub(crate) fn of_read(error: &ErrorReply) -> i16 {
     if is_transient(error) { NOT_LEADER } else { of(error) }
 }
 
-/// Returns the code for a failure behind a request to a coordinator. Clients then look up the coordinator and retry.
+/// Returns the code for a failed request to a coordinator. Clients then look up the coordinator and retry.
 pub(crate) fn of_coordinator(error: &ErrorReply) -> i16 {
     if is_transient(error) { COORDINATOR_NOT_AVAILABLE } else { of(error) }
 }

@@ -85,6 +85,7 @@ pub(crate) fn judge(
         | api::PRODUCE
         | api::FETCH
         | api::LIST_OFFSETS
+        | api::OFFSET_FOR_LEADER_EPOCH
         | api::CREATE_TOPICS
         | api::DELETE_TOPICS
         | api::DELETE_RECORDS

@@ -132,6 +132,7 @@ requests! {
     PRODUCE ProduceRequest;
     FETCH FetchRequest;
     LIST_OFFSETS ListOffsetsRequest;
+    OFFSET_FOR_LEADER_EPOCH OffsetForLeaderEpochRequest;
     METADATA MetadataRequest;
     OFFSET_COMMIT OffsetCommitRequest;
     OFFSET_FETCH OffsetFetchRequest;

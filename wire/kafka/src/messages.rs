@@ -282,6 +282,45 @@ messages! {
         leader_epoch: i32 [4..] = -1,
     }
 
+    /// Requests the ends of leader epochs, so that a consumer can detect truncation after a failover.
+    OffsetForLeaderEpochRequest {
+        _replica_id: i32 [3..] = -2,
+        topics: Vec<OffsetForLeaderTopic> [0..],
+    }
+
+    /// The partitions of a topic.
+    OffsetForLeaderTopic {
+        topic: String [0..],
+        partitions: Vec<OffsetForLeaderPartition> [0..],
+    }
+
+    /// A partition, and the epoch of the last record that the consumer has read.
+    OffsetForLeaderPartition {
+        partition: i32 [0..],
+        _current_leader_epoch: i32 [2..] = -1,
+        leader_epoch: i32 [0..],
+    }
+
+    /// The response to an [`OffsetForLeaderEpochRequest`].
+    OffsetForLeaderEpochResponse {
+        throttle_time_ms: i32 [2..],
+        topics: Vec<OffsetForLeaderTopicResult> [0..],
+    }
+
+    /// The results for a topic.
+    OffsetForLeaderTopicResult {
+        topic: String [0..],
+        partitions: Vec<EpochEndOffset> [0..],
+    }
+
+    /// The end of an epoch in a partition.
+    EpochEndOffset {
+        error_code: i16 [0..],
+        partition: i32 [0..],
+        leader_epoch: i32 [1..] = -1,
+        end_offset: i64 [0..] = -1,
+    }
+
     /// Who may say "this record is the same as that one"?
     InitProducerIdRequest {
         transactional_id: Option<String> [0..],

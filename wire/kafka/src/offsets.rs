@@ -1,16 +1,18 @@
-//! Which offset a time stands for.
+//! The offsets that correspond to times and to leader epochs.
 
 use futures_util::{StreamExt, stream};
 use pyralog_formats::batch::{Decoder, Items, RecordView};
-use pyralog_formats::ids::{LogId, Timestamp};
+use pyralog_formats::ids::{LogId, Offset, Timestamp};
+use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{Fetch, FetchFrom, Fetched, FindOffset, OffsetFound, ReadLevel};
 
 use crate::broker::{Broker, ask, partition};
 use crate::error;
 use crate::limits::PARTITIONS_AT_ONCE;
 use crate::messages::{
-    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
-    ListOffsetsTopicResponse,
+    EpochEndOffset, ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest,
+    ListOffsetsResponse, ListOffsetsTopicResponse, OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
 
 const END: i64 = -1;
@@ -42,6 +44,42 @@ pub(crate) async fn list(broker: Broker, request: ListOffsetsRequest) -> ListOff
         answer.topics.push(ListOffsetsTopicResponse { name: topic.name, partitions });
     }
     answer
+}
+
+/// Reports that every epoch lasts to the end of its partition. Consumers read only committed records, which no failover truncates.
+pub(crate) async fn epoch_ends(
+    broker: Broker,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
+    let mut answer = OffsetForLeaderEpochResponse::default();
+    for topic in request.topics {
+        let (broker, log) = (&broker, broker.log(&topic.topic, 0).await);
+        let partitions = stream::iter(topic.partitions).map(|asked| async move {
+            let (partition, leader_epoch) = (asked.partition, asked.leader_epoch);
+            match async { end_for_validation(broker, log?, partition).await }.await {
+                Ok(end_offset) => {
+                    EpochEndOffset { error_code: error::NONE, partition, leader_epoch, end_offset }
+                }
+                Err(error_code) => EpochEndOffset { error_code, partition, ..Default::default() },
+            }
+        });
+        let partitions = partitions.buffered(PARTITIONS_AT_ONCE).collect().await;
+        answer.topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions });
+    }
+    answer
+}
+
+/// Returns an offset that no consumer of the partition has passed.
+async fn end_for_validation(broker: &Broker, log: LogId, index: i32) -> Result<i64, i16> {
+    let latest =
+        ListOffsetsPartition { partition_index: index, timestamp: END, ..Default::default() };
+    let (end, _) = find(broker, log, &latest).await?;
+    // A new leader may still hold back a transaction that the previous one has shown. It then responds with `Busy` beyond the end.
+    let from = FetchFrom::Offset(Offset::new(end.unsigned_abs() + 1));
+    let (partition, level) = (partition(index)?, ReadLevel::default());
+    let probe = Fetch { log, partition, from, bytes_min: 0, bytes_max: 1, wait_ms: 0, level };
+    let is_held_back = ask!(broker, Fetch, probe).is_err_and(|it| it.is(ErrorCode::Busy));
+    Ok(if is_held_back { i64::MAX } else { end })
 }
 
 /// An offset, and the time of its record; -1 for both if no record is so late.

@@ -41,7 +41,7 @@ type ProducerPartition = (i64, LogId, PartitionId);
 /// A producer has several batches in flight. If one fails with an uncertain outcome, the outcome of a later one misleads it. librdkafka
 /// takes `OUT_OF_ORDER_SEQUENCE_NUMBER` as proof that the earlier batch is missing and resends it in a new epoch, which duplicates it.
 /// It takes a success as proof that the earlier batch is stored, which is false if that batch reused a sequence number. So each batch
-/// behind a failed one times out, until the producer goes back and retries.
+/// after a failed one times out, until the producer goes back and retries.
 #[derive(Debug, Default)]
 pub(crate) struct Pipelines(BTreeMap<ProducerPartition, (i16, i32)>);
 

@@ -160,6 +160,15 @@ fn about_records() -> Vec<Case> {
             new!(FetchRequest { topics: vec![topic] })
         }),
         Case::new(6, offsets(-1)),
+        Case::new(4, {
+            let partitions =
+                vec![theirs::offset_for_leader_epoch_request::OffsetForLeaderPartition::default()];
+            let topic = new!(offset_for_leader_epoch_request::OffsetForLeaderTopic {
+                topic: name("T"),
+                partitions: partitions
+            });
+            new!(OffsetForLeaderEpochRequest { topics: vec![topic] })
+        }),
         Case::new(2, new!(DeleteRecordsRequest { topics: vec![truncated] })),
     ]
 }

@@ -29,7 +29,7 @@ impl Groups {
             15 => {
                 let groups = DescribeGroupsRequest::read(&mut reader)?.groups.into_iter();
                 let groups =
-                    groups.map(|name| match (self.groups.get(&name), self.modern.get(&name)) {
+                    groups.map(|name| match (self.classic.get(&name), self.modern.get(&name)) {
                         (Some(group), _) if !group.members.is_empty() => group.described(name),
                         (_, Some(group)) if !group.is_empty() => group.described(name),
                         _ => DescribedGroup {
@@ -107,13 +107,13 @@ impl Groups {
 
     /// Whether a group of any type has members.
     pub(crate) fn has_members(&self, name: &str) -> bool {
-        self.groups.get(name).is_some_and(|group| !group.members.is_empty())
+        self.classic.get(name).is_some_and(|group| !group.members.is_empty())
             || self.modern.get(name).is_some_and(|group| !group.is_empty())
     }
 
     /// The groups that have members.
     fn present(&self) -> impl Iterator<Item = (&String, &Group)> {
-        self.groups.iter().filter(|(_, group)| !group.members.is_empty())
+        self.classic.iter().filter(|(_, group)| !group.members.is_empty())
     }
 
     fn present_modern(&self) -> impl Iterator<Item = (&String, &ModernGroup)> {

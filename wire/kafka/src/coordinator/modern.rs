@@ -151,14 +151,14 @@ impl Groups {
             let text = "a group and its members need names".to_owned();
             return Err((error::INVALID_REQUEST, text));
         }
-        if self.groups.get(name).is_some_and(|group| !group.members.is_empty()) {
+        if self.classic.get(name).is_some_and(|group| !group.members.is_empty()) {
             let text = format!(
                 "{name} has members that use group.protocol=classic: stop them first, or use it, too"
             );
             return Err((error::GROUP_ID_NOT_FOUND, text));
         }
         let is_joining = request.member_epoch == JOINS;
-        let others = self.groups.len() + self.modern.len();
+        let others = self.classic.len() + self.modern.len();
         let is_known = self.modern.contains_key(name);
         if !is_known && !is_joining {
             return Err((error::UNKNOWN_MEMBER_ID, "the group has no such member".to_owned()));

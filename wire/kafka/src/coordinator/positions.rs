@@ -110,7 +110,7 @@ impl Groups {
         context: Context<'_>,
         commands: &mut Vec<Command>,
     ) {
-        let group = self.groups.get(&request.group_id).filter(|group| !group.members.is_empty());
+        let group = self.classic.get(&request.group_id).filter(|group| !group.members.is_empty());
         let mut records = Records::new(&request.group_id, context);
         let mut kept = OffsetDeleteResponse::default();
         if group.is_some_and(|group| group.kind != CONSUMER) {

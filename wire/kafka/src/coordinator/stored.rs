@@ -91,7 +91,7 @@ impl Groups {
             if value.starts_with(&[CLASSIC])
                 && let Ok(group) = StoredGroup::read(&mut reader)
             {
-                groups.groups.insert(name, Group::restore(group, now));
+                groups.classic.insert(name, Group::restore(group, now));
             } else if value.starts_with(&[MODERN])
                 && let Ok(group) = StoredModernGroup::read(&mut reader)
             {
@@ -105,7 +105,7 @@ impl Groups {
     pub fn take_changes(&mut self, create_time: Timestamp) -> Vec<Vec<u8>> {
         let changed = std::mem::take(&mut self.changed);
         let batches = changed.into_iter().filter_map(|name| {
-            let classic = self.groups.get(&name).filter(|it| !it.members.is_empty());
+            let classic = self.classic.get(&name).filter(|it| !it.members.is_empty());
             let modern =
                 self.modern.get(&name).filter(|it| !it.is_empty() && it.kind == Kind::Consumer);
             let value = classic.map(|it| encode(CLASSIC, &it.stored()));
