@@ -94,7 +94,7 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
 fn producer_config(args: &ProduceArgs) -> Result<ProducerConfig, Failure> {
     const DELIVERY_TIMEOUT: Duration = Duration::from_mins(1);
     let defaults = ProducerConfig::default();
-    // A value that is no duration, or zero, is reported when the command connects.
+    // An invalid value is reported when the command connects.
     let timeout =
         args.client.timeout.as_deref().and_then(|text| crate::quantity::parse_duration(text).ok());
     let timeout = timeout.filter(|timeout| *timeout > args.linger);

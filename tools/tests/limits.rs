@@ -36,6 +36,7 @@ const SECTIONS: [Section; 8] = [
             ("Partitions of a log", "wire", "PARTITIONS_MAX"),
             ("Partitions of a server", "shard", "PARTITIONS_TOTAL_MAX"),
             ("Logs of a server", "shard", "LOGS_MAX"),
+            ("Definitions of all logs and accounts together", "shard", "CATALOG_BYTES_MAX"),
             ("Smallest segment", "wire", "SEGMENT_BYTES_MIN"),
             ("Largest segment", "wire", "SEGMENT_BYTES_MAX"),
             ("Shortest `--segment-age`", "wire", "SEGMENT_AGE_MS_MIN"),

@@ -1,4 +1,4 @@
-//! How large a saved catalog is at most, so that the snapshot of group 0 always fits its file.
+//! Limits the size of a saved catalog, so that the snapshot of group 0 always fits its file.
 //!
 //! The limits on logs, accounts and grants together allow ten times as many bytes as a snapshot may have, so the catalog also has a
 //! limit in bytes. It applies to proposed commands only. Stored commands are applied whatever their size, and a catalog that is

@@ -9,6 +9,7 @@ use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_replication::failover::Health;
 use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
 use pyralog_replication::members::{Command, Member, MemberState};
+use pyralog_runtime::time;
 use pyralog_wire::message::{
     ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember, ClusterNode,
     ConsensusAnswered, DescribePartition, EpochsReported, JoinCluster, ListReplicas, LogReplicas,
@@ -21,6 +22,7 @@ use super::members::can_have_replicas;
 use super::{Cluster, Home};
 use crate::catalog::LogEntry;
 use crate::changes::part::Part;
+use crate::limits::CALL_WAIT;
 use crate::membership;
 use crate::message::{Answer, Question};
 use crate::request::errors::{unknown_log, unknown_partition};
@@ -39,7 +41,10 @@ pub(crate) async fn answer(
     };
     let answer = match request {
         Request::Consensus(consensus) => {
-            return cluster.receive(GroupId::new(consensus.group), payload).await;
+            // A group that waits for a stalled disk never responds, and its messages would use up the credit of the link.
+            let receiving = Box::pin(cluster.receive(GroupId::new(consensus.group), payload));
+            let received = time::timeout(CALL_WAIT, receiving).await;
+            return received.unwrap_or_else(|_elapsed| Err(ErrorCode::DeadlineExceeded.into()));
         }
         Request::ReportEpochs(report) => {
             let copyset = cluster.copysets.borrow().get(&GroupId::new(report.group)).cloned();

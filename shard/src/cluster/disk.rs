@@ -18,7 +18,7 @@ use crate::{membership, space};
 
 /// Silences after which an unfinished probe is a stall: a sync of a loaded disk can take a second or two.
 const STALL_SILENCES: u32 = 3;
-/// The disk is slow or failing if [`BAD_PROBES`] of so many recent probes were.
+/// The disk is slow or failing if [`BAD_PROBES`] of this many recent probes were.
 const RECENT_PROBES: usize = 5;
 const BAD_PROBES: usize = 3;
 /// Good probes in a row after which a problem is over, so that leaders do not return to a disk that comes and goes.
@@ -65,7 +65,7 @@ pub(super) struct DiskHealth {
     /// For how long the current probe has run, and how long the last one took.
     running: Duration,
     last: Duration,
-    /// What was wrong with the newest probes.
+    /// The results of the newest probes.
     recent: VecDeque<Option<Problem>>,
     problem: Option<Problem>,
 }
@@ -132,8 +132,10 @@ impl Cluster {
         match write(path).await {
             _ if self.host.store.has_failed() => Some(Problem::DiskFailing),
             Ok(()) => space::is_exhausted(&self.shard).await.then_some(Problem::DiskFull),
-            Err(error) if error.kind() == IoErrorKind::NoSpace => Some(Problem::DiskFull),
-            Err(_) => Some(Problem::DiskFailing),
+            Err(error) => Some(match error.kind() {
+                IoErrorKind::NoSpace | IoErrorKind::TooManyFiles => Problem::DiskFull,
+                _ => Problem::DiskFailing,
+            }),
         }
     }
 }
@@ -152,7 +154,7 @@ async fn write(path: &Path) -> Result<(), IoError> {
 mod tests {
     use super::*;
 
-    /// Runs probes that take so many milliseconds, and returns the problem after the last one.
+    /// Runs probes with these durations in milliseconds, and returns the problem after the last one.
     fn after(disk: &mut DiskHealth, millis: &[u64], error: Option<Problem>) -> Option<Problem> {
         for millis in millis {
             disk.wait(Duration::from_millis(*millis));

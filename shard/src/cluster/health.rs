@@ -24,11 +24,11 @@ use crate::shard::Shard;
 /// Silences for which the others must fail to reach this node, or group 0 must lack a leader, before that is a problem: longer than
 /// a reconnection or an election takes.
 const GRACE_SILENCES: u32 = 3;
-/// A slow disk is a reason to hand over only if those of the others are so many times faster. Otherwise they share the cause, and
+/// A slow disk is a reason to hand over only if those of the others are this many times faster. Otherwise they share the cause, and
 /// are about to report it too.
 const SLOWER_TIMES: u32 = 4;
 
-/// What the assessment remembers.
+/// The state that one assessment leaves for the next.
 #[derive(Debug, Default)]
 pub(super) struct Assessment {
     problem: Option<Problem>,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
 use pyralog_replication::members::Members;
 
-/// Which members can do their work, as far as this node knows.
+/// The condition of the members, as far as this node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HealthView {
     /// Members whose heartbeats fail.

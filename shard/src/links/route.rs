@@ -2,7 +2,7 @@
 //!
 //! A relayed link is a connection to the third node whose first request is [`Relay`]. That node passes all further requests on over
 //! its own direct links, in order. Heartbeats, Raft, replication and forwarded requests all use the route, so the layers above see a
-//! fully connected cluster and no leader changes. The alternative, moving all leaders to a node that reaches everybody, overloads
+//! fully connected cluster and no leader changes. The alternative, moving all leaders to a node that reaches all others, overloads
 //! that node and fails as soon as two links are broken.
 
 use std::rc::Rc;
@@ -27,7 +27,7 @@ const DIRECT_PROBES: u32 = 3;
 /// Silences for which a relayed link may wait for an idle moment once the direct path is back. Cutting it fails its calls.
 const RETIRE_SILENCES: u32 = 10;
 
-/// Chooses the route to a node until it is no member any more. For shard 0.
+/// Chooses the route to a node until it leaves the cluster. For shard 0.
 pub(super) async fn maintain(links: Links, peer: Rc<Peer>) {
     let (beat, silence) = (links.0.beat, links.0.silence);
     let (mut probed, mut direct_probes) = (time::now(), 0);
@@ -73,7 +73,7 @@ async fn find(links: &Links, peer: &Peer) -> Option<NodeId> {
         return None;
     }
     let attempt = |relay: Option<NodeId>| async move {
-        // A slow node is no reason for a relay, so the route in use has a head start. One that refuses connections needs none.
+        // A relay does not help with a slow node, so the route in use has a head start. One that refuses connections needs none.
         if relay != peer.relay.get() && peer.health.get() != Health::Gone {
             time::sleep(links.0.silence / 5).await;
         }
@@ -109,7 +109,8 @@ pub(super) async fn connect(
         }
         return Ok((machine, stream));
     };
-    let relay = links.peer(relay).ok_or_else(|| DialError::new("its relay is no member"))?;
+    let relay =
+        links.peer(relay).ok_or_else(|| DialError::new("its relay has left the cluster"))?;
     let dialled = dial(&links.0.me, &relay, core % relay.shards.get().max(1)).await;
     // A relay that refuses the connection proves nothing about the process of the node.
     let (mut machine, mut stream) = dialled.map_err(|error| DialError::new(error.problem))?;

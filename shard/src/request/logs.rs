@@ -124,7 +124,8 @@ pub(crate) async fn available_description(
     loop {
         let mut partitions = gather(shard, entry, is_from_node).await?;
         let is_complete = is_from_node || partitions.len() == entry.config.partitions as usize;
-        if is_complete || shard.directory.is_none() || time::now() > give_up {
+        let may_elect = shard.directory.as_ref().is_some_and(|it| it.view().has_quorum());
+        if is_complete || !may_elect || time::now() > give_up {
             partitions.sort_by_key(|partition| partition.partition);
             return Ok(description(entry, partitions));
         }

@@ -13,6 +13,11 @@ fn ask(node: &Served, arguments: &[&str]) -> Done {
     node.run(&[arguments, &["--timeout", "10m"]].concat())
 }
 
+/// Repeats a check that runs commands until it passes.
+fn eventually(mut check: impl FnMut() -> bool) {
+    assert!((0..3000).any(|_| check()));
+}
+
 /// Nodes of this machine, each a process.
 struct Cluster {
     place: TempDir,
@@ -141,6 +146,32 @@ fn a_partition_is_described_as_each_node_has_it() {
 }
 
 #[test]
+fn a_refused_command_changes_nothing_and_an_unavailable_log_is_still_managed() {
+    let mut cluster = Cluster::three();
+    let first = &cluster.nodes[0];
+    ask(first, &["log", "create", "a", "--partitions", "3", "--replicas", "1"]).text();
+    ask(first, &["log", "create", "b", "--replicas", "4"]).failed(2);
+    ask(first, &["log", "alter", "a", "--partitions", "5", "--replicas", "4"]).failed(2);
+    ask(first, &["log", "alter", "a", "--partitions", "5", "--key-index", "on"]).failed(2);
+    let logs = |node: &Served| ask(node, &["log", "list", "--json"]).json();
+    assert_eq!(logs(first).as_array().unwrap().len(), 1);
+    assert_eq!(logs(first)[0]["config"]["partitions"], 3);
+
+    // Each node ends up with the only replica of one partition.
+    let has_moved = |partition: &str| {
+        let described = ask(first, &["partition", "describe", "a", partition, "--json"]).json();
+        described["replicas"][0]["role"] == "leader" && described["epoch"].as_u64() > Some(1)
+    };
+    eventually(|| ["0", "1", "2"].into_iter().all(has_moved));
+    cluster.nodes.pop().unwrap().kill();
+    let first = &cluster.nodes[0];
+    eventually(|| logs(first)[0]["unavailable_partitions"] == 1);
+    let refused = first.run(&["consume", "a", "--timeout", "1s"]).failed(3);
+    assert!(refused.contains("within 1s") || refused.contains("does not respond"), "{refused}");
+    ask(first, &["log", "delete", "a", "--yes"]).text();
+}
+
+#[test]
 fn a_space_has_its_keys_after_the_death_of_each_leader() {
     let mut cluster = Cluster::three();
     ask(&cluster.nodes[0], &["kv", "create", "s", "--durability", "synced", "--partitions", "6"])
@@ -163,9 +194,6 @@ fn a_space_has_its_keys_after_the_death_of_each_leader() {
 #[test]
 fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
     /// Repeats a check that takes a process each time.
-    fn eventually(mut check: impl FnMut() -> bool) {
-        assert!((0..3000).any(|_| check()));
-    }
     let replicas = |node: &Served, log: &str| {
         let partition = ask(node, &["partition", "describe", log, "0", "--json"]).json();
         partition["replicas"].as_array().unwrap().clone()

@@ -290,7 +290,8 @@ impl Client {
                 Ok(Answered { reply: Reply::Refused(reply), .. }) => {
                     // The node has forwarded it, and lost that connection.
                     let is_lost = reply.is(ErrorCode::DeadlineExceeded) && may_repeat;
-                    if !link.has_others || !is_temporary(&reply) && !is_lost {
+                    let is_cluster = link.has_others || request.kind().is_about_cluster();
+                    if !is_cluster || !is_temporary(&reply) && !is_lost {
                         return Err(ClientError::Server(reply));
                     }
                     link.note_refusal();

@@ -1,15 +1,12 @@
 //! Questions about a cluster and its changes. Servers that belong to none refuse them with
 //! [`pyralog_wire::ErrorCode::NotClustered`], earlier releases with [`pyralog_wire::ErrorCode::UnknownKind`].
 
-use std::time::Duration;
-
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{
     ChangeMember, ClusterDescription, ClusterHealth, ClusterJoined, ClusterNode, DescribeCluster,
     DescribeHealth, DescribePartition, JoinCluster, ListReplicas, LogReplicas, MemberChange,
-    MoveLeader, PartitionDescription, RenewToken, Response, SetReplicas,
+    MoveLeader, PartitionDescription, RenewToken, SetReplicas,
 };
-use pyralog_wire::{ErrorDetail, Request};
 
 use crate::ask::{Repeat, answer, named};
 use crate::client::{Client, checked};
@@ -71,7 +68,7 @@ impl Client {
         quorum: u32,
     ) -> Result<LogReplicas, ClientError> {
         let request = SetReplicas { name: checked(log)?, replicas, quorum };
-        let set = named(log, self.change(request).await)?;
+        let set = named(log, self.call(request, Repeat::Harmless).await)?;
         answer!(SetReplicas, set, "the replicas of a log")
     }
 
@@ -86,7 +83,7 @@ impl Client {
         to: Option<u64>,
     ) -> Result<LogReplicas, ClientError> {
         let request = MoveLeader { name: checked(log)?, partition: partition.into(), to };
-        let moved = named(log, self.change(request).await)?;
+        let moved = named(log, self.call(request, Repeat::Harmless).await)?;
         answer!(MoveLeader, moved, "the replicas of a log")
     }
 
@@ -100,7 +97,7 @@ impl Client {
         node: ClusterNode,
     ) -> Result<ClusterJoined, ClientError> {
         let (number, request) = (node.node, JoinCluster::with_token(token, node));
-        let joined = self.change(request).await?;
+        let joined = self.call(request, Repeat::Harmless).await?;
         let joined = answer!(JoinCluster, joined, "the members of a cluster")?;
         if joined.knows(token, number) {
             Ok(joined)
@@ -114,7 +111,7 @@ impl Client {
     /// # Errors
     /// What any call can meet.
     pub async fn renew_token(&self) -> Result<(), ClientError> {
-        let renewed = self.change(RenewToken {}).await?;
+        let renewed = self.call(RenewToken {}, Repeat::Harmless).await?;
         answer!(RenewToken, renewed, "that there is a new token").map(drop)
     }
 
@@ -128,21 +125,7 @@ impl Client {
         change: MemberChange,
     ) -> Result<ClusterDescription, ClientError> {
         let request = ChangeMember { node, change };
-        let changed = self.change(request).await?;
+        let changed = self.call(request, Repeat::Harmless).await?;
         answer!(ChangeMember, changed, "the description of a cluster")
-    }
-
-    /// Asks for a change, again while the cluster looks for the leader that can make it.
-    async fn change(&self, request: impl Into<Request>) -> Result<Response, ClientError> {
-        let request = request.into();
-        let by = self.deadline(request.kind().name(), self.config().request_timeout);
-        loop {
-            let changed = self.call(request.clone(), Repeat::Harmless).await;
-            let Err(ClientError::Server(reply)) = &changed else { return changed };
-            let ErrorDetail::RetryAfter { ms } = reply.detail else { return changed };
-            if self.pause(Duration::from_millis(ms), by).await.is_err() {
-                return changed;
-            }
-        }
     }
 }

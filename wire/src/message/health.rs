@@ -2,7 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Asks for the [`ClusterHealth`]. Its body is empty. Nodes send it to each other as their heartbeat.
+/// Requests the [`ClusterHealth`]. Its body is empty. Nodes send it to each other as their heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DescribeHealth {}
 
@@ -52,6 +52,6 @@ pub struct Relay {
 /// The response to a [`Relay`]: the target has responded to the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Relaying {
-    /// How many cores the target has.
+    /// The number of cores of the target.
     pub shards: u16,
 }
