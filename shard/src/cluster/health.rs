@@ -148,7 +148,7 @@ impl Cluster {
     fn publish(&self, view: HealthView) {
         match (self.shard.directory().is_standby(), view.standby.contains(&self.host.node)) {
             (false, true) => {
-                tracing::warn!("the node goes on standby, and hands over what it leads")
+                tracing::warn!("the node goes on standby, and hands over what it leads");
             }
             (true, false) => tracing::info!("the node is no longer on standby"),
             _ => {}

@@ -193,7 +193,6 @@ fn a_space_has_its_keys_after_the_death_of_each_leader() {
 
 #[test]
 fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
-    /// Repeats a check that takes a process each time.
     let replicas = |node: &Served, log: &str| {
         let partition = ask(node, &["partition", "describe", log, "0", "--json"]).json();
         partition["replicas"].as_array().unwrap().clone()

@@ -476,7 +476,17 @@ mod tests {
         let (reset, _resets) = mpsc::channel(1);
         let host = crate::host::Tokio::host(crate::Security::default());
         let (cluster, fell_silent) = (ClusterId(1), Arc::default());
-        let link = Link { host, cluster, queue, reset, shard: 0, fell_silent, is_detour: false };
+        let link = Link {
+            host,
+            cluster,
+            queue,
+            reset,
+            shard: 0,
+            fell_silent,
+            has_refused: Arc::default(),
+            has_others: false,
+            is_detour: false,
+        };
         let other = link.clone();
         assert!(!other.is_closed());
         link.reset();

@@ -157,7 +157,9 @@ impl Cluster {
 
     fn start_client(&self, unreachable: &[NodeId], job: Job) {
         let (machine, job) = (self.sim.add_node("client"), Cell::new(Some(job)));
-        unreachable.iter().for_each(|node| self.sim.cut(machine, *node));
+        for node in unreachable {
+            self.sim.cut(machine, *node);
+        }
         self.sim.boot(machine, &MachineConfig::default(), |_core| job.take().unwrap());
     }
 

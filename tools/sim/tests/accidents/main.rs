@@ -131,7 +131,9 @@ fn administration_works_while_a_node_is_drained_or_dead() {
 #[test]
 fn a_change_without_a_quorum_fails_and_is_not_made_later() {
     let mut cluster = serving(4);
-    [1, 2].into_iter().for_each(|at| cluster.crash(at, Crash::Power));
+    for at in [1, 2] {
+        cluster.crash(at, Crash::Power);
+    }
     let error = cluster.ask(0, async |client| client.create_log("b", log(1)).await).unwrap_err();
     assert!(!error.is_outcome_unknown() && error.to_string().contains("quorum"), "{error}");
     cluster.boot(1);
@@ -234,7 +236,9 @@ fn a_broken_link_blocks_no_write_and_moves_no_leader() {
 #[test]
 fn a_client_leaves_a_node_that_is_cut_off() {
     let cluster = serving(40);
-    [1, 2].into_iter().for_each(|other| cluster.sever(0, other));
+    for other in [1, 2] {
+        cluster.sever(0, other);
+    }
     cluster.wait(3);
     assert!(cluster.problems(0).contains("cut off from the quorum"));
     cluster.ask(0, write).unwrap();
@@ -244,7 +248,9 @@ fn a_client_leaves_a_node_that_is_cut_off() {
 #[test]
 fn the_last_node_names_no_leader_and_a_bounded_read_ends_in_time() {
     let mut cluster = serving(41);
-    [0, 1].into_iter().for_each(|at| cluster.crash(at, Crash::Process));
+    for at in [0, 1] {
+        cluster.crash(at, Crash::Process);
+    }
     cluster.wait(2);
     assert!(leaders(&cluster, 2).iter().all(|it| it.0.is_none()));
     assert_eq!(cluster.group_leaders(2)[0], None);
