@@ -34,7 +34,7 @@ use crate::service::threads::ThreadService;
 use crate::shard::{NodeSettings, Phase, Shard};
 use crate::{inbox, membership, node_key, stop, tier_home};
 
-/// How long a new member waits for the catalog before it reports its start: several elections.
+/// The time for which a new member waits for the catalog before it reports its start: several elections.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
 /// What a node is once it serves.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use pyralog_log::ids::Offset;
 use pyralog_shard::offline::recover::{RecoveryMode, RecoveryReport, recover};
 use serde_json::json;
 
@@ -65,7 +66,7 @@ fn partition_ends(report: &RecoveryReport) -> Result<Vec<PartitionEnd<'_>>, Fail
     let mut ends = Vec::new();
     for log in &report.logs {
         for (partition, folder) in log.partitions.iter().enumerate() {
-            let end = folder.as_deref().map(end_on_disk).transpose()?.map(|end| end.get());
+            let end = folder.as_deref().map(end_on_disk).transpose()?.map(Offset::get);
             ends.push(PartitionEnd { log: &log.name, partition, replicas: log.replicas, end });
         }
     }

@@ -1,7 +1,7 @@
 //! Finds members at new addresses, by trying those of the setting `cluster.seeds`.
 //!
 //! A node that moves reports its address to the leader. If a majority moves at once there is no leader to report to, so the nodes need
-//! a hint. Seeds need not say which node is where: a member is recognized by its key.
+//! a hint. Seeds need no node names, because a member is recognized by its key.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

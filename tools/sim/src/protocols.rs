@@ -1,4 +1,4 @@
-//! Clients of Kafka's and Redis' protocols on a simulated cluster.
+//! Kafka and Redis clients on a simulated cluster.
 //!
 //! The clients speak to the nodes' real listeners. Kafka messages are encoded by the crate `kafka-protocol`, not by our own codec.
 //! Each client reacts to errors as Java's client or librdkafka does, because an error code is only right if real clients do the right
