@@ -58,13 +58,13 @@ fn port(server: &Server) -> i32 {
     server.addresses().kafka.unwrap().port().into()
 }
 
-fn produce(server: &Server, partition: i32) -> i16 {
+fn produce(server: &Server, partition: i32, version: i16) -> i16 {
     let batch = records((77, false), &["value"], 0);
     let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
     let topic =
         TopicProduceData::default().with_name(name("orders")).with_partition_data(vec![data]);
     let request = ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic]);
-    Client::connect(server).ask(&request, 9).responses[0].partition_responses[0].error_code
+    Client::connect(server).ask(&request, version).responses[0].partition_responses[0].error_code
 }
 
 /// Returns the index of the server that all of them name as the coordinator.
@@ -90,11 +90,18 @@ fn every_node_names_all_brokers_and_sends_clients_to_the_leader() {
     }
     let before = until(|| {
         let first = metadata(&servers[0]).topics.remove(0).partitions.remove(0);
-        let codes: Vec<_> = servers.iter().map(|server| produce(server, 0)).collect();
+        let codes: Vec<_> = servers.iter().map(|server| produce(server, 0, 9)).collect();
         let wanted = (1..=3).map(|id| if id == *first.leader_id { 0 } else { NOT_LEADER });
         wanted.eq(codes).then_some(first)
     });
     assert_eq!((before.replica_nodes.len(), before.isr_nodes.len()), (3, 3));
+    for server in &servers {
+        assert_ne!(
+            produce(server, 0, 7),
+            NOT_LEADER,
+            "KafkaJS would drop the records in its retry"
+        );
+    }
 
     servers.remove(usize::try_from(*before.leader_id - 1).unwrap()).shutdown().unwrap();
     let after = until(|| {

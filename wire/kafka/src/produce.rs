@@ -30,6 +30,10 @@ use crate::producer_id::{self, Owner};
 /// After so many records of a producer in a partition, Kafka's numbers begin again.
 const SEQUENCES: u64 = 1 << 31;
 
+/// The first version of `Produce` that a broker redirects. `KafkaJS`, which ends at version 7, skips in a retry the brokers that have
+/// responded to that `send`. It would drop the records of a partition that has moved to one of them, and report a success.
+const REDIRECTED_VERSION_MIN: i16 = 8;
+
 /// For producers whose numbers have begun again: what to add to those of a partition.
 pub(crate) type Sequences = RefCell<BTreeMap<ProducerPartition, u64>>;
 
@@ -93,6 +97,8 @@ pub(crate) async fn produce(
     };
     let transaction = request.transactional_id.unwrap_or_default();
     let wants_answer = request.acks != 0;
+    // The records of other producers are forwarded to the leader.
+    let can_redirect = wants_answer && head.version >= REDIRECTED_VERSION_MIN;
     if broker.pipelines.borrow().0.len() > ELEMENTS_MAX {
         return Err(Malformed("too many of its producers have left a failed batch unresolved"));
     }
@@ -106,9 +112,8 @@ pub(crate) async fn produce(
                 (_, Err(code), _) | (_, _, Err(code)) => Err((code, String::new())),
                 (Ok(acks), Ok(log), Ok(partition)) => {
                     let append = Append { log, partition, durability: None, acks: *acks };
-                    // A producer that gets no response cannot be redirected, so its records are forwarded.
                     let route =
-                        if wants_answer { broker.check_leader(log, partition) } else { Ok(()) };
+                        if can_redirect { broker.check_leader(log, partition) } else { Ok(()) };
                     Begun::new(broker, append, route, &transaction, &records.unwrap_or_default())
                         .await
                 }
