@@ -120,7 +120,23 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     }
     let done = Done { copied: tally.copied, elapsed, left, is_isolated: source.is_isolated() };
     report(output, dir, &manifest, &done)?;
-    require_all_partitions(&logs)
+    require_all_partitions(&logs)?;
+    require_all_records(&logs)
+}
+
+/// Fails if a node without a quorum has records that could not be copied. After a restart that may be all of them.
+fn require_all_records(logs: &[SourceLog]) -> Result<(), Failure> {
+    let incomplete = logs.iter().filter(|log| log.unconfirmed > 0);
+    let counts: Vec<_> =
+        incomplete.map(|log| format!("{} of {}", log.unconfirmed, log.description.name)).collect();
+    if counts.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "the backup lacks records that this node cannot confirm as committed without a quorum: {}",
+        counts.join(", ")
+    );
+    Err(Failure::failed(text).hint("to keep them, stop the node and copy its data directory, or run `pyralog cluster recover` and back it up again"))
 }
 
 /// Fails if partitions could not be copied, because no live node has them.

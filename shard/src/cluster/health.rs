@@ -258,9 +258,14 @@ impl Cluster {
         warnings
     }
 
+    /// Returns the name of a node, or its id if other nodes have the same name.
     fn name(&self, node: NodeId) -> String {
         let members = self.shard.directory().members();
-        members.get(node).map_or_else(|| node.to_string(), |member| member.info.name.clone())
+        let is_unique = |name: &&String| {
+            members.by_slot().iter().filter(|it| it.1.info.name == **name).count() == 1
+        };
+        let name = members.get(node).map(|member| &member.info.name);
+        name.filter(is_unique).map_or_else(|| node.to_string(), String::clone)
     }
 }
 

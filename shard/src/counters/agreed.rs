@@ -161,8 +161,8 @@ impl Shard {
         let Reserved { mode, value, is_behind } = reserved.ok_or_else(|| unknown(name))?;
         if is_behind {
             let text = format!(
-                "counter {name}: its file had lost something before there was a cluster, so numbers might be dealt twice. Raise \
-                 it above every number that was ever dealt (`pyralog obelisk raise {name} VALUE`)"
+                "counter {name}: its newest reservations may be lost, by a recovery of the cluster or a damaged file. Raise \
+                 it above every number that was ever issued (`pyralog obelisk raise {name} VALUE`)"
             );
             return Err(ErrorReply::new(ErrorCode::CounterBehind, text));
         }

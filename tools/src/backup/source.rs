@@ -41,6 +41,8 @@ pub(super) struct SourceLog {
     pub(super) replication: Option<Replication>,
     /// By partition, the low and the high watermark; `None` if no live node has the partition.
     pub(super) watermarks: Vec<Option<(u64, u64)>>,
+    /// Records that a node without a quorum stores beyond the commit point that it knows, and so does not serve.
+    pub(super) unconfirmed: u64,
 }
 
 /// Returns the rights of the account.
@@ -150,7 +152,13 @@ impl<'c> Source<'c> {
             None => self.look_up(&log).map_err(|error| explain(&error))?,
         };
         let watermarks = log.partitions.iter().map(|it| Some((it.low.get(), it.high.get())));
-        Ok(SourceLog { watermarks: watermarks.collect(), description: log, space, replication })
+        Ok(SourceLog {
+            watermarks: watermarks.collect(),
+            description: log,
+            space,
+            replication,
+            unconfirmed: 0,
+        })
     }
 
     /// Requests the space configuration and the replica count of a log that was not exported.
@@ -186,7 +194,7 @@ impl<'c> Source<'c> {
     fn local(&self, log: &ExportedLog) -> Result<SourceLog, ClientError> {
         let (client, description) =
             (self.connected.client.with_read_level(ReadLevel::Eventual), log.description.clone());
-        let mut watermarks = Vec::new();
+        let (mut watermarks, mut unconfirmed) = (Vec::new(), 0);
         if description.config.storage == LogStorage::Durable {
             for number in 0..description.config.partitions {
                 let find = || {
@@ -198,10 +206,17 @@ impl<'c> Source<'c> {
                 };
                 let found = (!log.unavailable.contains(&number)).then(find).transpose()?;
                 watermarks.push(found.map(|found| (found.low.get(), found.high.get())));
+                // The node itself keeps trying to append logins to the audit log.
+                if found.is_some() && description.name != AUDIT_LOG {
+                    let replicas = client.describe_partition(&description.name, number)?.replicas;
+                    let tails =
+                        replicas.iter().map(|it| it.end.get().saturating_sub(it.committed.get()));
+                    unconfirmed += tails.max().unwrap_or_default();
+                }
             }
         }
         let replication = Replication::of(log.replicas, log.quorum);
-        Ok(SourceLog { description, space: log.space, replication, watermarks })
+        Ok(SourceLog { description, space: log.space, replication, watermarks, unconfirmed })
     }
 
     /// Returns the log of a name, if there is one. While it is being created or deleted, the server cannot describe it: that is over soon.

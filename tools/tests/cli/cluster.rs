@@ -210,6 +210,16 @@ fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
     let backup = ask(&cluster.nodes[0], &["backup", &saved]);
     assert!(backup.stderr.contains("newest records"), "{}", backup.stderr);
     assert!(backup.text().contains("3 records"));
+
+    // After a crash it no longer knows which records are committed. That must not pass for an empty log.
+    cluster.nodes.drain(..).for_each(Served::kill);
+    cluster.nodes.push(cluster.serve(0));
+    cluster.until(|members| {
+        members[1..].iter().all(|it| it["health"] == "gone" || it["health"] == "silent")
+    });
+    let again = ask(&cluster.nodes[0], &["backup", &format!("{saved}-again")]);
+    let is_whole = again.code == 0 && String::from_utf8_lossy(&again.stdout).contains("3 records");
+    assert!(is_whole || again.code == 1 && again.stderr.contains("3 of a"), "{again:?}");
     drop(cluster);
 
     run(&["restore", &saved, "--data-dir", &data]).text();
