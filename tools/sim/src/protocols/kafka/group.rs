@@ -33,7 +33,7 @@ struct Ownership {
 pub(in crate::protocols) async fn run_member(clients: Rc<Clients>, rng: Rng) {
     let mut client = KafkaClient::new(&clients, rng);
     let mut member = Member::new(&clients);
-    let (mut owned, mut lost) = (Vec::<Ownership>::new(), Vec::new());
+    let (mut owned, mut lost) = (Vec::new(), Vec::<Ownership>::new());
     loop {
         let pause_ms = if client.rng.below(60) == 0 { 8_000 } else { 100 };
         if !clients.pace(&mut client.rng, pause_ms).await {
@@ -43,7 +43,7 @@ pub(in crate::protocols) async fn run_member(clients: Rc<Clients>, rng: Rng) {
         match Box::pin(member.poll(&mut client)).await {
             Ok(false) => {}
             Ok(true) => {
-                lost = owned;
+                lost.append(&mut owned);
                 lost.retain(|it| !member.partitions.contains(&it.partition));
                 owned = record_assignment(&clients, &member, Span::since(began));
             }
