@@ -11,7 +11,8 @@ use std::fmt;
 
 use hashbrown::{HashMap, HashSet};
 
-use crate::batch::{BatchHeader, BodyKind, Flags, Session};
+use crate::batch::kafka::KafkaBatch;
+use crate::batch::{Batch, BatchHeader, BodyKind, Flags, Session};
 use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::{SESSION_WINDOW_BATCHES, SESSIONS_MAX};
@@ -80,7 +81,7 @@ struct Remembered {
     base_offset: Offset,
     append_time: Timestamp,
     count: u32,
-    /// The [`fingerprint`] of a transactional batch, or 0 if it is unknown. Checkpoints do not store it.
+    /// Its [`fingerprint`], or 0 if it is unknown. Checkpoints do not store it.
     fingerprint: u32,
 }
 
@@ -210,19 +211,21 @@ impl Sessions {
         state
     }
 
-    /// Remembers the content of a transactional batch that was just [recorded](Self::record).
-    pub(crate) fn note_content(&mut self, header: &BatchHeader) {
-        let session = header.session.filter(|_| header.flags.contains(Flags::TRANSACTIONAL));
-        if let Some(state) = session.and_then(|session| self.table.get_mut(&session.id)) {
-            state.window[state.len as usize - 1].fingerprint = fingerprint(header);
+    /// Remembers the content of a batch that was just [recorded](Self::record). `body` is empty if it is not at hand.
+    pub(crate) fn note_content(&mut self, header: &BatchHeader, body: &[u8]) {
+        if let Some(fingerprint) = fingerprint(header, body)
+            && let Some(state) = header.session.and_then(|it| self.table.get_mut(&it.id))
+        {
+            state.window[state.len as usize - 1].fingerprint = fingerprint;
         }
     }
 
-    /// Whether the batch that has the sequence numbers of `header` is known to contain other records.
-    pub(crate) fn has_other_content(&self, session: &Session, header: &BatchHeader) -> bool {
-        let state = self.table.get(&session.id);
+    /// Whether the batch that has the sequence numbers of `batch` is known to contain other records.
+    pub(crate) fn has_other_content(&self, session: &Session, batch: &Batch<'_>) -> bool {
+        let (state, header) = (self.table.get(&session.id), batch.header());
         let original = state.and_then(|it| it.find(session.first_sequence, header.record_count));
-        original.is_some_and(|it| it.fingerprint != 0 && it.fingerprint != fingerprint(header))
+        let fingerprints = original.zip(fingerprint(header, batch.stored_body()));
+        fingerprints.is_some_and(|(it, new)| it.fingerprint != 0 && it.fingerprint != new)
     }
 
     /// Returns the sequence number that continues a session.
@@ -250,7 +253,7 @@ impl Sessions {
         });
         if !newer {
             self.record(session, header.offset_count(), base_offset, header.owner.append_time);
-            self.note_content(header);
+            self.note_content(header, &[]);
         }
     }
 
@@ -386,13 +389,18 @@ impl State {
     }
 }
 
-/// Returns a checksum of a batch that is the same for each retry of it.
-fn fingerprint(header: &BatchHeader) -> u32 {
+/// Returns a checksum of a batch that is the same for each retry of it, if there is one.
+fn fingerprint(header: &BatchHeader, body: &[u8]) -> Option<u32> {
+    if !header.flags.contains(Flags::TRANSACTIONAL) {
+        // Some Kafka clients encode a retry again, with new timestamps.
+        let is_kafka = header.body_kind == BodyKind::Kafka;
+        return is_kafka.then(|| KafkaBatch::parse(body).ok()?.first_record_crc())?;
+    }
     // Each retry is encrypted with another nonce.
     let body =
         if header.body_kind == BodyKind::Encrypted { header.body_len } else { header.body_crc };
     let times = [header.base_create_time, header.max_create_time].map(|it| it.get().to_le_bytes());
-    crc32c::crc32c_append(body, times.as_flattened())
+    Some(crc32c::crc32c_append(body, times.as_flattened()))
 }
 
 #[cfg(test)]

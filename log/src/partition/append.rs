@@ -197,10 +197,10 @@ impl Machine {
     fn survey(&mut self, first: &Batch<'_>, rest: &[u8]) -> Result<Survey, AppendError> {
         self.sessions.begin();
         let mut survey = Survey::default();
-        self.survey_batch(first.header(), &mut survey)?;
+        self.survey_batch(first, &mut survey)?;
         for item in Items::new(rest) {
             match item? {
-                Item::Batch(batch) => self.survey_batch(batch.header(), &mut survey)?,
+                Item::Batch(batch) => self.survey_batch(&batch, &mut survey)?,
                 Item::Mark(_) => return Err(BatchError::Magic { found: MARK_MAGIC }.into()),
             }
         }
@@ -216,11 +216,8 @@ impl Machine {
         if is_mixed { Err(AppendError::PartlyDuplicate) } else { Ok(survey) }
     }
 
-    fn survey_batch(
-        &mut self,
-        header: &BatchHeader,
-        survey: &mut Survey,
-    ) -> Result<(), AppendError> {
+    fn survey_batch(&mut self, batch: &Batch<'_>, survey: &mut Survey) -> Result<(), AppendError> {
+        let header = batch.header();
         survey.batches += 1;
         if header.is_sealed() {
             return self.survey_sealed(header, survey);
@@ -243,12 +240,11 @@ impl Machine {
             return Err(AppendError::UnknownSession);
         }
         if let Verdict::Repeat { base_offset, append_time } = verdict {
-            // After an abort, librdkafka reuses the sequence numbers of a request that timed out. Acknowledging the new batch as a
-            // duplicate would let its transaction commit without it.
-            if header.flags.contains(Flags::TRANSACTIONAL)
-                && (!self.transactions.is_in_open(session.id, base_offset)
-                    || self.sessions.has_other_content(session, header))
-            {
+            // Clients reuse the sequence numbers of a request that failed: librdkafka after an abort, KafkaJS at any time. A new batch
+            // that is acknowledged as a duplicate is lost.
+            let is_aborted = header.flags.contains(Flags::TRANSACTIONAL)
+                && !self.transactions.is_in_open(session.id, base_offset);
+            if is_aborted || self.sessions.has_other_content(session, batch) {
                 let expected = self.sessions.next_sequence(session.id);
                 return Err(AppendError::DuplicateTooOld { expected });
             }
@@ -406,7 +402,8 @@ impl Machine {
                 match header.outcome() {
                     None => {
                         self.sessions.record(session, header.record_count, end, append_time);
-                        self.sessions.note_content(&header);
+                        let body = &rest[HEADER_BYTES..][..header.body_len as usize];
+                        self.sessions.note_content(&header, body);
                     }
                     Some(_) => self.sessions.fence(session),
                 }

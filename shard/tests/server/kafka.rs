@@ -101,6 +101,7 @@ fn both_protocols_read_what_the_other_has_written() {
     let mut client = Client::connect(&server);
     assert_eq!(produce(&mut client, &["one", "two"], 0), (0, 1));
     assert_eq!(produce(&mut client, &["one", "two"], 0), (0, 1), "sent again");
+    assert_eq!(produce(&mut client, &["new", "two"], 0), (45, -1), "others have these numbers");
     assert_eq!(produce(&mut client, &["five"], 4), (45, -1), "some are missing");
     let forgotten = produce_as((78, false), &mut client, &["five"], 4);
     assert_eq!(forgotten, (UNKNOWN_PRODUCER, -1));
