@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_wire::message::{AskSpace, Login, SpaceAnswered, SpaceInfo};
 use pyralog_wire::resp::{Reply, partition_of, partition_of_cursor, write_command};
 use pyralog_wire::rights::{Permission, Rights, Scope};
@@ -155,17 +155,20 @@ fn send(
 ) -> impl Future<Output = Replies> + use<> {
     let core = Rc::clone(core);
     async move {
-        let mut left = PATIENCE;
+        let mut deadline = None;
         loop {
             match core.ask(asked.into(), Rc::clone(&commands)).await {
                 Ok((Response::AskSpace(answered), replies)) => return Ok((answered, replies)),
                 Ok(_) => return Err(ErrorReply::from(ErrorCode::Internal).into()),
-                Err(error) if error.is(ErrorCode::Busy) && !left.is_zero() => {
-                    core.sleep(RETRY_PAUSE).await;
+                Err(error) if error.is(ErrorCode::Busy) => {
+                    // An attempt may itself take seconds, so a count of pauses would not bound the wait.
+                    let deadline = deadline.get_or_insert_with(|| core.sleep(PATIENCE));
+                    if let Either::Left(_) = select(deadline, core.sleep(RETRY_PAUSE)).await {
+                        return Err(error.into());
+                    }
                 }
                 Err(error) => return Err(error.into()),
             }
-            left = left.saturating_sub(RETRY_PAUSE);
         }
     }
 }
