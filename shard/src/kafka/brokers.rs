@@ -26,9 +26,9 @@ use crate::shard::Shard;
 /// The timeout of a request for the leaders of another copyset. After it, metadata names a replica, which redirects the client.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time for which metadata still lists a node that has stopped responding; about Kafka's `broker.session.timeout.ms`. If librdkafka drops a
-/// broker that it still takes for the coordinator, its `send_offsets_to_transaction` blocks.
-const LISTED_AFTER_LOSS: Duration = Duration::from_secs(10);
+/// The time for which metadata still lists a node that has stopped responding. It outlasts a restart, because librdkafka can block when it
+/// drops a broker that it still takes for a leader or the coordinator.
+const LISTED_AFTER_LOSS: Duration = Duration::from_secs(30);
 
 /// The brokers for the client of one connection.
 pub(super) struct BrokerView {
@@ -84,7 +84,8 @@ impl BrokerView {
         if !view.keys().any(|node| peer_addresses(directory, &view, *node).is_some()) {
             return own(&|core| broker_id(directory, directory.me, core), rack(directory.me));
         }
-        // An isolated node does not know which of the others are alive. It knows only that clients should not stay here.
+        // An isolated node does not know which of the others are alive. It sends clients to them, but lists itself too:
+        // without a quorum every node is isolated, and librdkafka would drop and add brokers with each response until it blocks.
         let is_isolated = endpoints::is_isolated(&view);
         let mut brokers = Vec::new();
         for (node, member) in &*view {
@@ -92,7 +93,7 @@ impl BrokerView {
             let is_available = if is_isolated { !is_me } else { member.is_alive() };
             let is_recent =
                 member.lost_at.is_some_and(|at| time::now().since(at) < LISTED_AFTER_LOSS);
-            let is_listed = is_available || is_recent;
+            let is_listed = is_isolated || is_available || is_recent;
             // Every node must report the same address for a broker, or clients reconnect after each metadata response.
             let addresses = if is_me {
                 Some(&member.addresses.kafka[..])

@@ -125,10 +125,9 @@ fn every_node_names_all_brokers_and_sends_clients_to_the_leader() {
     assert_eq!((end.leader_epoch, end.end_offset), (0, 1), "a consumer need not truncate");
 
     servers.pop().unwrap().shutdown().unwrap();
-    until(|| {
-        let ports: Vec<_> = metadata(&servers[0]).brokers.iter().map(|it| it.port).collect();
-        (ports.len() == 2 && !ports.contains(&port(&servers[0]))).then_some(())
-    });
+    let is_alone = |it: &MetadataResponse| it.topics[0].partitions[0].offline_replicas.len() == 2;
+    let alone = until(|| Some(metadata(&servers[0])).filter(is_alone));
+    assert_eq!(alone.brokers.len(), 3, "a node without a quorum drops no broker");
 }
 
 #[test]
