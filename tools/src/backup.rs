@@ -247,7 +247,7 @@ fn begun_us(dir: &Path, known: Option<&Manifest>) -> i64 {
 
 fn take_log(
     source: &Source<'_>,
-    SourceLog { description: log, space, replication, watermarks }: &SourceLog,
+    SourceLog { description: log, space, replication, watermarks, .. }: &SourceLog,
     dir: &Path,
     before: Before<'_>,
     tally: &mut Tally,

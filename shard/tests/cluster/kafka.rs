@@ -51,7 +51,9 @@ fn brokers(folder: &Path) -> Vec<Server> {
 
 fn metadata(server: &Server) -> MetadataResponse {
     let topic = MetadataRequestTopic::default().with_name(Some(name("orders")));
-    Client::connect(server).ask(&MetadataRequest::default().with_topics(Some(vec![topic])), 9)
+    let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+    // A node closes its connections when it loses the quorum.
+    until(|| Client::connect(server).try_ask(&request, 9))
 }
 
 fn port(server: &Server) -> i32 {

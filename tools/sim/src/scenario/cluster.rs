@@ -97,7 +97,7 @@ impl Scenario {
     #[must_use]
     pub fn of_protocols(seed: u64) -> Self {
         let mut cluster = Self::of_cluster(seed);
-        let mut rng = Rng::with_seed(seed ^ 0x6b61_666b_61);
+        let mut rng = Rng::with_seed(seed ^ 0x006b_6166_6b61);
         // These clients cannot tell a corrupt record, which a replica may report, from a lost one.
         cluster.faults.retain(|fault| FAULTS.contains(fault));
         for log in &mut cluster.logs {

@@ -146,7 +146,7 @@ impl Instance<'_> {
         }
         match self.client.retry(&route, &request, producer::error_code).await {
             Ok(_) | Err(ResponseError::DuplicateSequenceNumber) => {
-                *sequence = batch.next_sequence()
+                *sequence = batch.next_sequence();
             }
             Err(error) => return Err(error),
         }

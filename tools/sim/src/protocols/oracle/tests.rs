@@ -112,7 +112,7 @@ fn stale_rejected_and_premature_reads_are_found() {
 #[test]
 fn a_commit_of_a_former_owner_is_found() {
     assert_found("assignments", "accepted", |it| {
-        it.assignments[0].last_commit = Some(Duration::from_secs(7))
+        it.assignments[0].last_commit = Some(Duration::from_secs(7));
     });
 }
 
