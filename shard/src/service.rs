@@ -36,7 +36,7 @@ use pyralog_wire::message::{
     KeepCheckpoint, ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate,
     Scrub, TakeNumbers, TruncateLog,
 };
-use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request};
+use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request, Response};
 
 use crate::access::{self, Visitor};
 use crate::cluster;
@@ -418,8 +418,13 @@ fn forward_to_node(
             Location::Proxy(node) => links.call_proxy(node, request, slices(payload)).await,
             _ => unreachable!("only requests for other nodes are forwarded"),
         };
-        let outcome = outcome.map(|reply| (reply.response, vec![reply.payload]));
-        pending.relay(outcome.map_err(ErrorReply::from));
+        pending.relay(outcome.map_err(ErrorReply::from).and_then(|reply| match &reply.response {
+            // To another node, a node describes only the partitions that it leads.
+            Response::DescribeLog(log) if log.partitions.len() < log.config.partitions as usize => {
+                Err(busy("the node has not heard of the log yet"))
+            }
+            _ => Ok((reply.response, vec![reply.payload])),
+        }));
     };
     spawn(task).detach(); // holds its request
 }

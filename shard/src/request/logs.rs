@@ -1,6 +1,7 @@
 //! Questions about logs, answered from this core's replica of the catalog; the state of partitions comes from their
 //! owners.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -122,11 +123,10 @@ pub(crate) async fn available_description(
 ) -> Result<LogDescription, ErrorReply> {
     let give_up = time::now().after(LEADER_WAIT);
     loop {
-        let mut partitions = gather(shard, entry, is_from_node).await?;
+        let partitions = newest_of_each(gather(shard, entry, is_from_node).await?);
         let is_complete = is_from_node || partitions.len() == entry.config.partitions as usize;
         let may_elect = shard.directory.as_ref().is_some_and(|it| it.view().has_quorum());
         if is_complete || !may_elect || time::now() > give_up {
-            partitions.sort_by_key(|partition| partition.partition);
             return Ok(description(entry, partitions));
         }
         time::sleep(LEADER_LOOK).await;
@@ -155,6 +155,13 @@ async fn gather(
         }
     }
     Ok(partitions)
+}
+
+/// Orders the reports by partition, and keeps one for each. A leader that does not know of its successor yet reports too.
+fn newest_of_each(mut reports: Vec<PartitionInfo>) -> Vec<PartitionInfo> {
+    reports.sort_by_key(|it| (it.partition, Reverse(it.high)));
+    reports.dedup_by_key(|it| it.partition);
+    reports
 }
 
 fn description(entry: &LogEntry, partitions: Vec<PartitionInfo>) -> LogDescription {
@@ -200,6 +207,7 @@ pub(super) async fn measure(
         }
     }
     partitions.sort_by_key(|usage| (usage.log, usage.partition));
+    partitions.dedup_by_key(|usage| (usage.log, usage.partition));
     Ok(Response::MeasureLogs(LogsMeasured { names, partitions }))
 }
 
@@ -227,4 +235,35 @@ pub(crate) async fn measure_local(shard: &Shard, logs: &BTreeSet<LogId>) -> Vec<
         }
     }
     usages
+}
+
+#[cfg(test)]
+mod tests {
+    use pyralog_log::ids::Offset;
+    use pyralog_wire::message::{CompactionInfo, StoreInfo};
+
+    use super::*;
+
+    fn report(partition: u32, high: u64) -> PartitionInfo {
+        PartitionInfo {
+            partition: PartitionId::new(partition),
+            shard: 0,
+            failed: false,
+            segments: 1,
+            low: Offset::ZERO,
+            high: Offset::new(high),
+            end: Offset::new(high),
+            bytes: 0,
+            damaged_ranges: 0,
+            compaction: CompactionInfo::default(),
+            store: StoreInfo::default(),
+            tree: None,
+        }
+    }
+
+    #[test]
+    fn a_deposed_leader_does_not_stand_in_for_a_missing_partition() {
+        let reports = vec![report(1, 5), report(0, 7), report(1, 9)];
+        assert_eq!(newest_of_each(reports), [report(0, 7), report(1, 9)]);
+    }
 }
