@@ -174,7 +174,7 @@ fn fill(
     Ok(())
 }
 
-/// How many replicas the internal logs of a cluster with so many nodes have. Every client depends on them, so they survive the loss
+/// Returns the replica count of internal logs in a cluster of this size. Every client depends on them, so they survive the loss
 /// of two nodes as soon as group 0 does.
 #[must_use]
 pub const fn internal_replicas(nodes: usize) -> u32 {

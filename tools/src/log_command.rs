@@ -154,7 +154,7 @@ fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Re
     if replicas > 1 { Err(Failure::usage(problem)) } else { Ok(()) }
 }
 
-/// Has as many nodes keep the log as the flags say, if they say so.
+/// Sets the replica count of the log, if the flags specify one.
 fn set_replicas(client: &Client, name: &str, args: &ReplicaArgs) -> Result<(), Failure> {
     let Some(replicas) = args.replicas else { return Ok(()) };
     client

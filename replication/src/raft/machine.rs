@@ -23,7 +23,7 @@ pub trait StateMachine: 'static {
     /// to the same state. They may hear of the same command twice, if its sender did not learn what came of it.
     fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, Self::Outcome>;
 
-    /// Whether a restarted node must still have this command once it has applied it, also if no other member answers. It costs one
+    /// Whether a restarted node must still have this command once it has applied it, even if no other member replies. It costs one
     /// more sync before the command is applied.
     fn must_outlast_restart(&self, _command: &[u8]) -> bool {
         false

@@ -299,7 +299,7 @@ impl Shard {
         told.unwrap_or_else(|| self.listening.borrow().for_clients.clone())
     }
 
-    /// Asks the other nodes that lead partitions of these logs, and returns one result for each node.
+    /// Queries the other nodes that lead partitions of these logs, and returns one result per node.
     pub(crate) async fn ask_leaders(
         &self,
         logs: &[LogEntry],

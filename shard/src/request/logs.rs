@@ -90,7 +90,7 @@ pub(super) async fn describe(
 /// The description of a log with the state of all its partitions, also of those that could not be opened.
 ///
 /// # Errors
-/// [`ErrorCode::DeadlineExceeded`] if a core does not answer, or if some of the partitions are not made yet or gone already. In a
+/// [`ErrorCode::DeadlineExceeded`] if a core does not reply, or if some of the partitions are not made yet or gone already. In a
 /// cluster, `Busy` if a partition has no leader that responds.
 async fn full_description(
     shard: &Rc<Shard>,
@@ -115,7 +115,7 @@ async fn full_description(
 /// Describes a log with the partitions that are available. In a cluster it waits for an election before it leaves one out.
 ///
 /// # Errors
-/// [`ErrorCode::DeadlineExceeded`] if a core does not answer.
+/// [`ErrorCode::DeadlineExceeded`] if a core does not reply.
 pub(crate) async fn available_description(
     shard: &Rc<Shard>,
     entry: &LogEntry,
@@ -200,7 +200,7 @@ pub(super) async fn measure(
         asked.filter_map(|log| catalog.get(*log).cloned()).collect()
     };
     let measure = MeasureLogs { names: measured };
-    // Err: the partitions of that leader are unavailable, and are left out.
+    // Err: the partitions of that leader are unavailable, and are omitted.
     for answer in shard.ask_leaders(&entries, measure.into()).await.into_iter().flatten() {
         if let Response::MeasureLogs(theirs) = answer {
             partitions.extend(theirs.partitions);

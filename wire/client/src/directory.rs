@@ -137,7 +137,7 @@ impl Directory {
         self.learn(cluster, &welcome.shards);
         self.silent = self.silent.filter(|silent| *silent != node_of(welcome.shard));
         if target == Target::Any {
-            // No better node has answered.
+            // No better node has replied.
             self.refusing.retain(|node| *node != node_of(welcome.shard));
         }
         if self.addresses.iter().any(|given| given == address) {

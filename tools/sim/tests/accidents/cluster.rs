@@ -94,6 +94,7 @@ impl Cluster {
                 let _clients = spawn(async move {
                     loop {
                         jobs.take().into_iter().for_each(|job| spawn(job).detach());
+                        // Virtual time: the test adds jobs from outside the simulation.
                         time::sleep(Duration::from_millis(100)).await;
                     }
                 });

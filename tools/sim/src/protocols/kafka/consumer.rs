@@ -81,7 +81,7 @@ impl Cursor {
         let data = response.responses.remove(0).partitions.remove(0);
         let mut batches = data.records.unwrap_or_default();
         while !batches.is_empty() {
-            // A batch may have no records. Its header still tells consumers where to continue.
+            // A batch may have no records. Its header still gives consumers the next offset.
             let field = |at: usize, len: usize| {
                 batches[at..at + len].iter().fold(0, |n, b| n << 8 | i64::from(*b))
             };

@@ -82,7 +82,7 @@ impl Member {
     }
 
     fn evicted(&mut self, clients: &Clients) {
-        // The margin covers heartbeats that a deposed coordinator has answered.
+        // The margin covers heartbeats that a deposed coordinator has served.
         if self.confirmed.take().is_some_and(|at| now() < at + REBALANCE_TIMEOUT / 2) {
             let what = format!("the coordinator has forgotten the live member {}", self.id);
             clients.history.borrow_mut().wrong_response("membership", what);
@@ -140,7 +140,7 @@ impl Member {
         }))
     }
 
-    /// Distributes the partitions round-robin, starting elsewhere in each generation. Only the leader is told the members.
+    /// Distributes the partitions round-robin, starting elsewhere in each generation. Only the leader gets the members.
     fn assign(
         &self,
         client: &KafkaClient,
