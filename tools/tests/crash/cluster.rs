@@ -1,7 +1,7 @@
 //! Three nodes as processes, under load: whatever happens to one of them, every acknowledged record is there, once and in order.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use pyralog_client::blocking::Client;
@@ -15,7 +15,8 @@ use super::disk::Missing;
 use super::full::SmallDisk;
 use super::network::{self, Network, address};
 use super::process::{Served, run};
-use super::workload::{Verdict, Workload, verify};
+use super::server::Ports;
+use super::workload::{DEADLINE, Verdict, Workload, verify};
 use super::{namespace, rounds, seed};
 
 const LOG: &str = "a";
@@ -39,13 +40,17 @@ struct Cluster {
     place: TempDir,
     token: String,
     nodes: Vec<Option<Served>>,
+    /// Each node keeps its ports across restarts. Otherwise a client loses the cluster if all nodes restart between two of its
+    /// metadata refreshes.
+    ports: Vec<Ports>,
     surroundings: Option<Surroundings>,
 }
 
 impl Cluster {
     /// Three nodes, and a log with replicas on all of them.
     fn begin(place: TempDir, surroundings: Option<Surroundings>) -> Self {
-        let mut cluster = Self { place, token: String::new(), nodes: vec![None], surroundings };
+        let (nodes, ports) = (vec![None], vec![Ports::reserve()]);
+        let mut cluster = Self { place, token: String::new(), nodes, ports, surroundings };
         let data = cluster.data(0);
         let begun = run(&["cluster", "init", "--json", "--data-dir", data.to_str().unwrap()]);
         begun.json()["token"].as_str().unwrap().clone_into(&mut cluster.token);
@@ -70,6 +75,7 @@ impl Cluster {
         arguments.extend(["--set", &name, "--data-dir", data.to_str().unwrap()]);
         run(&arguments).text();
         self.nodes.push(None);
+        self.ports.push(Ports::reserve());
         self.serve(at);
     }
 
@@ -79,7 +85,8 @@ impl Cluster {
             Some(surroundings) => (address(at), surroundings.network.at(at).to_vec()),
             None => ("127.0.0.1".to_owned(), Vec::new()),
         };
-        let (clients, nodes) = (format!("{host}:0"), format!("cluster.listen={host}:0"));
+        let clients = format!("{host}:{}", self.ports[at].shared);
+        let nodes = format!("cluster.listen={host}:0");
         let flags = ["--listen", &clients, "--set", &nodes, "--http", "off", "--name", &name];
         self.nodes[at] = Some(Served::start_by(&wrap, &self.data(at), &flags));
     }
@@ -150,12 +157,16 @@ impl Cluster {
     }
 }
 
-/// Asks until there is an answer. Each question is one to a server.
+/// Repeats a request to a server until it has the wanted result.
+#[track_caller]
+#[expect(clippy::disallowed_methods, reason = "the deadline of a wait for real processes")]
 fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
+    let began = Instant::now();
     loop {
         if let Some(found) = found() {
             return found;
         }
+        assert!(began.elapsed() < DEADLINE, "the cluster did not reach the expected state");
     }
 }
 

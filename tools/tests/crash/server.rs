@@ -26,7 +26,7 @@ const SHARDS_MAX: u16 = 4;
 /// that clients find it again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ports {
-    shared: u16,
+    pub(crate) shared: u16,
 }
 
 impl Ports {

@@ -12,6 +12,9 @@ use pyralog_client::{
     ProducerConfig, Record, RecordMetadata, Stop,
 };
 
+/// The time after which a wait fails its test. It exceeds the delivery timeout, so that a writer reports its own error first.
+pub(crate) const DEADLINE: Duration = Duration::from_mins(3);
+
 /// Records that a writer has in flight.
 const IN_FLIGHT_MAX: usize = 64;
 
@@ -114,7 +117,7 @@ impl Workload {
     pub(crate) fn wait_for_acknowledgements(&self, count: u64) {
         while self.acknowledged.try_recv().is_ok() {}
         for _ in 0..count {
-            self.acknowledged.recv_timeout(Duration::from_mins(1)).expect("writers make progress");
+            self.acknowledged.recv_timeout(DEADLINE).expect("writers make progress");
         }
     }
 
@@ -123,6 +126,8 @@ impl Workload {
         let before = self.acknowledged();
         let is_on_its_way = |(before, now): (&u64, u64)| now <= before + IN_FLIGHT_MAX as u64;
         while before.iter().zip(self.acknowledged()).any(is_on_its_way) {
+            // A writer that is stuck panics at its delivery timeout.
+            assert!(!self.writers.iter().any(JoinHandle::is_finished), "a writer has failed");
             self.wait_for_acknowledgements(1);
         }
     }
