@@ -11,8 +11,7 @@ use std::fmt;
 
 use hashbrown::{HashMap, HashSet};
 
-use crate::batch::kafka::KafkaBatch;
-use crate::batch::{Batch, BatchHeader, BodyKind, Flags, Session};
+use crate::batch::{BatchHeader, BodyKind, Flags, Session};
 use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::{SESSION_WINDOW_BATCHES, SESSIONS_MAX};
@@ -211,21 +210,20 @@ impl Sessions {
         state
     }
 
-    /// Remembers the content of a batch that was just [recorded](Self::record). `body` is empty if it is not at hand.
-    pub(crate) fn note_content(&mut self, header: &BatchHeader, body: &[u8]) {
-        if let Some(fingerprint) = fingerprint(header, body)
+    /// Remembers the content of a transactional batch that was just [recorded](Self::record).
+    pub(crate) fn note_content(&mut self, header: &BatchHeader) {
+        if header.flags.contains(Flags::TRANSACTIONAL)
             && let Some(state) = header.session.and_then(|it| self.table.get_mut(&it.id))
         {
-            state.window[state.len as usize - 1].fingerprint = fingerprint;
+            state.window[state.len as usize - 1].fingerprint = fingerprint(header);
         }
     }
 
-    /// Whether the batch that has the sequence numbers of `batch` is known to contain other records.
-    pub(crate) fn has_other_content(&self, session: &Session, batch: &Batch<'_>) -> bool {
-        let (state, header) = (self.table.get(&session.id), batch.header());
+    /// Whether the stored batch with the sequence numbers of this transactional batch is known to have the same content.
+    pub(crate) fn has_same_content(&self, session: &Session, header: &BatchHeader) -> bool {
+        let state = self.table.get(&session.id).filter(|it| it.epoch == session.epoch);
         let original = state.and_then(|it| it.find(session.first_sequence, header.record_count));
-        let fingerprints = original.zip(fingerprint(header, batch.stored_body()));
-        fingerprints.is_some_and(|(it, new)| it.fingerprint != 0 && it.fingerprint != new)
+        original.is_some_and(|it| it.fingerprint == fingerprint(header))
     }
 
     /// Returns the sequence number that continues a session.
@@ -253,7 +251,7 @@ impl Sessions {
         });
         if !newer {
             self.record(session, header.offset_count(), base_offset, header.owner.append_time);
-            self.note_content(header, &[]);
+            self.note_content(header);
         }
     }
 
@@ -389,18 +387,13 @@ impl State {
     }
 }
 
-/// Returns a checksum of a batch that is the same for each retry of it, if there is one.
-fn fingerprint(header: &BatchHeader, body: &[u8]) -> Option<u32> {
-    if !header.flags.contains(Flags::TRANSACTIONAL) {
-        // Some Kafka clients encode a retry again, with new timestamps.
-        let is_kafka = header.body_kind == BodyKind::Kafka;
-        return is_kafka.then(|| KafkaBatch::parse(body).ok()?.first_record_crc())?;
-    }
+/// Returns a checksum of a batch that is the same for each retry of it.
+fn fingerprint(header: &BatchHeader) -> u32 {
     // Each retry is encrypted with another nonce.
     let body =
         if header.body_kind == BodyKind::Encrypted { header.body_len } else { header.body_crc };
     let times = [header.base_create_time, header.max_create_time].map(|it| it.get().to_le_bytes());
-    Some(crc32c::crc32c_append(body, times.as_flattened()))
+    crc32c::crc32c_append(body, times.as_flattened())
 }
 
 #[cfg(test)]

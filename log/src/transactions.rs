@@ -4,7 +4,7 @@
 //! them; those of one that was aborted they step over. All of it follows from the headers of batches, so a recovery makes it again from the
 //! log. A batch counts once it is final and on stable storage. Until then it only holds readers up, and can be taken back.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use crate::batch::{BatchError, BatchHeader, Flags, Outcome, reflag};
@@ -58,6 +58,8 @@ pub(crate) struct Transactions {
     stop: Option<Offset>,
     /// The highest epoch of a coordinator that has sent a marker.
     coordinator: u32,
+    /// Sessions whose open transaction takes no more records. Only the leader knows them, and checkpoints omit them.
+    contested: BTreeSet<SessionId>,
 }
 
 impl Transactions {
@@ -77,6 +79,7 @@ impl Transactions {
         let (session, outcome) = (session.id, header.outcome());
         if outcome.is_some() {
             self.coordinator = self.coordinator.max(header.schema_id);
+            self.contested.remove(&session);
         }
         self.end = offsets.end;
         self.stop.get_or_insert(offsets.start);
@@ -146,6 +149,18 @@ impl Transactions {
     pub(crate) fn is_open(&self, session: SessionId) -> bool {
         let last = self.recent.iter().rfind(|step| step.session == session);
         last.map_or_else(|| self.open.contains_key(&session), |step| step.outcome.is_none())
+    }
+
+    /// Closes the open transaction of a session, if there is one, to further records.
+    pub(crate) fn contest(&mut self, session: SessionId) {
+        if self.is_open(session) {
+            self.contested.insert(session);
+        }
+    }
+
+    /// Whether the open transaction of a session was [contested](Self::contest).
+    pub(crate) fn is_contested(&self, session: SessionId) -> bool {
+        self.contested.contains(&session) && self.is_open(session)
     }
 
     /// Whether the record at `offset` belongs to the transaction that a session has not ended yet.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::batch::{
     Batch, BatchError, BatchHeader, Flags, HEADER_BYTES, Item, Items, MARK_BYTES, MARK_MAGIC,
-    Owner, seal_behind_gap,
+    Owner, Session, seal_behind_gap,
 };
 use crate::durability::{Acks, Durability};
 use crate::ids::Offset;
@@ -18,7 +18,7 @@ use crate::limits::{
     REPEATS_WAITING_MAX,
 };
 use crate::segment::{BLOCK_BYTES, FilePosition};
-use crate::sessions::Verdict;
+use crate::sessions::{SessionError, Verdict};
 
 /// Where the header of a batch has its session.
 const SESSION: usize = 104;
@@ -229,25 +229,11 @@ impl Machine {
         let Some(session) = header.session.as_ref().filter(|_| header.outcome().is_none()) else {
             return Ok(());
         };
-        let verdict = self.sessions.check(session, header.record_count)?;
-        let begins_epoch = verdict == Verdict::New && session.first_sequence == 0;
-        if begins_epoch
-            && header.flags.contains(Flags::TRANSACTIONAL)
-            && self.transactions.is_open(session.id)
-        {
-            // Records of an earlier epoch arrived after their marker, and this transaction's commit would include them. The error has
-            // the producer abort, which ends both.
-            return Err(AppendError::UnknownSession);
+        let verdict = self.sessions.check(session, header.record_count);
+        if header.flags.contains(Flags::TRANSACTIONAL) {
+            self.reject_late_requests(session, header, verdict)?;
         }
-        if let Verdict::Repeat { base_offset, append_time } = verdict {
-            // Clients reuse the sequence numbers of a request that failed: librdkafka after an abort, KafkaJS at any time. A new batch
-            // that is acknowledged as a duplicate is lost.
-            let is_aborted = header.flags.contains(Flags::TRANSACTIONAL)
-                && !self.transactions.is_in_open(session.id, base_offset);
-            if is_aborted || self.sessions.has_other_content(session, batch) {
-                let expected = self.sessions.next_sequence(session.id);
-                return Err(AppendError::DuplicateTooOld { expected });
-            }
+        if let Verdict::Repeat { base_offset, append_time } = verdict? {
             survey.repeats += 1;
             let next = base_offset.checked_add(u64::from(header.record_count));
             let next_offset = next.expect("the original was appended");
@@ -256,6 +242,39 @@ impl Machine {
                 Some(Appended { base_offset, next_offset, append_time, duplicate: true });
         }
         Ok(())
+    }
+
+    /// Keeps records of an aborted transaction out of the next one, and records of the next one from counting as duplicates.
+    ///
+    /// librdkafka reuses the sequence numbers of requests that timed out before an abort, and those requests may still arrive. Each
+    /// error here makes the producer abort and take a new epoch.
+    fn reject_late_requests(
+        &mut self,
+        session: &Session,
+        header: &BatchHeader,
+        verdict: Result<Verdict, SessionError>,
+    ) -> Result<(), AppendError> {
+        let is_valid = match verdict {
+            // Records of an earlier epoch arrived after their marker, and this transaction's commit would include them.
+            Ok(Verdict::New) if session.first_sequence == 0 => {
+                let is_open = self.transactions.is_open(session.id);
+                return if is_open { Err(AppendError::UnknownSession) } else { Ok(()) };
+            }
+            Ok(Verdict::New) => !self.transactions.is_contested(session.id),
+            Ok(Verdict::Repeat { base_offset, .. })
+                if self.sessions.has_same_content(session, header) =>
+            {
+                self.transactions.is_in_open(session.id, base_offset)
+            }
+            // Two batches claim these numbers. The late one may be followed by another that has exactly the next number.
+            Ok(Verdict::Repeat { .. }) | Err(SessionError::TooOld { .. }) => {
+                self.transactions.contest(session.id);
+                false
+            }
+            Err(_) => true,
+        };
+        let expected = self.sessions.next_sequence(session.id);
+        if is_valid { Ok(()) } else { Err(AppendError::DuplicateTooOld { expected }) }
     }
 
     /// The same for a batch that names its offsets: a mirror of another log sends it.
@@ -402,8 +421,7 @@ impl Machine {
                 match header.outcome() {
                     None => {
                         self.sessions.record(session, header.record_count, end, append_time);
-                        let body = &rest[HEADER_BYTES..][..header.body_len as usize];
-                        self.sessions.note_content(&header, body);
+                        self.sessions.note_content(&header);
                     }
                     Some(_) => self.sessions.fence(session),
                 }

@@ -7,7 +7,7 @@ mod permissions;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_records_request::{
@@ -31,7 +31,9 @@ use kafka_protocol::messages::{
     TransactionalId,
 };
 use kafka_protocol::protocol::{Decodable, Request};
-use kafka_protocol::records::RecordBatchDecoder;
+use kafka_protocol::records::{
+    Compression, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions,
+};
 use pyralog_log::batch::{BodyKind, Items};
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_shard::{KafkaConfig, Server, StartError};
@@ -61,12 +63,15 @@ fn produce_as(
     values: &[&'static str],
     first_sequence: i32,
 ) -> (i16, i64) {
-    let data = PartitionProduceData::default();
-    let data = data.with_records(Some(records(producer, values, first_sequence)));
+    produce_batch(client, records(producer, values, first_sequence), 9)
+}
+
+fn produce_batch(client: &mut Client, batch: Bytes, version: i16) -> (i16, i64) {
+    let data = PartitionProduceData::default().with_records(Some(batch));
     let topic =
         TopicProduceData::default().with_name(name("orders")).with_partition_data(vec![data]);
     let request = ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic]);
-    let answer = client.ask(&request, 9);
+    let answer = client.ask(&request, version);
     let answer = &answer.responses[0].partition_responses[0];
     assert_eq!(answer.log_start_offset, if answer.error_code == UNKNOWN_PRODUCER { 0 } else { -1 });
     (answer.error_code, answer.base_offset)
@@ -101,7 +106,6 @@ fn both_protocols_read_what_the_other_has_written() {
     let mut client = Client::connect(&server);
     assert_eq!(produce(&mut client, &["one", "two"], 0), (0, 1));
     assert_eq!(produce(&mut client, &["one", "two"], 0), (0, 1), "sent again");
-    assert_eq!(produce(&mut client, &["new", "two"], 0), (45, -1), "others have these numbers");
     assert_eq!(produce(&mut client, &["five"], 4), (45, -1), "some are missing");
     let forgotten = produce_as((78, false), &mut client, &["five"], 4);
     assert_eq!(forgotten, (UNKNOWN_PRODUCER, -1));
@@ -109,6 +113,32 @@ fn both_protocols_read_what_the_other_has_written() {
 
     let found = [(0, "native".into()), (1, "one".into()), (2, "two".into())];
     assert_eq!(fetch(&mut client, 0), (3, found.to_vec()));
+}
+
+#[test]
+fn other_records_with_the_sequence_numbers_of_a_stored_batch_are_not_acknowledged() {
+    // With a key index the log stores columns.
+    for key_index in [false, true] {
+        let server = serve(1);
+        Peer::connect(&server).create("orders", LogConfig { key_index, ..log_config(1) });
+        let send = |values: &[&'static str], timestamp| {
+            let mut batch = records(PLAIN, values, 0);
+            let mut records = RecordBatchDecoder::decode(&mut batch).unwrap().records;
+            for record in &mut records {
+                record.timestamp = timestamp;
+            }
+            let (mut batch, options) = (
+                BytesMut::new(),
+                RecordEncodeOptions { version: 2, compression: Compression::None },
+            );
+            RecordBatchEncoder::encode(&mut batch, &records, &options).unwrap();
+            produce_batch(&mut Client::connect(&server), batch.freeze(), 7)
+        };
+        assert_eq!(send(&["one", "two"], 1), (0, 0));
+        assert_eq!(send(&["one", "two"], 2), (0, 0), "a retry, encoded again");
+        assert_eq!(send(&["one", "new"], 1), (45, -1));
+        assert_eq!(send(&["on", "etwo"], 1), (45, -1));
+    }
 }
 
 /// What a native reader gets for one request: the kinds of bodies, and where it goes on.
@@ -240,6 +270,14 @@ fn a_batch_that_reuses_sequence_numbers_of_an_aborted_one_is_refused() {
     // A request of the aborted transaction arrives late, just before the batch that has its numbers.
     assert_eq!(send(&mut Client::connect(&server), &["late"], 2), (0, 3));
     assert_eq!(send(&mut client, &["next"], 2), (UNKNOWN_PRODUCER, -1));
+    assert_eq!(client.ask(&abort, 3).error_code, 0);
+
+    // Two such requests arrive after the batch that has the numbers of the first.
+    client.ask(&add, 3);
+    assert_eq!(send(&mut client, &["next"], 3), (0, 5));
+    let mut late = Client::connect(&server);
+    assert_eq!(send(&mut late, &["late"], 3), (UNKNOWN_PRODUCER, -1));
+    assert_eq!(send(&mut late, &["later"], 4), (UNKNOWN_PRODUCER, -1));
 }
 
 #[test]

@@ -22,6 +22,7 @@ use crate::guard::{self, Verdict};
 use crate::messages::groups::ListGroupsResponse;
 use crate::messages::transactions::ListTransactionsResponse;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, InitProducerIdRequest};
+use crate::transactions::connections::Connection;
 use crate::{
     acls, brokers, configs, error, fetch, groups, login, offsets, produce, producer_id, shares,
     topics,
@@ -133,6 +134,8 @@ pub struct Broker {
     /// For the coordinator and the log of positions: the same as `core`, unless the [`guard`] has allowed the request.
     pub(crate) keeper: Rc<dyn Core>,
     pub(crate) settings: Rc<Settings>,
+    /// Identifies the connection to the transaction coordinator.
+    pub(crate) connection: Connection,
     pub(crate) login: Rc<Cell<login::Stage>>,
     pub(crate) sequences: Rc<produce::Sequences>,
     pub(crate) pipelines: Rc<RefCell<produce::Pipelines>>,
@@ -160,6 +163,7 @@ impl Broker {
     pub fn new(core: Rc<dyn Core>, settings: Settings) -> Self {
         Self {
             keeper: Rc::clone(&core),
+            connection: Connection::new(&settings.client, core.now().get() / 1000),
             core,
             login: Rc::default(),
             settings: Rc::new(settings),

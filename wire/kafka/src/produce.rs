@@ -4,6 +4,8 @@
 //! [session](pyralog_formats::batch::Session). Kafka's numbers have 31 bits and begin again at 0; ours go on. The partition knows
 //! which number comes next, and tells it if a batch does not fit.
 
+mod duplicates;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -26,13 +28,16 @@ use crate::messages::{
     ProduceResponse, TopicProduceResponse,
 };
 use crate::producer_id::{self, Owner};
+use duplicates::RecordChecksums;
 
 /// After so many records of a producer in a partition, Kafka's numbers begin again.
 const SEQUENCES: u64 = 1 << 31;
 
-/// The first version of `Produce` that a broker redirects. `KafkaJS`, which ends at version 7, skips in a retry the brokers that have
-/// responded to that `send`. It would drop the records of a partition that has moved to one of them, and report a success.
-const REDIRECTED_VERSION_MIN: i16 = 8;
+/// The last version of `Produce` that `KafkaJS` sends. Two of its faults would lose records, so up to this version a broker
+/// - forwards instead of redirecting. In a retry, `KafkaJS` skips the brokers that have responded to that `send`. It would drop the
+///   records of a partition that has moved to one of them, and report a success.
+/// - compares the records of [`duplicates`], which costs a second pass over each batch.
+const KAFKAJS_VERSION_MAX: i16 = 7;
 
 /// For producers whose numbers have begun again: what to add to those of a partition.
 pub(crate) type Sequences = RefCell<BTreeMap<ProducerPartition, u64>>;
@@ -95,10 +100,9 @@ pub(crate) async fn produce(
             Err((error::INVALID_REQUIRED_ACKS, text))
         }
     };
-    let transaction = request.transactional_id.unwrap_or_default();
     let wants_answer = request.acks != 0;
-    // The records of other producers are forwarded to the leader.
-    let can_redirect = wants_answer && head.version >= REDIRECTED_VERSION_MIN;
+    let transaction = request.transactional_id.unwrap_or_default();
+    let terms = RequestTerms { version: head.version, wants_answer, transaction };
     if broker.pipelines.borrow().0.len() > ELEMENTS_MAX {
         return Err(Malformed("too many of its producers have left a failed batch unresolved"));
     }
@@ -112,10 +116,8 @@ pub(crate) async fn produce(
                 (_, Err(code), _) | (_, _, Err(code)) => Err((code, String::new())),
                 (Ok(acks), Ok(log), Ok(partition)) => {
                     let append = Append { log, partition, durability: None, acks: *acks };
-                    let route =
-                        if can_redirect { broker.check_leader(log, partition) } else { Ok(()) };
-                    Begun::new(broker, append, route, &transaction, &records.unwrap_or_default())
-                        .await
+                    let records = records.unwrap_or_default();
+                    Begun::new(broker, &terms, append, &records).await
                 }
             };
             let broker = broker.clone();
@@ -169,6 +171,14 @@ fn answer(index: i32, appended: Result<Appended, Refused>) -> PartitionProduceRe
     }
 }
 
+/// The fields of a request that apply to each of its batches.
+struct RequestTerms {
+    version: i16,
+    wants_answer: bool,
+    /// The transactional id, or an empty string.
+    transaction: String,
+}
+
 /// Records that the core has taken, or that are redirected.
 struct Begun {
     append: Append,
@@ -176,6 +186,8 @@ struct Begun {
     is_transactional: bool,
     /// The session of the producer, with the number of the first record as the partition counts.
     session: Option<Session>,
+    /// Present if a duplicate has to be compared with its original.
+    checksums: Option<RecordChecksums>,
     /// An error code if the records were not handed to the core.
     answer: Result<Answer, i16>,
 }
@@ -185,14 +197,14 @@ fn key(producer: Producer, append: &Append) -> ProducerPartition {
 }
 
 impl Begun {
-    /// `route` is an error if the client has to use another broker. `transaction` is the transactional id of the request.
     async fn new(
         broker: &Broker,
+        terms: &RequestTerms,
         append: Append,
-        route: Result<(), i16>,
-        transaction: &str,
         records: &[u8],
     ) -> Result<Self, Refused> {
+        let (may_be_kafkajs, transaction) =
+            (terms.version <= KAFKAJS_VERSION_MAX, &terms.transaction);
         let bad = |bad: BadRecords| {
             let text = bad.to_string();
             broker.complain(&text);
@@ -220,11 +232,17 @@ impl Begun {
         };
         let session =
             producer.map(|it| Session { first_sequence, ..owner.session(it.id, it.epoch) });
-        let answer = match route {
-            Ok(()) => Ok(broker.ask(append.into(), batch.keep(session).map_err(bad)?).await),
-            Err(code) => Err(code),
+        // The partition itself compares transactional batches.
+        let is_compared = may_be_kafkajs && producer.is_some() && !is_transactional;
+        let checksums =
+            is_compared.then(|| RecordChecksums::of(&batch)).transpose().map_err(bad)?;
+        // The records of other producers are forwarded to the leader.
+        let can_redirect = terms.wants_answer && !may_be_kafkajs;
+        let answer = match can_redirect.then(|| broker.check_leader(append.log, append.partition)) {
+            Some(Err(code)) => Err(code),
+            _ => Ok(broker.ask(append.into(), batch.keep(session).map_err(bad)?).await),
         };
-        Ok(Self { append, producer, is_transactional, session, answer })
+        Ok(Self { append, producer, is_transactional, session, checksums, answer })
     }
 
     async fn finish(self, broker: &Broker) -> Result<Appended, Refused> {
@@ -236,7 +254,12 @@ impl Begun {
 
     async fn outcome(self, broker: &Broker) -> Result<Appended, Refused> {
         let refused = match self.answer.map_err(|code| (code, String::new()))?.await {
-            Ok((Response::Append(appended), _)) => return Ok(appended),
+            Ok((Response::Append(appended), _)) => {
+                if let Some(checksums) = self.checksums.filter(|_| appended.duplicate) {
+                    Box::pin(checksums.verify(broker, self.append, appended.base_offset)).await?;
+                }
+                return Ok(appended);
+            }
             Ok((other, _)) => unreachable!("an append was answered as {}", other.kind()),
             Err(refused) => refused,
         };

@@ -22,6 +22,7 @@ use crate::messages::transactions::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopicResult, TxnOffsetCommitRequest, TxnOffsetCommitResponse, TxnResponse,
 };
+use crate::transactions::Transactions;
 
 impl Broker {
     /// Hands a request to the coordinator, or responds with a code after which the client looks the coordinator up and retries.
@@ -32,7 +33,12 @@ impl Broker {
             if positions.is_ok_and(|log| broker.check_leader(log, PartitionId::ZERO).is_err()) {
                 return failure(frame, error::NOT_COORDINATOR).unwrap_or(Reply::Close);
             }
-            let request = [&frame, broker.settings.client.as_bytes()].concat();
+            let client = if Transactions::handles(&frame) {
+                &broker.connection.0
+            } else {
+                broker.settings.client.as_bytes()
+            };
+            let request = [&frame, client].concat();
             match broker.ask_coordinator(request).await {
                 Ok(answer) => Reply::Frame(vec![answer]),
                 // Clients take the outcome as unknown after this code.

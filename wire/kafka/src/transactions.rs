@@ -10,13 +10,14 @@
 //! what was begun. States are records of the log of positions, beside those of groups, on the same core. There, a coordinator is a session
 //! of its own: the next one has a higher epoch, and the log takes nothing more from the one before.
 
+pub(crate) mod connections;
 mod forgotten;
 pub(crate) mod kept;
 mod positions;
 mod state;
 mod status;
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::poll_fn;
@@ -45,6 +46,7 @@ use crate::messages::transactions::{
 };
 use crate::messages::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::producer_id::{self, Owner};
+use connections::{Connection, ProducerConnections};
 use state::{Place, Stage, Transaction};
 pub use status::TransactionStatus;
 
@@ -63,6 +65,8 @@ pub struct Transactions {
     broker: Broker,
     journal: Journal,
     all: RefCell<BTreeMap<String, Transaction>>,
+    /// By transactional id, for ids in `all`.
+    connections: RefCell<BTreeMap<String, ProducerConnections>>,
     /// Those that somebody works at.
     busy: RefCell<BTreeSet<String>>,
     waiting: RefCell<Vec<Waker>>,
@@ -100,9 +104,9 @@ impl Transactions {
     /// Reads nothing yet.
     #[must_use]
     pub fn new(broker: Broker, log: AskCoordinator) -> Self {
-        let (all, busy, waiting) = Default::default();
+        let (all, connections, busy, waiting) = Default::default();
         let journal = Journal::new(broker.clone(), log, kept::COORDINATOR, state::key_of(""));
-        Self { broker, journal, all, busy, waiting }
+        Self { broker, journal, all, connections, busy, waiting }
     }
 
     /// Whether another one has taken its place.
@@ -136,9 +140,10 @@ impl Transactions {
             22 => {
                 let request = InitProducerIdRequest::read(&mut reader)?;
                 let begun = match ready {
-                    Ok(()) => self.init(&request).await.map_err(|code| code_for(head, code)),
+                    Ok(()) => self.init(&request, &reader.into()).await,
                     Err(code) => Err(code),
                 };
+                let begun = begun.map_err(|code| code_for(head, code));
                 head.answer(&match begun {
                     Ok((producer_id, producer_epoch)) => {
                         InitProducerIdResponse { producer_id, producer_epoch, ..Default::default() }
@@ -148,13 +153,12 @@ impl Transactions {
             }
             24 => {
                 let request = AddPartitionsToTxnRequest::read(&mut reader)?;
-                head.answer(&self.add(&request, head, ready).await)
+                head.answer(&self.add(&request, &reader.into(), head, ready).await)
             }
             25 => {
                 let request = AddOffsetsToTxnRequest::read(&mut reader)?;
-                let producer = (request.producer_id, request.producer_epoch);
                 let begun = match ready {
-                    Ok(()) => self.go_on(&request.transactional_id, producer, Vec::new()).await,
+                    Ok(()) => self.add_group(&request, &reader.into()).await,
                     Err(code) => Err(code),
                 };
                 head.answer(&TxnResponse { throttle_time_ms: 0, error_code: code(begun) })
@@ -162,7 +166,7 @@ impl Transactions {
             26 => {
                 let request = EndTxnRequest::read(&mut reader)?;
                 let ended = match ready {
-                    Ok(()) => self.end(&request).await,
+                    Ok(()) => self.end(&request, &reader.into(), head.version).await,
                     Err(code) => Err(code),
                 };
                 head.answer(&TxnResponse { throttle_time_ms: 0, error_code: code(ended) })
@@ -173,7 +177,8 @@ impl Transactions {
             }
             28 => {
                 let request = TxnOffsetCommitRequest::read(&mut reader)?;
-                head.answer(&self.commit_positions(&request, head, ready, may_commit).await)
+                let from = reader.into();
+                head.answer(&self.commit_positions(&request, &from, ready, may_commit).await)
             }
             65 => {
                 let request = DescribeTransactionsRequest::read(&mut reader)?;
@@ -260,8 +265,17 @@ impl Transactions {
         }
     }
 
+    /// Returns the connections of the producer that has a known id.
+    fn connections(&self, id: &str) -> RefMut<'_, ProducerConnections> {
+        RefMut::map(self.connections.borrow_mut(), |all| all.entry(id.to_owned()).or_default())
+    }
+
     /// Gives an id to a producer, and fences the one that had it.
-    async fn init(&self, request: &InitProducerIdRequest) -> Result<(i64, i16), i16> {
+    async fn init(
+        &self,
+        request: &InitProducerIdRequest,
+        from: &Connection,
+    ) -> Result<(i64, i16), i16> {
         let id = request.transactional_id.as_deref().unwrap_or_default();
         let timeout =
             Duration::from_millis(u64::try_from(request.transaction_timeout_ms).unwrap_or(0));
@@ -276,6 +290,7 @@ impl Transactions {
         if found.is_none() && self.all.borrow().len() >= TRANSACTION_IDS_MAX {
             return Err(error::COORDINATOR_NOT_AVAILABLE);
         }
+        let epoch_before = found.as_ref().map(|it| (it.producer_id, it.epoch));
         let mut next = match found {
             None => Transaction { producer_id: self.broker.new_producer(), ..Default::default() },
             Some(found) => self.bump_epoch(id, found, request).await?,
@@ -284,6 +299,10 @@ impl Transactions {
         (next.timeout_ms, next.changed_ms) = (request.transaction_timeout_ms, self.broker.now_ms());
         let producer = (next.producer_id, next.epoch);
         self.keep(id, Some(next), Vec::new()).await?;
+        // A late copy of this request gets the current epoch, and fences nothing.
+        if epoch_before != Some(producer) {
+            *self.connections(id) = ProducerConnections::new(from);
+        }
         Ok(producer)
     }
 
@@ -321,6 +340,7 @@ impl Transactions {
     async fn add(
         &self,
         request: &AddPartitionsToTxnRequest,
+        from: &Connection,
         head: Head,
         ready: Result<(), i16>,
     ) -> AddPartitionsToTxnResponse {
@@ -346,12 +366,26 @@ impl Transactions {
             Ok(()) => Err(error::OPERATION_NOT_ATTEMPTED),
             Err(code) => Err(code),
         };
+        let outcome =
+            outcome.map(|()| self.connections(&request.transactional_id).add_partitions(from));
         if let Err(code) = outcome {
             let code = code_for(head, code);
             let all = results.iter_mut().flat_map(|topic| &mut topic.results);
             all.filter(|it| it.error_code == error::NONE).for_each(|it| it.error_code = code);
         }
         AddPartitionsToTxnResponse { throttle_time_ms: 0, results }
+    }
+
+    /// Notes that a producer is about to commit offsets.
+    async fn add_group(
+        &self,
+        request: &AddOffsetsToTxnRequest,
+        from: &Connection,
+    ) -> Result<(), i16> {
+        let id = &request.transactional_id;
+        self.go_on(id, (request.producer_id, request.producer_epoch), Vec::new()).await?;
+        self.connections(id).add_offsets(from);
+        Ok(())
     }
 
     /// Begins a transaction, or adds to the one that there is.
@@ -366,7 +400,12 @@ impl Transactions {
         if next == before { Ok(()) } else { self.keep(id, Some(next), Vec::new()).await }
     }
 
-    async fn end(&self, request: &EndTxnRequest) -> Result<(), i16> {
+    async fn end(
+        &self,
+        request: &EndTxnRequest,
+        from: &Connection,
+        version: i16,
+    ) -> Result<(), i16> {
         let wanted = if request.committed { Outcome::Committed } else { Outcome::Aborted };
         let id = &request.transactional_id;
         let (_turn, found) = self.take(id).await?;
@@ -377,6 +416,9 @@ impl Transactions {
             return Err(error::PRODUCER_FENCED);
         }
         match found.stage {
+            Stage::Ongoing if !self.connections(id).admit_end(from, version, found.changed_ms) => {
+                Err(error::CONCURRENT_TRANSACTIONS)
+            }
             Stage::Ongoing => self.finish(id, found, wanted).await.map(drop),
             Stage::Ending(outcome) if outcome == wanted => {
                 self.finish(id, found, outcome).await.map(drop)
@@ -477,11 +519,9 @@ impl Transactions {
 /// Returns the code that clients of this request and version handle as `code` means it.
 fn code_for(head: Head, code: i16) -> i16 {
     match (code, head.api.key, head.version) {
-        (error::PRODUCER_FENCED, 22, ..4)
-        | (error::PRODUCER_FENCED, 24..=26, ..2)
-        | (error::PRODUCER_FENCED, 28, _) => error::INVALID_PRODUCER_EPOCH,
-        // Kafka never sends this code for TxnOffsetCommit, so some clients do not retry it.
-        (error::CONCURRENT_TRANSACTIONS, 28, _) => error::COORDINATOR_LOAD_IN_PROGRESS,
+        (error::PRODUCER_FENCED, 22, ..4) | (error::PRODUCER_FENCED, 24..=26, ..2) => {
+            error::INVALID_PRODUCER_EPOCH
+        }
         _ => code,
     }
 }

@@ -183,14 +183,6 @@ impl<'a> KafkaBatch<'a> {
         if rest.0.is_empty() { Ok(()) } else { Err(corrupt("bytes follow its last record").into()) }
     }
 
-    /// Returns a checksum of the key and the value of the first record, or `None` if the records are compressed.
-    #[must_use]
-    pub fn first_record_crc(&self) -> Option<u32> {
-        let records = (self.attributes() & CODEC == 0).then(|| &self.0[HEADER_BYTES..])?;
-        let Found { key, value, .. } = Fields(records).record(&mut Vec::new())?;
-        Some([key, value].into_iter().flatten().fold(u32::MAX, crc32c::crc32c_append))
-    }
-
     fn attributes(&self) -> i16 {
         i16::from_be_bytes(self.field(ATTRIBUTES_AT))
     }

@@ -58,8 +58,6 @@ struct KafkaClient {
     /// Whether it sometimes ignores metadata, as a client with stale metadata does.
     strays: bool,
     connections: BTreeMap<Route, Connection>,
-    /// The number of requests that were abandoned without a response.
-    abandoned: u64,
 }
 
 impl TopicPartition {
@@ -138,7 +136,6 @@ impl KafkaClient {
             strays: rng.below(2) == 0,
             rng,
             connections: BTreeMap::new(),
-            abandoned: 0,
         }
     }
 
@@ -168,7 +165,7 @@ impl KafkaClient {
             let error = response.as_ref().map(|response| code(response).err());
             note(format!("{:?} to {route:?}: {error:?}", api::<R>()));
             match (response, error.flatten()) {
-                (None, _) => self.abandoned += 1,
+                (None, _) => {}
                 (_, Some(error)) if is_retriable(error) => {}
                 (Some(response), error) => {
                     self.connections.insert(route.clone(), connection);

@@ -73,8 +73,9 @@ fn codes<const N: usize>(script: [(i32, Option<ErrorReply>); N]) -> ([i16; N], u
         RecordBatchEncoder::encode(&mut batch, [&record], &options).unwrap();
         let (log, partition) = (LogId::new(1), PartitionId::ZERO);
         let append = Append { log, partition, durability: None, acks: Acks::Quorum };
+        let terms = RequestTerms { version: 9, wants_answer: true, transaction: String::new() };
         let sending =
-            async { Begun::new(&broker, append, Ok(()), "", &batch).await?.finish(&broker).await };
+            async { Begun::new(&broker, &terms, append, &batch).await?.finish(&broker).await };
         sending.now_or_never().unwrap().map_or_else(|(code, _)| code, |_| error::NONE)
     });
     (codes, core.last_sequence.get())

@@ -24,7 +24,7 @@ impl Transactions {
         let mut all = self.all.borrow_mut();
         match transaction {
             Some(transaction) => drop(all.insert(id.to_owned(), transaction)),
-            None => drop(all.remove(id)),
+            None => drop((all.remove(id), self.connections.borrow_mut().remove(id))),
         }
         drop(all);
         self.look();

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
+use super::connections::Connection;
 use super::state::{Place, Position};
-use super::{GroupMember, MayCommit, Transactions, code_for};
-use crate::api::Head;
+use super::{GroupMember, MayCommit, Transactions};
 use crate::broker::{Broker, Reply, partition};
 use crate::error;
 use crate::limits::METADATA_BYTES_MAX;
@@ -21,7 +21,7 @@ impl Transactions {
     pub(super) async fn commit_positions(
         &self,
         request: &TxnOffsetCommitRequest,
-        head: Head,
+        from: &Connection,
         ready: Result<(), i16>,
         may_commit: MayCommit<'_>,
     ) -> TxnOffsetCommitResponse {
@@ -64,11 +64,17 @@ impl Transactions {
             topics.push(OffsetCommitResponseTopic { name: topic.name.clone(), partitions });
         }
         if outcome.is_ok() {
-            outcome = self.add_positions(request, positions).await;
+            outcome = self.add_positions(request, from, positions).await;
         }
         if let Err(code) = outcome {
             let all = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-            all.for_each(|it| it.error_code = code_for(head, code));
+            let code = match code {
+                error::PRODUCER_FENCED => error::INVALID_PRODUCER_EPOCH,
+                // Kafka never sends this code for TxnOffsetCommit, so some clients do not retry it.
+                error::CONCURRENT_TRANSACTIONS => error::COORDINATOR_LOAD_IN_PROGRESS,
+                code => code,
+            };
+            all.for_each(|it| it.error_code = code);
         }
         TxnOffsetCommitResponse { throttle_time_ms: 0, topics }
     }
@@ -76,11 +82,15 @@ impl Transactions {
     async fn add_positions(
         &self,
         request: &TxnOffsetCommitRequest,
+        from: &Connection,
         positions: Vec<Position>,
     ) -> Result<(), i16> {
         let id = &request.transactional_id;
         let _turn = self.turn(id).await?;
         let mut next = self.known(id, (request.producer_id, request.producer_epoch))?;
+        if !self.connections(id).admit_offsets(from, next.changed_ms) {
+            return Err(error::CONCURRENT_TRANSACTIONS);
+        }
         next.begin(self.broker.now_ms());
         let is_newer = |old: &Position| {
             !positions.iter().any(|new| (&new.group, new.place) == (&old.group, old.place))

@@ -24,6 +24,11 @@ use crate::{Answer, Core, Settings};
 const POSITIONS: LogId = LogId::new(1);
 const ORDERS: LogId = LogId::new(2);
 
+thread_local! {
+    /// The connection on which the test sends its next request.
+    static CONNECTION: RefCell<Connection> = RefCell::default();
+}
+
 /// The log of positions, and what partitions of others were told.
 #[derive(Default)]
 struct Disk {
@@ -143,7 +148,8 @@ fn coordinator(disk: &Rc<Disk>) -> Transactions {
 
 impl Transactions {
     fn ask<A: Field>(&self, api: &'static Api, request: &impl Field) -> A {
-        let (head, frame) = Head::ask(api, request);
+        let (head, mut frame) = Head::ask(api, request);
+        frame.extend(CONNECTION.with_borrow(|it| it.0.clone()));
         let answer = self.answer(frame.into(), &|_| error::NONE).now_or_never().unwrap().unwrap();
         head.read_answer(answer).unwrap()
     }
@@ -285,6 +291,35 @@ fn who_comes_next_ends_what_was_begun_and_the_one_before_is_refused() {
 
     assert_eq!(first.begin(producer), Err(error::NOT_COORDINATOR));
     assert!(first.is_over() && !second.is_over());
+}
+
+#[test]
+fn a_late_request_on_an_abandoned_connection_does_not_reach_the_next_transaction() {
+    let disk = Rc::new(Disk::default());
+    let connect = |opened_ms| CONNECTION.set(Connection::new("client", opened_ms));
+    let first = coordinator(&disk);
+    connect(0);
+    let producer = first.begin((-1, -1)).unwrap();
+    assert_eq!(first.write(producer), error::NONE);
+    // The EndTxn on that connection is delayed, and the producer repeats it on another.
+    connect(100);
+    assert_eq!(first.end_with(true, producer), error::NONE);
+    disk.now_ms.set(200);
+    assert_eq!(first.write(producer), error::NONE);
+    connect(0);
+    assert_eq!(first.read_up_to(9, producer), error::COORDINATOR_LOAD_IN_PROGRESS);
+    assert_eq!(first.end_with(true, producer), error::CONCURRENT_TRANSACTIONS);
+    connect(300);
+    assert_eq!(first.end_with(false, producer), error::NONE, "a new connection is trusted");
+
+    disk.now_ms.set(400);
+    assert_eq!(first.write(producer), error::NONE);
+    let second = coordinator(&disk);
+    assert_eq!(second.end_with(true, producer), error::CONCURRENT_TRANSACTIONS);
+    assert_eq!(second.end_with(true, producer), error::NONE, "a client that retries is live");
+    let outcomes = disk.markers.take().into_iter().map(|it| it.1);
+    assert!(outcomes.eq([Outcome::Committed, Outcome::Aborted, Outcome::Committed]));
+    assert_eq!(committed_positions(&disk), 0);
 }
 
 /// These bytes are in data directories and never change.

@@ -2,9 +2,6 @@
 //!
 //! Each transaction reads the committed offset `n`, writes records, and commits `n + 1`. Sometimes it abandons a `Produce` request,
 //! aborts, and reuses the sequence numbers in the next transaction, as librdkafka does after a timeout.
-//!
-//! After abandoning a request to the coordinator, an instance takes a new epoch before its next transaction. Below transaction
-//! version 2 (KIP-890) no broker can tell a delayed `EndTxn` from that of the next transaction.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -80,8 +77,8 @@ async fn next_input(client: &mut KafkaClient) -> Result<i64, ResponseError> {
 
 impl Instance<'_> {
     async fn run(&mut self) -> Result<(), ResponseError> {
-        let (clients, abandoned) = (Rc::clone(&self.client.clients), self.client.abandoned);
-        while clients.pace(&mut self.client.rng, 50).await && self.client.abandoned == abandoned {
+        let clients = Rc::clone(&self.client.clients);
+        while clients.pace(&mut self.client.rng, 50).await {
             let input = next_input(self.client).await?;
             let mut transaction =
                 Transaction { input, values: Vec::new(), outcome: Outcome::Rejected };
