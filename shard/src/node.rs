@@ -352,18 +352,20 @@ async fn shard_main(
     shard.advance(Phase::Closed);
     // Err: it was cancelled, which is as well now.
     receiving.await.ok();
-    shard.partitions.clear();
-    shard.set_cluster(None);
 }
 
-/// Frees a core that ends with requests under way: by a panic, or by a death that the process survives because it is
-/// simulated. Each of them holds the core, and the core holds them.
+/// Breaks the reference cycles between a core and its requests, partitions and Raft groups when the core ends. It may also end by
+/// a panic, or by a simulated crash, which the process survives.
 struct Released(Rc<Shard>);
 
 impl Drop for Released {
     fn drop(&mut self) {
-        let under_way = self.0.flights.take();
-        drop(under_way);
+        let shard = &self.0;
+        drop((shard.flights.take(), shard.connections.take(), shard.changes.take()));
+        shard.coordinator.unload();
+        shard.spaces.clear();
+        shard.partitions.clear();
+        shard.set_cluster(None);
     }
 }
 

@@ -250,7 +250,7 @@ impl Partitions {
 
     /// Lets go of all of them, so that nothing holds the core's state in a circle.
     pub(crate) fn clear(&self) {
-        self.owned.borrow_mut().clear();
+        self.owned.take();
     }
 
     /// All of them, by log and number.

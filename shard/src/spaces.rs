@@ -63,6 +63,11 @@ struct Table {
 }
 
 impl Spaces {
+    /// Drops all tables and their waiting requests, when the core ends.
+    pub(crate) fn clear(&self) {
+        self.all.take();
+    }
+
     /// The numbers of each table, with the name of its space.
     pub(crate) fn stats(&self) -> Vec<(String, SpaceStats)> {
         let stats =
