@@ -107,7 +107,7 @@ async fn judge(
     payload: &[u8],
 ) -> Result<Verdict, ErrorReply> {
     let answer = |response| Ok(Verdict::Answer(Box::new(response)));
-    if is_joining(shard) {
+    if shard.is_catching_up() {
         Box::pin(until_joined(shard, request.kind())).await?;
     }
     if let Request::Login(step) = request {
@@ -178,14 +178,6 @@ fn answer_for_server(pending: PendingRequest, request: &Request) -> Option<Pendi
     None
 }
 
-/// Whether the node has joined a cluster and does not know yet whether that has accounts: it has not come to its own entry.
-fn is_joining(shard: &Shard) -> bool {
-    shard.directory.as_ref().is_some_and(|directory| {
-        let members = directory.members();
-        members.get(directory.me).is_none() && !members.removed().contains(&directory.me)
-    })
-}
-
 /// Holds a request back that the node would forward in its own name.
 async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
     let deadline = time::now() + LEADER_WAIT;
@@ -193,7 +185,7 @@ async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
         kind,
         Kind::Ping | Kind::Stats | Kind::Health | Kind::DescribeCluster | Kind::DescribeHealth
     );
-    while !is_own && is_joining(shard) {
+    while !is_own && shard.is_catching_up() {
         if time::now() >= deadline {
             return Err(busy("the node has not caught up with its cluster yet"));
         }

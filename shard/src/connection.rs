@@ -65,7 +65,7 @@ pub(crate) struct Connection {
     pub(crate) visitor: Rc<Visitor>,
     /// What the other node has proven, and those who know whose key that is.
     node: OnceCell<(Links, PeerKey)>,
-    /// Set once the other node has asked that its requests are passed on.
+    /// Set once the other node has requested that this node relay its requests.
     pub(crate) relay: Cell<Option<Relay>>,
     protocol: RefCell<Protocol>,
     /// There is something to send, or nothing ever again.

@@ -392,6 +392,11 @@ impl Cluster {
 
     async fn change_member(&self, change: ChangeMember) -> Result<ClusterDescription, ErrorReply> {
         let node = NodeId::new(change.node);
+        // A client repeats the request if the response is lost.
+        let is_removed = self.shard.directory().members().removed().contains(&node);
+        if is_removed && change.change == MemberChange::Remove {
+            return Ok(self.describe());
+        }
         if self.shard.directory().members().get(node).is_none() {
             let text = format!("node {node} is no member: `pyralog cluster status` shows them");
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
@@ -408,7 +413,9 @@ impl Cluster {
                 return Err(busy("it is not known yet whether the node is running"));
             }
             MemberChange::Remove => {
-                if let Some(log) = self.only_log_of(node) {
+                if let Some(log) =
+                    self.only_log_of(node).or_else(|| self.uncopied_internal_log(node))
+                {
                     let text = format!(
                         "only node {node} has the records of log {log}: start it again, or delete the log"
                     );

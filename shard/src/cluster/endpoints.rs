@@ -79,6 +79,20 @@ pub(crate) fn of_this_node(shard: &Shard, bound: &Addresses, ports: &Listening) 
     NodeEndpoints { kafka, redis: published(bound.redis, &ports.for_redis) }
 }
 
+/// Whether a client has reached a wildcard listener over another network than the one whose address this node publishes by default.
+/// It may have no route to the published addresses, so metadata lists only this node.
+pub(crate) fn is_on_other_network(
+    shard: &Shard,
+    published: &[ShardAddress],
+    reached: IpAddr,
+) -> bool {
+    let host = published.first().and_then(|it| it.host.parse::<IpAddr>().ok());
+    let reached = reached.to_canonical();
+    shard.config.advertised.is_none()
+        && !reached.is_loopback()
+        && host.is_some_and(|it| it != reached)
+}
+
 /// Returns the host at which clients of other nodes reach a listener, or `None` if they cannot.
 fn reachable_host(listener: IpAddr, advertised: Option<&str>, node_host: &str) -> Option<String> {
     let is_local_cluster =

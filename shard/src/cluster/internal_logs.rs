@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use futures_util::future::select_all;
-use pyralog_replication::ids::NodeId;
+use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::{Command, Irreplaceable, Place};
 use pyralog_replication::placement::{internal_replicas, shrink_internal};
 use pyralog_runtime::time;
@@ -42,11 +42,12 @@ impl Cluster {
     fn missing_replicas(&self) -> Vec<Part> {
         let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
         let replicas = internal_replicas(members.by_slot().len() - unavailable.len());
-        // A log with a place no longer keeps `cluster remove` from removing the first node, which may have the only copy.
+        // A log without a place is on the first node.
         let can_be_copied = members.first().is_some_and(|first| !unavailable.contains(&first));
         let grow = |entry: LogEntry| {
             let present = members.place(entry.id).map_or(1, Place::replicas);
-            if present >= replicas || present == 1 && !can_be_copied {
+            // With two replicas, the loss of either node would stop all groups and transactions.
+            if present >= replicas || replicas < 3 || present == 1 && !can_be_copied {
                 return None;
             }
             let place = self.find_place(Some(entry.id), entry.config.partitions, (replicas, 0));
@@ -69,6 +70,22 @@ impl Cluster {
         }
         commands.extend(members.replace(node)?);
         Ok(commands)
+    }
+
+    /// Returns an internal log that has got more replicas, but whose records are still complete only on `node`.
+    pub(super) fn uncopied_internal_log(&self, node: NodeId) -> Option<String> {
+        let directory = self.shard.directory();
+        let is_first = directory.members().first() == Some(node);
+        let is_uncopied = |entry: &LogEntry| {
+            (0..entry.config.partitions).any(|number| {
+                let key = PartitionKey { log: entry.id, partition: number.into() };
+                match directory.leadership(key) {
+                    Some(it) => it.quorums.iter().any(|quorum| quorum.replicas == [node]),
+                    None => is_first && directory.keeps(key.log, key.partition),
+                }
+            })
+        };
+        self.internal_logs().into_iter().find(is_uncopied).map(|entry| entry.name)
     }
 
     fn internal_logs(&self) -> Vec<LogEntry> {

@@ -37,6 +37,8 @@ pub(super) struct BrokerView {
     own: Vec<(String, u16)>,
     /// The core whose own port the client has connected to.
     reached: Option<usize>,
+    /// The client may be unable to reach other nodes.
+    is_on_other_network: bool,
 }
 
 impl BrokerView {
@@ -44,6 +46,9 @@ impl BrokerView {
         let advertised = shard.config.kafka.as_ref().and_then(|kafka| kafka.advertised.clone());
         let ports = &shard.listening.borrow().for_kafka;
         let ip = reached.ip().to_canonical().to_string();
+        let published = &shard.listening.borrow().endpoints.kafka;
+        let is_on_other_network =
+            advertised.is_none() && endpoints::is_on_other_network(shard, published, reached.ip());
         let own = match advertised {
             _ if ports.is_empty() => vec![advertised.unwrap_or((ip, reached.port()))],
             Some((host, first)) => {
@@ -53,7 +58,7 @@ impl BrokerView {
             None => ports.iter().map(|port| (ip.clone(), *port)).collect(),
         };
         let reached = ports.iter().position(|port| *port == reached.port());
-        Self { shard: Rc::clone(shard), own, reached }
+        Self { shard: Rc::clone(shard), own, reached, is_on_other_network }
     }
 
     /// Returns the id of the broker that the client has connected to.
@@ -81,7 +86,7 @@ impl BrokerView {
         let (view, members) = (directory.endpoints.borrow(), directory.members());
         let rack =
             |node| members.get(node).map(|it| it.info.rack.clone()).filter(|it| !it.is_empty());
-        if !view.keys().any(|node| peer_addresses(directory, &view, *node).is_some()) {
+        if !view.keys().any(|node| self.peer_addresses(directory, &view, *node).is_some()) {
             return own(&|core| broker_id(directory, directory.me, core), rack(directory.me));
         }
         // An isolated node does not know which of the others are alive. It sends clients to them, but lists itself too:
@@ -98,7 +103,7 @@ impl BrokerView {
             let addresses = if is_me {
                 Some(&member.addresses.kafka[..])
             } else {
-                peer_addresses(directory, &view, *node)
+                self.peer_addresses(directory, &view, *node)
             };
             if is_me && member.addresses.kafka.is_empty() {
                 brokers.extend(own(&|core| broker_id(directory, *node, core), rack(*node)));
@@ -182,7 +187,7 @@ impl BrokerView {
             None => members.first().into_iter().collect(),
         };
         let peer = |node: NodeId| {
-            let cores = peer_addresses(directory, &view, node)?.len();
+            let cores = self.peer_addresses(directory, &view, node)?.len();
             Some(broker_id(directory, node, ownership::owner(key.log, key.partition, cores)))
         };
         let me = broker_id(directory, directory.me, self.own_core(key));
@@ -212,7 +217,7 @@ impl BrokerView {
     pub(super) fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {
         if let Some(directory) = &self.shard.directory
             && let Home::Node(node) = directory.home(log, partition)
-            && peer_addresses(directory, &directory.endpoints.borrow(), node).is_some()
+            && self.peer_addresses(directory, &directory.endpoints.borrow(), node).is_some()
         {
             return LeaderLocation::OtherNode;
         }
@@ -222,6 +227,18 @@ impl BrokerView {
             }
             _ => LeaderLocation::ThisBroker,
         }
+    }
+
+    /// Returns the addresses of another node, if this client can be sent there.
+    fn peer_addresses<'a>(
+        &self,
+        directory: &Directory,
+        view: &'a Endpoints,
+        node: NodeId,
+    ) -> Option<&'a [ShardAddress]> {
+        let addresses = |node| view.get(&node).map(|it| &it.addresses.kafka[..]);
+        let other = addresses(node).filter(|it| Some(*it) != addresses(directory.me));
+        other.filter(|it| !it.is_empty() && !self.is_on_other_network)
     }
 
     /// Returns which of this node's brokers serves a partition.
@@ -238,16 +255,6 @@ fn standalone_id(core: usize) -> i32 {
 fn broker_id(directory: &Directory, node: NodeId, core: usize) -> i32 {
     let slot = directory.members().get(node).map_or(0, |member| member.slot);
     standalone_id(usize::from(slot) + core * usize::from(MEMBERS_MAX))
-}
-
-/// Returns the addresses of another node, if clients can be sent there.
-fn peer_addresses<'a>(
-    directory: &Directory,
-    view: &'a Endpoints,
-    node: NodeId,
-) -> Option<&'a [ShardAddress]> {
-    let addresses = |node| view.get(&node).map(|it| &it.addresses.kafka[..]);
-    addresses(node).filter(|it| !it.is_empty() && Some(*it) != addresses(directory.me))
 }
 
 /// Returns a live replica of a partition whose copyset this node is not in, so that it does not hear of the leader.

@@ -59,7 +59,7 @@ impl Coordinator {
     }
 
     /// Drops all cached state, and fails the waiting requests so that their clients find the next coordinator.
-    fn unload(&self) {
+    pub(crate) fn unload(&self) {
         self.term.set(None);
         self.groups.take();
         self.transactions.take();
@@ -95,7 +95,17 @@ impl Coordinator {
         if !is_upgraded(shard) {
             batches.clear(); // A coordinator of an earlier release would not keep them current.
         }
-        let stored = try_join_all(batches.into_iter().map(|it| term.append(shard, it))).await;
+        let appends = batches.into_iter().map(async |(name, batch)| {
+            match term.append(shard, batch).await {
+                // Consumers must be able to read from a full disk. The group is stored when there is space again.
+                Err(error) if error.is(ErrorCode::NoSpace) => {
+                    self.groups.borrow_mut().mark_changed(name);
+                    Ok(())
+                }
+                outcome => outcome,
+            }
+        });
+        let stored = try_join_all(appends).await;
         stored.map(drop).map_err(|error| {
             tracing::debug!(%error, "cannot store the members of a group");
             self.unload();

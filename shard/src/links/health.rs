@@ -54,7 +54,10 @@ pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
                 peer.heard.set(time::now());
                 deadline = time::now() + silence;
             }
-            Ok(Err(LinkError::Refused(error))) if error.is(ErrorCode::ShuttingDown) => {
+            // On a relayed link it may be the relay that stops.
+            Ok(Err(LinkError::Refused(error)))
+                if error.is(ErrorCode::ShuttingDown) && peer.relay.get().is_none() =>
+            {
                 links.set_health(&peer, Health::Gone);
             }
             Ok(Err(_)) if time::now() < deadline => {}

@@ -6,6 +6,7 @@ use pyralog_replication::ids::PartitionKey;
 use pyralog_resp::{RedisNode, Topology};
 use pyralog_wire::message::SpaceInfo;
 
+use crate::cluster::endpoints::is_on_other_network;
 use crate::ownership;
 use crate::shard::Shard;
 
@@ -40,7 +41,9 @@ pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topol
 /// Returns the nodes, those of one server in the order of its cores.
 fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
     let (mut nodes, me) = (Vec::new(), shard.identity.node_id);
-    let endpoints = shard.directory.as_ref().map(|directory| directory.endpoints.borrow());
+    let is_apart =
+        is_on_other_network(shard, &shard.listening.borrow().endpoints.redis, reached.ip());
+    let endpoints = shard.directory.as_ref().filter(|_| !is_apart).map(|it| it.endpoints.borrow());
     for (server, member) in endpoints.iter().flat_map(|all| all.iter()) {
         nodes.extend(member.addresses.redis.iter().enumerate().map(|(core, address)| RedisNode {
             server: server.get(),

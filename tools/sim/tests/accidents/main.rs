@@ -14,7 +14,7 @@ use pyralog_runtime::sim::{Crash, DiskFaults};
 use pyralog_runtime::time;
 use pyralog_sim::client::SimClient;
 use pyralog_sim::history::RecordId;
-use pyralog_sim::record;
+use pyralog_sim::record::{self, Lengths, Made, Recipe};
 
 use cluster::{Cluster, TIMEOUT};
 
@@ -94,6 +94,8 @@ fn internal_logs_follow_the_size_of_the_cluster() {
     let replicas = |cluster: &Cluster| {
         ["_positions", "_schemas"].map(|log| cluster.partitions(1, log)[0].replicas.len())
     };
+    cluster.grow_to(2);
+    assert_eq!(replicas(&cluster), [1, 1], "the loss of the second node must not stop them");
     cluster.grow_to(3);
     assert_eq!(replicas(&cluster), [3, 3]);
     cluster.ask(0, async |client| client.set_replicas("a", 3, 0).await).unwrap();
@@ -104,7 +106,11 @@ fn internal_logs_follow_the_size_of_the_cluster() {
     cluster.crash(0, Crash::Process);
     cluster.wait(3);
     let first = cluster.ids[0];
-    cluster.ask(1, async move |it| it.change_member(first, MemberChange::Remove).await).unwrap();
+    for _ in 0..2 {
+        cluster
+            .ask(1, async move |it| it.change_member(first, MemberChange::Remove).await)
+            .unwrap();
+    }
     cluster.wait(3);
     assert_eq!(replicas(&cluster), [3, 3]);
     assert_eq!(
@@ -112,6 +118,49 @@ fn internal_logs_follow_the_size_of_the_cluster() {
         0,
         "it is read"
     );
+}
+
+#[test]
+fn a_consumer_joins_its_group_on_a_full_disk() {
+    let cluster = Cluster::start(20, 1);
+    let join = |group: String| {
+        async move |client: SimClient| {
+            let mut consumer =
+                client.group_consumer(&group, "a", ConsumerConfig::default()).await?;
+            consumer.next().await.map(drop)
+        }
+    };
+    let prepared = cluster.ask(0, async |client| {
+        client.create_log("a", log(1)).await?;
+        let mut producer = client.producer("a", ProducerConfig::default()).await?;
+        let value = record::encode_to(RecordId { client: 0, sequence: 0 }, 0);
+        producer.send_detached(Record::new(&value)).await?;
+        producer.flush().await
+    });
+    prepared.unwrap();
+    cluster.ask(0, join("first".into())).unwrap();
+    let disk = cluster.machines[0];
+    cluster.sim.set_disk_capacity(disk, Some(cluster.sim.used_space(disk)));
+    // Uses up the space that the log of positions has preallocated.
+    let filling = cluster.ask(0, async |client| {
+        let config = ProducerConfig { delivery_timeout: TIMEOUT / 8, ..ProducerConfig::default() };
+        let mut producer = client.producer("_positions", config).await?;
+        let (mut rng, mut sequences) = (fastrand::Rng::with_seed(0), 1..);
+        for lengths in [Lengths::Large, Lengths::Mixed] {
+            let mut failures = 0;
+            while failures < 5 {
+                let id = RecordId { client: 0, sequence: sequences.next().unwrap() };
+                let filler = Made::draw(id, Recipe { lengths, keys: 1 }, &mut rng);
+                if let (Some(key), Some(value)) = (filler.name(), filler.value()) {
+                    let record = Record { key: Some(key), ..Record::new(value) };
+                    failures += u32::from(producer.send(record).await?.await.is_err());
+                }
+            }
+        }
+        Ok(())
+    });
+    filling.unwrap();
+    cluster.ask(0, join("second".into())).unwrap();
 }
 
 #[test]

@@ -101,8 +101,13 @@ impl Groups {
         groups
     }
 
-    /// Returns a batch for each group that has changed since the last call, to be appended to the log of positions.
-    pub fn take_changes(&mut self, create_time: Timestamp) -> Vec<Vec<u8>> {
+    /// Makes the next call of [`Self::take_changes`] return a group again.
+    pub fn mark_changed(&mut self, name: String) {
+        self.changed.insert(name);
+    }
+
+    /// Returns the name and a batch for each group that has changed since the last call, to be appended to the log of positions.
+    pub fn take_changes(&mut self, create_time: Timestamp) -> Vec<(String, Vec<u8>)> {
         let changed = std::mem::take(&mut self.changed);
         let batches = changed.into_iter().filter_map(|name| {
             let classic = self.classic.get(&name).filter(|it| !it.members.is_empty());
@@ -117,7 +122,7 @@ impl Groups {
                 Record { key: Some(&key), value: value.as_deref(), create_time, headers: &[] };
             let mut builder = RowsBuilder::new(BuilderConfig::default());
             builder.push(&record).ok()?; // a first record within the limits always fits
-            builder.finish(None).ok()
+            Some((name, builder.finish(None).ok()?))
         });
         batches.collect()
     }

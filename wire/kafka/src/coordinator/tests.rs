@@ -83,7 +83,7 @@ impl Room {
 
     /// Stores what has changed, and replaces the coordinator with one that has read the log.
     pub(super) fn fail_over(&mut self) {
-        self.log.extend(self.groups.take_changes(Timestamp::ZERO).concat());
+        self.log.extend(self.groups.take_changes(Timestamp::ZERO).into_iter().flat_map(|it| it.1));
         let (mut stored, mut decoder) = (StoredGroups::default(), Decoder::new());
         for batch in Items::new(&self.log).batches() {
             let batch = batch.unwrap();
