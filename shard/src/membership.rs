@@ -13,6 +13,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use pyralog_replication::ids::NodeId;
+use pyralog_replication::limits::COMMAND_BYTES_MAX;
 pub use pyralog_replication::members::FEATURE_LEVEL;
 use pyralog_runtime::IoError;
 use pyralog_runtime::file::{blocking, write_small_atomic};
@@ -23,6 +24,7 @@ use pyralog_seq::scarab::Slot;
 use pyralog_wire::message::{ClusterJoined, ClusterNode};
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::Catalog;
 use crate::config::IdsConfig;
 use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, Foundation, Identity, failed};
 use crate::limits::{FIRST_FILE_BYTES_MAX, ID_SLOTS_PER_NODE, NODE_ID_MAX};
@@ -135,6 +137,23 @@ pub fn found_as(data: &Path, owner: ExpectedOwner) -> Result<Founded, DataDirErr
     write(data, &First { token: token.clone(), is_founder: true, ..First::default() })?;
     directory.become_member()?;
     Ok(Founded { identity: directory.identity(), token })
+}
+
+/// Checks that a server with this catalog can found a cluster, whose first Raft command carries the whole catalog.
+///
+/// # Errors
+/// A message for the operator if the catalog is too large.
+pub fn check_founding_catalog(catalog: &Catalog) -> Result<(), String> {
+    // The rest of the command describes this node.
+    let max = COMMAND_BYTES_MAX - (64 << 10);
+    let bytes = catalog.save().map_err(|error| error.to_string())?.len();
+    if bytes <= max {
+        return Ok(());
+    }
+    Err(format!(
+        "the catalog of {} logs has {bytes} bytes, and a cluster can start with at most {max}: delete some logs first",
+        catalog.len()
+    ))
 }
 
 /// A new directory whose node asks to join a cluster. It is none until the cluster has agreed.

@@ -17,12 +17,12 @@ use crate::args::{
     ClusterCommand, ClusterInitArgs, ClusterJoinArgs, ClusterNodeArgs, ClusterStatusArgs,
     ClusterTokenArgs,
 };
-use crate::cluster_recover;
 use crate::connect::{connect, explain};
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::session::Session;
 use crate::stopwatch::pause;
+use crate::{cluster_recover, inspect};
 
 /// How often the directory of a running node is looked at for a new token, and the pause between: 10 s in all.
 const TOKEN_LOOKS: u32 = 200;
@@ -51,6 +51,9 @@ pub(crate) fn run(session: &Session, command: &ClusterCommand) -> Result<(), Fai
 fn init(session: &Session, args: &ClusterInitArgs) -> Result<(), Failure> {
     let (server, data) = (session.settings()?.server, data_dir(session, args.data_dir.as_ref())?);
     let owner = ExpectedOwner { node: server.node_id, cluster: server.cluster_id };
+    if let Some(catalog) = inspect::catalog(&data) {
+        membership::check_founding_catalog(&catalog).map_err(Failure::failed)?;
+    }
     let founded =
         membership::found_as(&data, owner).map_err(|error| Failure::failed(error.to_string()))?;
     let output = session.output;

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use pyralog_log::ids::Offset;
 use pyralog_log::segment::parse_segment_name;
 use pyralog_runtime::file::blocking;
+use pyralog_shard::catalog::Catalog;
 
 use crate::args::InspectArgs;
 use crate::exit::Failure;
@@ -140,6 +141,10 @@ fn subject(path: &Path) -> Result<Subject, Failure> {
 
 /// Whether a data directory has users, as far as its files tell: those of a cluster are known only to a running server.
 pub(crate) fn has_accounts(data: &Path) -> bool {
-    let has_users = || data_dir::read_catalog(data).is_ok_and(|(it, ..)| !it.accounts().are_open());
-    data.join("cluster").exists() || has_users()
+    data.join("cluster").exists() || catalog(data).is_some_and(|it| !it.accounts().are_open())
+}
+
+/// Returns the catalog in the data directory of a single server, or `None` if the directory is new or unreadable.
+pub(crate) fn catalog(data: &Path) -> Option<Catalog> {
+    data_dir::read_catalog(data).ok().map(|(catalog, ..)| catalog)
 }

@@ -119,6 +119,16 @@ mod tests {
     }
 
     #[test]
+    fn a_catalog_that_exceeds_a_raft_command_cannot_found_a_cluster() {
+        let mut catalog = Catalog::default();
+        assert_eq!(crate::membership::check_founding_catalog(&catalog), Ok(()));
+        for number in 0..=(8 << 20) / catalog.added_bytes(&largest_role(0)) {
+            catalog.apply(&largest_role(number)).unwrap();
+        }
+        assert!(crate::membership::check_founding_catalog(&catalog).is_err());
+    }
+
+    #[test]
     fn a_catalog_over_the_limit_is_read_and_shrinks_but_does_not_grow() {
         let mut catalog = Catalog::default();
         catalog.apply(&log("a", None)).unwrap();
