@@ -67,6 +67,13 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     say_on_interrupt(output, next)?;
     let taken_us = connected.client.now().get();
     let source = Source::open(&connected, rights)?;
+    if source.is_isolated() && known.is_some() {
+        let text = format!(
+            "the node has no quorum, so its logs, accounts and counters may be older than the backup in {}",
+            dir.display()
+        );
+        return Err(Failure::failed(text).hint("back it up into a new directory"));
+    }
     let logs = source.logs(&args.log)?;
     let watermarks = logs.iter().flat_map(|log| log.watermarks.iter().flatten());
     let wanted = watermarks.map(|(low, high)| high.saturating_sub(*low)).sum();
@@ -105,15 +112,15 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let issued_ms = if source.is_isolated() { None } else { issued_unix_ms(&connected) };
     let issued_ms = issued_ms.unwrap_or(now_ms).max(now_ms);
     manifest.ids_until_ms = (issued_ms + BACKUP_ID_MARGIN_MS).max(tally.copied.id_ms);
-    // Only a complete and current list of logs proves that the others were deleted.
-    let has_seen_all = args.log.is_empty() && !source.is_isolated();
+    // Only a complete list of logs proves that the others were deleted.
+    let has_seen_all = args.log.is_empty();
     let seen: BTreeSet<u64> = logs.iter().map(|log| log.description.id.get()).collect();
     manifest.keep(known.unwrap_or_default(), |log| {
         !has_seen_all && !logs.iter().any(|it| it.description.name == log.name)
     });
     manifest.write(dir)?;
     let elapsed = tally.progress.finish();
-    let may_prune_all = has_seen_all || source.rights.are_unlimited() && !source.is_isolated();
+    let may_prune_all = has_seen_all || source.rights.are_unlimited();
     let left = leftovers(dir, &manifest, args.prune, |log| may_prune_all || seen.contains(&log))?;
     if source.is_isolated() {
         output.note("warning: the node has no quorum, so this is a backup of its own replicas: the newest records, accounts and counter values may be missing");
@@ -270,10 +277,7 @@ fn take_log(
     for (number, watermarks) in (0..).zip(watermarks) {
         let mut known = before.log.iter().flat_map(|known| &known.partitions);
         let known = known.find(|one| one.partition == number);
-        // A replica may have less than the last backup.
-        let is_useful =
-            |(_, high): &(u64, u64)| !is_isolated || known.is_none_or(|it| it.high <= *high);
-        let Some((low, high)) = watermarks.filter(is_useful) else {
+        let Some((low, high)) = *watermarks else {
             let empty = || PartitionBackup { partition: number, ..PartitionBackup::default() };
             taken.partitions.push(known.cloned().unwrap_or_else(empty));
             continue;
@@ -465,17 +469,45 @@ fn report(output: Output, dir: &Path, manifest: &Manifest, done: &Done) -> Resul
 impl Manifest {
     /// Takes over from the previous manifest what this backup did not copy: the logs that `is_kept` accepts, counters and accounts.
     fn keep(&mut self, previous: Self, is_kept: impl Fn(&LogBackup) -> bool) {
+        let copied = self.logs.len();
         self.logs.extend(previous.logs.into_iter().filter(is_kept));
+        if self.logs.len() > copied {
+            // The next backup must know the age of the oldest log, or it may miss tombstones that compaction has removed since.
+            self.taken_us = previous.taken_us;
+        }
         self.logs.sort_by_key(|log| log.id);
         // Counters are never deleted. The sort is stable, so the new value of each comes first.
         self.counters.extend(previous.counters);
         self.counters.sort_by(|a, b| a.name.cmp(&b.name));
         self.counters.dedup_by(|old, new| old.name == new.name);
-        self.accounts = self.accounts.take().or(previous.accounts);
+        // An empty list would claim that the server is still open, and `restore` would not warn.
+        self.accounts = self.accounts.take().or(previous.accounts.filter(|it| !it.is_empty()));
         self.ids_until_ms = self.ids_until_ms.max(previous.ids_until_ms);
     }
 
     fn log(&self, id: u64) -> Option<&LogBackup> {
         self.logs.iter().find(|log| log.id == id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partial_backup_keeps_the_age_of_the_oldest_log_and_does_not_claim_an_open_server() {
+        let (name, create) = Default::default();
+        let log = LogBackup { id: 1, name, create, replication: None, partitions: Vec::new() };
+        let previous = Manifest {
+            taken_us: 1,
+            logs: vec![log],
+            accounts: Some(Vec::new()),
+            ..Manifest::default()
+        };
+        for (is_kept, taken_us) in [(true, 1), (false, 2)] {
+            let mut manifest = Manifest { taken_us: 2, ..Manifest::default() };
+            manifest.keep(previous.clone(), |_| is_kept);
+            assert_eq!((manifest.taken_us, manifest.accounts), (taken_us, None));
+        }
     }
 }

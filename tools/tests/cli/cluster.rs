@@ -210,6 +210,8 @@ fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
     let backup = ask(&cluster.nodes[0], &["backup", &saved]);
     assert!(backup.stderr.contains("newest records"), "{}", backup.stderr);
     assert!(backup.text().contains("3 records"));
+    let onto_earlier = ask(&cluster.nodes[0], &["backup", &saved]).failed(1);
+    assert!(onto_earlier.contains("new directory"), "{onto_earlier}");
 
     // After a crash it no longer knows which records are committed. That must not pass for an empty log.
     cluster.nodes.drain(..).for_each(Served::kill);
