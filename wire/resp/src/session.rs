@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_wire::message::{AskSpace, Login, SpaceAnswered, SpaceInfo};
 use pyralog_wire::resp::{Reply, partition_of, partition_of_cursor, write_command};
@@ -157,7 +158,13 @@ fn send(
     async move {
         let mut deadline = None;
         loop {
-            match core.ask(asked.into(), Rc::clone(&commands)).await {
+            // A blocking command that has waited this long was accepted, so a later failure starts a new series of retries.
+            let accepted = deadline.as_ref().map(|_| core.sleep(PATIENCE));
+            let outcome = core.ask(asked.into(), Rc::clone(&commands)).await;
+            if asked.client != 0 && accepted.and_then(FutureExt::now_or_never).is_some() {
+                deadline = None;
+            }
+            match outcome {
                 Ok((Response::AskSpace(answered), replies)) => return Ok((answered, replies)),
                 Ok(_) => return Err(ErrorReply::from(ErrorCode::Internal).into()),
                 Err(error) if error.is(ErrorCode::Busy) => {
