@@ -10,8 +10,8 @@ import { logPage, repeat } from "./page.js";
 const HISTORY = 40;
 
 /**
- * @typedef {{ name: string, partitions: number, records: number, bytes: number,
- *   records_per_second: number, bytes_per_second: number }} Log
+ * @typedef {{ name: string, partitions: number, records: number | null, bytes: number | null,
+ *   records_per_second: number | null, bytes_per_second: number | null }} Log The figures are null while a partition is unavailable.
  */
 
 /** @param {HTMLElement} page @param {AbortSignal} signal */
@@ -20,15 +20,15 @@ export function showLogs(page, signal) {
   let logs = [];
   /** @type {Map<string, number[]>} */
   const rates = new Map();
-  const rate = (/** @type {number} */ number, /** @type {(n: number) => string} */ text) => (number ? `${text(number)}/s` : "");
+  const rate = (/** @type {number | null} */ number, /** @type {(n: number) => string} */ text) => (number ? `${text(number)}/s` : "");
   /** @type {Grid<Log>} */
   const grid = new Grid("Logs", [
     { name: "Log", cell: (log) => element("a", { href: logPage(log.name), tabindex: -1 }, log.name), order: (log) => log.name },
-    { name: "Records", width: 14, isNumber: true, cell: (log) => count(log.records), order: (log) => log.records },
-    { name: "Size", width: 9, isNumber: true, cell: (log) => bytes(log.bytes), order: (log) => log.bytes },
+    { name: "Records", width: 14, isNumber: true, cell: (log) => (log.records === null ? "unavailable" : count(log.records)), order: (log) => log.records ?? -1 },
+    { name: "Size", width: 9, isNumber: true, cell: (log) => (log.bytes === null ? "" : bytes(log.bytes)), order: (log) => log.bytes ?? -1 },
     { name: "Partitions", width: 10, isNumber: true, cell: (log) => count(log.partitions), order: (log) => log.partitions },
-    { name: "New records", width: 11, isNumber: true, cell: (log) => rate(log.records_per_second, brief), order: (log) => log.records_per_second },
-    { name: "New bytes", width: 11, isNumber: true, cell: (log) => rate(log.bytes_per_second, bytes), order: (log) => log.bytes_per_second },
+    { name: "New records", width: 11, isNumber: true, cell: (log) => rate(log.records_per_second, brief), order: (log) => log.records_per_second ?? -1 },
+    { name: "New bytes", width: 11, isNumber: true, cell: (log) => rate(log.bytes_per_second, bytes), order: (log) => log.bytes_per_second ?? -1 },
     { name: "Trend", width: 14, cell: (log) => line(rates.get(log.name) ?? []) },
   ], { open: (log) => (location.hash = logPage(log.name)) });
 
@@ -51,7 +51,7 @@ export function showLogs(page, signal) {
   function draw() {
     const wanted = filter.value.toLowerCase();
     const shown = logs.filter((log) => log.name.toLowerCase().includes(wanted));
-    const records = shown.reduce((sum, log) => sum + log.records_per_second, 0);
+    const records = shown.reduce((sum, log) => sum + (log.records_per_second ?? 0), 0);
     summary.textContent = `${count(shown.length)} ${shown.length === 1 ? "log" : "logs"}${records ? `, ${brief(records)} new records/s` : ""}`;
     empty.hidden = logs.length > 0;
     grid.element.hidden = logs.length === 0;
@@ -62,7 +62,7 @@ export function showLogs(page, signal) {
     logs = (await get("/logs", { signal })).logs;
     for (const log of logs) {
       const known = rates.get(log.name) ?? [];
-      known.push(log.records_per_second);
+      known.push(log.records_per_second ?? 0);
       if (known.length > HISTORY) known.shift();
       rates.set(log.name, known);
     }

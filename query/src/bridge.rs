@@ -175,7 +175,7 @@ pub(crate) async fn connect(
     loop {
         let servers = settings.servers.clone();
         let error = match Client::connect_with(servers, config.clone(), security.clone()).await {
-            Ok(client) => return Ok(client),
+            Ok(client) => return Ok(client.with_bounded_reads()),
             Err(error) => error,
         };
         let may_come = match &error {

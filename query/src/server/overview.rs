@@ -31,17 +31,20 @@ pub(super) async fn logs_json(user: &User) -> Result<Value, Failure> {
     let client = user.client();
     let logs = client.list_logs("").await.map_err(refused)?;
     let names: Vec<&str> = logs.iter().map(|log| log.name.as_str()).collect();
-    let mut usages = BTreeMap::<_, [u64; 4]>::new();
+    let mut usages = BTreeMap::<_, [u64; 5]>::new();
     for usage in client.measure_logs(&names).await.map_err(refused)? {
         let figures =
-            [usage.records, usage.bytes, usage.records_per_second, usage.bytes_per_second];
+            [usage.records, usage.bytes, usage.records_per_second, usage.bytes_per_second, 1];
         let sums = usages.entry(usage.log).or_default();
         for (sum, figure) in sums.iter_mut().zip(figures) {
             *sum = sum.saturating_add(figure);
         }
     }
     let logs = logs.iter().map(|log| {
-        let [records, bytes, rate, byte_rate] = usages.get(&log.id).copied().unwrap_or_default();
+        let [sums @ .., measured] = usages.get(&log.id).copied().unwrap_or_default();
+        // A sum without the unavailable partitions would be too low.
+        let is_complete = measured == u64::from(log.config.partitions);
+        let [records, bytes, rate, byte_rate] = sums.map(|sum| is_complete.then_some(sum));
         json!({
             "name": log.name,
             "partitions": log.config.partitions,
