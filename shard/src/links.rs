@@ -30,7 +30,7 @@ use futures_util::future::{Either, select};
 pub(crate) use pyralog_replication::failover::Health;
 use pyralog_replication::ids::NodeId;
 use pyralog_runtime::buffer::Slice;
-use pyralog_runtime::channel::{Event, Listener};
+use pyralog_runtime::channel::{Event, Listener, Turns};
 use pyralog_runtime::file::blocking;
 use pyralog_runtime::net::{NodeIdentity, PeerKey};
 use pyralog_runtime::time::{self, Monotonic};
@@ -190,6 +190,8 @@ struct Peer {
     key: Cell<PeerKey>,
     /// How many cores it has; 0 until it has said so.
     shards: Cell<usize>,
+    /// Keeps calls in order while they wait for the number of cores.
+    routing: Turns,
     /// By purpose and core there.
     links: RefCell<BTreeMap<(Purpose, usize), Rc<Link>>>,
     /// A link that had been open has ended.
@@ -278,6 +280,7 @@ impl Links {
             address: RefCell::default(),
             key: Cell::new(key),
             shards: Cell::new(0),
+            routing: Turns::default(),
             links: RefCell::default(),
             link_ended: Event::new(),
             health: Cell::default(),
@@ -333,12 +336,14 @@ impl Links {
         let Some(peer) = self.peer(to) else {
             return Err(LinkError::Unreachable(format!("node {to} is no member of the cluster")));
         };
+        let turn = peer.routing.take().await;
         if peer.shards.get() == 0 {
             let link = self.link(&peer, (Purpose::Control, CATALOG_SHARD))?;
             link.call(Ping { token: 0 }.into(), Vec::new()).await?;
         }
         let owner = Subject::of(&request).owner(peer.shards.get()).unwrap_or(CATALOG_SHARD);
         let link = self.link(&peer, (purpose, owner))?;
+        drop(turn); // The call is queued before another task runs.
         let reply = link.call(request, payload).await;
         if reply.is_ok() {
             peer.redial.take();

@@ -273,6 +273,11 @@ impl Begun {
                 let text = "its numbers have begun again since it connected: send it again";
                 return Err((error::REQUEST_TIMED_OUT, text.to_owned()));
             }
+            // It has overtaken an earlier batch, for example when the route to the leader changed.
+            if !refused.is(ErrorCode::DuplicateTooOld) && expected >= Some(session.first_sequence) {
+                let text = "the batch arrived before an earlier one: send it again";
+                return Err((error::REQUEST_TIMED_OUT, text.to_owned()));
+            }
         }
         if self.is_transactional && refused.is(ErrorCode::DuplicateTooOld) {
             // With this code clients abort and take a new epoch. OUT_OF_ORDER_SEQUENCE_NUMBER is fatal for librdkafka.
@@ -284,7 +289,7 @@ impl Begun {
     }
 }
 
-/// Returns the sequence number that a partition expects of a session, if it has refused a batch for having another one.
+/// Returns the sequence number that a partition now expects of a session, if it has refused a batch for having another one.
 async fn expected_sequence(
     broker: &Broker,
     append: Append,
@@ -295,8 +300,10 @@ async fn expected_sequence(
         ErrorDetail::SequenceGap { expected } => Some(expected),
         _ => None,
     };
-    if !refused.is(ErrorCode::DuplicateTooOld) {
-        return Ok(expected(refused));
+    let is_unknown = refused.is(ErrorCode::UnknownSession) && session.first_sequence > 0;
+    if !(is_unknown || refused.is(ErrorCode::SequenceGap) || refused.is(ErrorCode::DuplicateTooOld))
+    {
+        return Ok(None);
     }
     // Only a gap is reported with the number, so provoke one. No session gets this far, and the batch is never appended.
     let mut builder = RowsBuilder::new(BuilderConfig::default());

@@ -1,8 +1,10 @@
 //! One task after another.
 
-use super::Event;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
+
+use super::Event;
 
 /// Gives one turn at a time to the tasks of a core.
 #[derive(Debug, Default)]
@@ -13,6 +15,8 @@ pub struct Turns {
 #[derive(Debug, Default)]
 struct Shared {
     busy: Cell<bool>,
+    /// The tickets of the waiting tasks. The lowest is next.
+    waiting: RefCell<BTreeSet<u64>>,
     idle: Event,
 }
 
@@ -28,21 +32,63 @@ impl Drop for Turn {
     }
 }
 
-impl Turns {
-    /// Waits for a turn. May be dropped.
-    pub async fn take(&self) -> Turn {
-        loop {
-            let idle = self.shared.idle.listen();
-            if let Some(turn) = self.try_take() {
-                return turn;
-            }
-            idle.await;
+/// A place in the queue, given up when it is dropped.
+struct Ticket<'a>(&'a Shared, u64);
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.borrow_mut().remove(&self.1);
+        if !self.0.busy.get() {
+            self.0.idle.notify_all();
         }
     }
+}
 
-    /// A turn, if no task has it.
+impl Turns {
+    /// Waits for a turn. Tasks get theirs in the order in which they began to wait. May be dropped.
+    pub async fn take(&self) -> Turn {
+        if let Some(turn) = self.try_take() {
+            return turn;
+        }
+        let shared = &*self.shared;
+        let ticket = Ticket(shared, shared.waiting.borrow().last().map_or(0, |last| last + 1));
+        shared.waiting.borrow_mut().insert(ticket.1);
+        while shared.busy.get() || shared.waiting.borrow().first() != Some(&ticket.1) {
+            shared.idle.listen().await;
+        }
+        self.begin()
+    }
+
+    /// Returns a turn, if no task has one or waits for one.
     #[must_use]
     pub fn try_take(&self) -> Option<Turn> {
-        (!self.shared.busy.replace(true)).then(|| Turn(Rc::clone(&self.shared)))
+        (!self.shared.busy.get() && self.shared.waiting.borrow().is_empty()).then(|| self.begin())
+    }
+
+    fn begin(&self) -> Turn {
+        self.shared.busy.set(true);
+        Turn(Rc::clone(&self.shared))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[test]
+    fn turns_are_taken_in_order_and_a_task_that_gives_up_blocks_none() {
+        let (turns, mut context) = (Turns::default(), Context::from_waker(Waker::noop()));
+        let held = turns.try_take();
+        let (mut first, mut second) = (Box::pin(turns.take()), pin!(turns.take()));
+        assert!(first.as_mut().poll(&mut context).is_pending());
+        assert!(second.as_mut().poll(&mut context).is_pending());
+        drop(held);
+        assert!(turns.try_take().is_none());
+        assert!(second.as_mut().poll(&mut context).is_pending());
+        drop(first);
+        assert!(second.as_mut().poll(&mut context).is_ready());
     }
 }

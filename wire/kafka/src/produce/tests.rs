@@ -19,6 +19,8 @@ use crate::{Core, Pieces};
 #[derive(Default)]
 struct Scripted {
     error: RefCell<Option<ErrorReply>>,
+    /// The error for a batch that only probes the expected sequence number.
+    probed: RefCell<Option<ErrorReply>>,
     last_sequence: Cell<u64>,
 }
 
@@ -27,7 +29,7 @@ impl Core for Scripted {
         let session = Batch::parse(&payload).unwrap().header().session.unwrap();
         self.last_sequence.set(session.first_sequence);
         if session.first_sequence > SEQUENCES {
-            self.error.replace(Some(gap(SEQUENCES)));
+            self.error.replace(self.probed.take());
         }
         let (base_offset, append_time) = (Offset::ZERO, Timestamp::ZERO);
         let appended =
@@ -52,6 +54,8 @@ fn codes<const N: usize>(script: [(i32, Option<ErrorReply>); N]) -> ([i16; N], u
     let core = Rc::new(Scripted::default());
     let broker = Broker::new(Rc::<Scripted>::clone(&core), crate::hostile::settings());
     let codes = script.map(|(sequence, error)| {
+        let is_wrapped = error.as_ref().is_some_and(|it| it.is(ErrorCode::DuplicateTooOld));
+        core.probed.replace(if is_wrapped { Some(gap(SEQUENCES)) } else { error.clone() });
         core.error.replace(error);
         let record = Record {
             transactional: false,
@@ -93,6 +97,11 @@ fn batches_behind_a_failed_one_time_out_until_the_producer_retries() {
     assert_eq!(codes(script).0, [7, 7, 7, 0, 0, 45]);
     let unknown = Some(ErrorCode::UnknownSession.into());
     assert_eq!(codes([(0, lost()), (1, unknown), (2, None), (0, None)]).0, [7, 7, 7, 0]);
+}
+
+#[test]
+fn a_gap_that_is_closed_by_the_time_of_the_response_is_retried() {
+    assert_eq!(codes([(1, None), (2, Some(gap(2))), (2, None)]).0, [0, 7, 0]);
 }
 
 #[test]
