@@ -47,13 +47,14 @@ impl Leader {
         while !self.commit_point.borrow().can_advance(|node| confirmed.contains(&node)) {
             match answers.next().await {
                 Some((node, Ok(()))) => confirmed.push(node),
-                Some((node, Err(FollowError::WrongEpoch { current }))) if current < epoch => {
-                    // It was restarted. Without appends it would not be called again, and so not be told to follow.
-                    let restarted = self.peers.iter().filter(|peer| peer.node == node);
-                    restarted.for_each(|peer| peer.is_following.set(false));
+                Some((_, Err(FollowError::Unreachable))) => {}
+                Some((node, Err(_))) => {
+                    // It was restarted, or has sealed the epoch. Without appends its task would never find out, and so neither have
+                    // it follow again nor resign.
+                    let refusing = self.peers.iter().filter(|peer| peer.node == node);
+                    refusing.for_each(|peer| peer.is_following.set(false));
                     self.moved.notify_all();
                 }
-                Some((_, Err(_))) => {}
                 None => return false,
             }
         }

@@ -86,7 +86,8 @@ const LONG_CLUSTERS: [u64; 2] = [90_383, 91_167];
 /// - 33: a node that had just joined served clients without a login.
 /// - 48: a fenced producer's late batch was committed by the next transaction.
 /// - 156: a node that had just started forwarded appends out of order.
-const PROTOCOLS: [u64; 8] = [1, 2, 5, 6, 14, 33, 48, 156];
+/// - 913: an idle leader whose follower refused its commit point never served a linearizable read again.
+const PROTOCOLS: [u64; 9] = [1, 2, 5, 6, 14, 33, 48, 156, 913];
 
 /// What a seed means to a cluster, but for a short time: it takes more than all others together.
 fn cluster(seed: u64) -> Scenario {
