@@ -41,13 +41,18 @@ impl Cluster {
     /// Returns the new places of the internal logs that have fewer replicas than the available nodes allow.
     fn missing_replicas(&self) -> Vec<Part> {
         let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
-        let replicas = internal_replicas(members.by_slot().len() - unavailable.len());
+        // With two replicas, the loss of either node would stop all groups and transactions. Of three, one may be unavailable.
+        let (nodes, available) =
+            (members.by_slot().len(), members.by_slot().len() - unavailable.len());
+        if nodes < 3 || available < 2 {
+            return Vec::new();
+        }
+        let replicas = internal_replicas(available.max(3));
         // A log without a place is on the first node.
         let can_be_copied = members.first().is_some_and(|first| !unavailable.contains(&first));
         let grow = |entry: LogEntry| {
             let present = members.place(entry.id).map_or(1, Place::replicas);
-            // With two replicas, the loss of either node would stop all groups and transactions.
-            if present >= replicas || replicas < 3 || present == 1 && !can_be_copied {
+            if present >= replicas || present == 1 && !can_be_copied {
                 return None;
             }
             let place = self.find_place(Some(entry.id), entry.config.partitions, (replicas, 0));
