@@ -11,7 +11,7 @@ use std::fmt;
 
 use hashbrown::{HashMap, HashSet};
 
-use crate::batch::{BatchHeader, BodyKind, Flags, Session};
+use crate::batch::{BatchHeader, BodyKind, Flags, Outcome, Session};
 use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::{SESSION_WINDOW_BATCHES, SESSIONS_MAX};
@@ -80,7 +80,7 @@ struct Remembered {
     base_offset: Offset,
     append_time: Timestamp,
     count: u32,
-    /// Its [`fingerprint`], or 0 if it is unknown. Checkpoints do not store it.
+    /// Identifies the [content](Sessions::note_content) of a transactional batch; 0 if it is unknown. Checkpoints do not store it.
     fingerprint: u32,
 }
 
@@ -90,6 +90,8 @@ struct State {
     epoch: u32,
     len: u32,
     next_sequence: u64,
+    /// No batch has come since the last abort marker, or that is unknown.
+    follows_abort: bool,
     /// When it was last used, counted in uses of the table.
     used: u64,
     window: [Remembered; SESSION_WINDOW_BATCHES],
@@ -211,19 +213,24 @@ impl Sessions {
     }
 
     /// Remembers the content of a transactional batch that was just [recorded](Self::record).
+    ///
+    /// The first batch after an abort may be a late one of the aborted transaction, so its retry must match the [`checksum`]. Of
+    /// any other batch only the length must match, because `KafkaJS` sets new timestamps in a retry.
     pub(crate) fn note_content(&mut self, header: &BatchHeader) {
         if header.flags.contains(Flags::TRANSACTIONAL)
             && let Some(state) = header.session.and_then(|it| self.table.get_mut(&it.id))
         {
-            state.window[state.len as usize - 1].fingerprint = fingerprint(header);
+            let follows_abort = std::mem::take(&mut state.follows_abort);
+            let fingerprint = if follows_abort { checksum(header) } else { header.body_len };
+            state.window[state.len as usize - 1].fingerprint = fingerprint;
         }
     }
 
-    /// Whether the stored batch with the sequence numbers of this transactional batch is known to have the same content.
+    /// Whether a transactional batch matches the [content](Self::note_content) of the stored one with its sequence numbers.
     pub(crate) fn has_same_content(&self, session: &Session, header: &BatchHeader) -> bool {
         let state = self.table.get(&session.id).filter(|it| it.epoch == session.epoch);
         let original = state.and_then(|it| it.find(session.first_sequence, header.record_count));
-        original.is_some_and(|it| it.fingerprint == fingerprint(header))
+        original.is_some_and(|it| [checksum(header), header.body_len].contains(&it.fingerprint))
     }
 
     /// Returns the sequence number that continues a session.
@@ -231,18 +238,22 @@ impl Sessions {
         self.table.get(&id).map_or(0, |state| state.next_sequence)
     }
 
-    /// Rejects batches of epochs below that of a transaction marker. The session may be unknown: its first batch may still be in flight.
-    pub(crate) fn fence(&mut self, marker: &Session) {
-        if self.table.get(&marker.id).map_or(0, |state| state.epoch) < marker.epoch {
+    /// Takes note of a transaction marker, and rejects batches of lower epochs from now on. The session may be unknown: its first
+    /// batch may still be in flight.
+    pub(crate) fn note_marker(&mut self, marker: &Session, outcome: Outcome) {
+        let epoch = self.table.get(&marker.id).map_or(0, |state| state.epoch);
+        if epoch < marker.epoch {
             self.enter(marker);
+        } else if epoch == marker.epoch && outcome == Outcome::Aborted {
+            self.enter(marker).follows_abort = true;
         }
     }
 
     /// Takes note of a batch that recovery found in the log, unless it was noted before.
     pub fn restore(&mut self, header: &BatchHeader) {
         let Some(session) = &header.session else { return };
-        if header.outcome().is_some() {
-            return self.fence(session);
+        if let Some(outcome) = header.outcome() {
+            return self.note_marker(session, outcome);
         }
         let base_offset = header.owner.base_offset;
         let newer = self.table.get(&session.id).is_some_and(|state| {
@@ -259,7 +270,7 @@ impl Sessions {
     pub fn roll_back(&mut self, end: Offset) {
         for state in self.table.values_mut() {
             while let Some(newest) = state.newest().filter(|newest| newest.base_offset >= end) {
-                state.next_sequence = newest.first_sequence;
+                (state.next_sequence, state.follows_abort) = (newest.first_sequence, true);
                 state.len -= 1;
                 state.window[state.len as usize] = Remembered::default();
             }
@@ -320,7 +331,7 @@ impl Sessions {
         for used in 0..count {
             let id = SessionId::new(fields.u64()?);
             let mut state = State::new(fields.u32()?);
-            state.used = used as u64;
+            (state.used, state.follows_abort) = (used as u64, true);
             let len = fields.u32()?;
             if len as usize > SESSION_WINDOW_BATCHES {
                 return Err(FormatError::Field { field: "session window" });
@@ -360,7 +371,7 @@ impl State {
             fingerprint: 0,
         };
         let window = [NOTHING; SESSION_WINDOW_BATCHES];
-        Self { epoch, len: 0, next_sequence: 0, used: 0, window }
+        Self { epoch, len: 0, next_sequence: 0, follows_abort: false, used: 0, window }
     }
 
     fn remembered(&self) -> &[Remembered] {
@@ -387,8 +398,8 @@ impl State {
     }
 }
 
-/// Returns a checksum of a batch that is the same for each retry of it.
-fn fingerprint(header: &BatchHeader) -> u32 {
+/// Returns a checksum of a batch that is the same each time that its bytes are sent.
+fn checksum(header: &BatchHeader) -> u32 {
     // Each retry is encrypted with another nonce.
     let body =
         if header.body_kind == BodyKind::Encrypted { header.body_len } else { header.body_crc };

@@ -423,7 +423,7 @@ impl Machine {
                         self.sessions.record(session, header.record_count, end, append_time);
                         self.sessions.note_content(&header);
                     }
-                    Some(_) => self.sessions.fence(session),
+                    Some(outcome) => self.sessions.note_marker(session, outcome),
                 }
             }
             self.transactions.note(&header);

@@ -77,6 +77,18 @@ fn produce_batch(client: &mut Client, batch: Bytes, version: i16) -> (i16, i64) 
     (answer.error_code, answer.base_offset)
 }
 
+/// Encodes a batch again with another timestamp, as `KafkaJS` does in a retry.
+fn stamped(mut batch: Bytes, timestamp: i64) -> Bytes {
+    let mut records = RecordBatchDecoder::decode(&mut batch).unwrap().records;
+    for record in &mut records {
+        record.timestamp = timestamp;
+    }
+    let mut batch = BytesMut::new();
+    let options = RecordEncodeOptions { version: 2, compression: Compression::None };
+    RecordBatchEncoder::encode(&mut batch, &records, &options).unwrap();
+    batch.freeze()
+}
+
 /// What readers get of the first partition from an offset on: where it ends, and the records.
 fn fetch(client: &mut Client, from: i64) -> (i64, Vec<(i64, Bytes)>) {
     let (end, mut batches) = fetch_bytes(client, from);
@@ -122,17 +134,11 @@ fn other_records_with_the_sequence_numbers_of_a_stored_batch_are_not_acknowledge
         let server = serve(1);
         Peer::connect(&server).create("orders", LogConfig { key_index, ..log_config(1) });
         let send = |values: &[&'static str], timestamp| {
-            let mut batch = records(PLAIN, values, 0);
-            let mut records = RecordBatchDecoder::decode(&mut batch).unwrap().records;
-            for record in &mut records {
-                record.timestamp = timestamp;
-            }
-            let (mut batch, options) = (
-                BytesMut::new(),
-                RecordEncodeOptions { version: 2, compression: Compression::None },
-            );
-            RecordBatchEncoder::encode(&mut batch, &records, &options).unwrap();
-            produce_batch(&mut Client::connect(&server), batch.freeze(), 7)
+            produce_batch(
+                &mut Client::connect(&server),
+                stamped(records(PLAIN, values, 0), timestamp),
+                7,
+            )
         };
         assert_eq!(send(&["one", "two"], 1), (0, 0));
         assert_eq!(send(&["one", "two"], 2), (0, 0), "a retry, encoded again");
@@ -260,7 +266,8 @@ fn a_batch_that_reuses_sequence_numbers_of_an_aborted_one_is_refused() {
     };
     client.ask(&add, 3);
     assert_eq!(send(&mut client, &["a", "b"], 0), (0, 0));
-    assert_eq!(send(&mut client, &["a", "b"], 0), (0, 0), "a retry");
+    let retry = stamped(records((*producer, true), &["a", "b"], 0), 1);
+    assert_eq!(produce_batch(&mut client, retry, 7), (0, 0));
     assert_eq!(client.ask(&abort, 3).error_code, 0);
 
     client.ask(&add, 3);

@@ -145,14 +145,14 @@ messages! {
 
     /// For a topic.
     OffsetCommitResponseTopic {
-        name: String [2..],
-        partitions: Vec<OffsetCommitResponsePartition> [2..],
+        name: String [0..],
+        partitions: Vec<OffsetCommitResponsePartition> [0..],
     }
 
     /// For a partition.
     OffsetCommitResponsePartition {
-        partition_index: i32 [2..],
-        error_code: i16 [2..],
+        partition_index: i32 [0..],
+        error_code: i16 [0..],
     }
 
     /// Up to where have groups read?

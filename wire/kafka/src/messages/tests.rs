@@ -410,6 +410,22 @@ fn every_version_about_transactions_is_understood() {
 }
 
 #[test]
+fn every_version_of_a_transactional_offset_commit_response_has_its_partitions() {
+    use super::groups::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
+    let partitions = vec![OffsetCommitResponsePartition { partition_index: 3, error_code: 0 }];
+    let topics = vec![OffsetCommitResponseTopic { name: "orders".to_owned(), partitions }];
+    let response = transactions::TxnOffsetCommitResponse { throttle_time_ms: 0, topics };
+    for version in api::TXN_OFFSET_COMMIT.versions.clone() {
+        let mut writer =
+            Writer::new(Vec::new(), version, api::TXN_OFFSET_COMMIT.is_flexible(version));
+        response.write(&mut writer);
+        let read =
+            theirs::TxnOffsetCommitResponse::decode(&mut Bytes::from(writer.finish()), version);
+        assert_eq!(read.unwrap().topics[0].partitions[0].partition_index, 3);
+    }
+}
+
+#[test]
 fn every_version_about_groups_with_a_server_that_assigns_is_understood() {
     use super::modern::*;
     exchange::<
