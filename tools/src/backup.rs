@@ -68,11 +68,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let taken_us = connected.client.now().get();
     let source = Source::open(&connected, rights)?;
     if source.is_isolated() && known.is_some() {
-        let text = format!(
-            "the node has no quorum, so its logs, accounts and counters may be older than the backup in {}",
-            dir.display()
-        );
-        return Err(Failure::failed(text).hint("back it up into a new directory"));
+        return Err(would_replace_newer_backup(dir));
     }
     let logs = source.logs(&args.log)?;
     let watermarks = logs.iter().flat_map(|log| log.watermarks.iter().flatten());
@@ -115,6 +111,10 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     // Only a complete list of logs proves that the others were deleted.
     let has_seen_all = args.log.is_empty();
     let seen: BTreeSet<u64> = logs.iter().map(|log| log.description.id.get()).collect();
+    if logs.iter().any(|log| log.watermarks.contains(&None)) {
+        // Such a partition is as old as the last backup.
+        manifest.taken_us = known.as_ref().map_or(taken_us, |it| it.taken_us);
+    }
     manifest.keep(known.unwrap_or_default(), |log| {
         !has_seen_all && !logs.iter().any(|it| it.description.name == log.name)
     });
@@ -129,6 +129,14 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     report(output, dir, &manifest, &done)?;
     require_all_partitions(&logs)?;
     require_all_records(&logs)
+}
+
+fn would_replace_newer_backup(dir: &Path) -> Failure {
+    let text = format!(
+        "the node has no quorum, so its logs, accounts and counters may be older than the backup in {}",
+        dir.display()
+    );
+    Failure::failed(text).hint("back it up into a new directory")
 }
 
 /// Fails if a node without a quorum has records that could not be copied. After a restart that may be all of them.
@@ -146,7 +154,7 @@ fn require_all_records(logs: &[SourceLog]) -> Result<(), Failure> {
     Err(Failure::failed(text).hint("to keep them, stop the node and copy its data directory, or run `pyralog cluster recover` and back it up again"))
 }
 
-/// Fails if partitions could not be copied, because no live node has them.
+/// Fails if partitions could not be copied, because they are unavailable.
 fn require_all_partitions(logs: &[SourceLog]) -> Result<(), Failure> {
     let missing = logs.iter().flat_map(|log| {
         let numbers = log.watermarks.iter().enumerate().filter(|(_, marks)| marks.is_none());
@@ -156,7 +164,7 @@ fn require_all_partitions(logs: &[SourceLog]) -> Result<(), Failure> {
     if missing.is_empty() {
         return Ok(());
     }
-    Err(Failure::failed(format!("no live node has a replica of the partitions {}", missing.join(", ")))
+    Err(Failure::failed(format!("these partitions are unavailable: {}", missing.join(", ")))
         .hint("the backup has all other partitions, and of these only what an earlier backup in the directory had"))
 }
 

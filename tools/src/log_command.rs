@@ -110,7 +110,10 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
 }
 
 /// Describes a log, without its partitions if some are unavailable: the settings of such a log can still be changed.
-fn describe_available(client: &Client, name: &str) -> Result<LogDescription, ClientError> {
+pub(crate) fn describe_available(
+    client: &Client,
+    name: &str,
+) -> Result<LogDescription, ClientError> {
     if client
         .describe_cluster()
         .map_or_else(|error| error.code() == Some(ErrorCode::Denied), |_| true)

@@ -230,7 +230,7 @@ fn first_logs(shard: &Shard, names: &[String]) -> (u32, BTreeSet<LogId>) {
 pub(crate) async fn measure_local(shard: &Shard, logs: &BTreeSet<LogId>) -> Vec<PartitionUsage> {
     let mut usages = Vec::new();
     for owned in shard.partitions.all() {
-        if logs.contains(&owned.log()) && shard.is_home(&owned) {
+        if logs.contains(&owned.log()) && shard.serves(&owned) {
             usages.push(owned.usage().await);
         }
     }

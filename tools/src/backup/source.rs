@@ -21,6 +21,7 @@ use super::manifest::{CounterBackup, Replication, to_hex};
 use crate::args::BackupArgs;
 use crate::connect::{Connected, explain};
 use crate::exit::Failure;
+use crate::log_command::describe_available;
 use crate::stopwatch::{Stopwatch, pause};
 
 /// Time between two requests about a log that is being created or deleted, which takes some milliseconds.
@@ -39,7 +40,7 @@ pub(super) struct SourceLog {
     pub(super) description: LogDescription,
     pub(super) space: Option<SpaceConfig>,
     pub(super) replication: Option<Replication>,
-    /// By partition, the low and the high watermark; `None` if no live node has the partition.
+    /// By partition, the low and the high watermark; `None` if the partition is unavailable.
     pub(super) watermarks: Vec<Option<(u64, u64)>>,
     /// Records that a node without a quorum stores beyond the commit point that it knows, and so does not serve.
     pub(super) unconfirmed: u64,
@@ -151,14 +152,12 @@ impl<'c> Source<'c> {
             Some(it) => (it.space, Replication::of(it.replicas, it.quorum)),
             None => self.look_up(&log).map_err(|error| explain(&error))?,
         };
-        let watermarks = log.partitions.iter().map(|it| Some((it.low.get(), it.high.get())));
-        Ok(SourceLog {
-            watermarks: watermarks.collect(),
-            description: log,
-            space,
-            replication,
-            unconfirmed: 0,
-        })
+        let watermarks = if log.partitions.is_empty() && is_durable {
+            self.available_watermarks(&log).map_err(|error| explain(&error))?
+        } else {
+            log.partitions.iter().map(|it| Some((it.low.get(), it.high.get()))).collect()
+        };
+        Ok(SourceLog { description: log, space, replication, watermarks, unconfirmed: 0 })
     }
 
     /// Requests the space configuration and the replica count of a log that was not exported.
@@ -232,9 +231,29 @@ impl<'c> Source<'c> {
                 {
                     pause(DESCRIBE_RETRY);
                 }
+                Err(error) if error.code() == Some(ErrorCode::Busy) => {
+                    let described = describe_available(&self.connected.client, name);
+                    return described.map(Some).map_err(|error| explain(&error));
+                }
                 Err(error) => return Err(explain(&error)),
             }
         }
+    }
+
+    /// Requests the watermarks of the available partitions of a log that has unavailable ones.
+    fn available_watermarks(
+        &self,
+        log: &LogDescription,
+    ) -> Result<Vec<Option<(u64, u64)>>, ClientError> {
+        let client = &self.connected.client;
+        let mut watermarks = vec![None; log.config.partitions as usize];
+        for partition in client.measure_logs(&[&log.name])?.into_iter().map(|it| it.partition) {
+            let found = client.find_offset(&log.name, partition, StartFrom::Latest)?;
+            if let Some(marks) = watermarks.get_mut(partition.get() as usize) {
+                *marks = Some((found.low.get(), found.high.get()));
+            }
+        }
+        Ok(watermarks)
     }
 
     /// Returns the counters that the account may see.

@@ -231,6 +231,26 @@ fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
     assert_ne!(ask(first, &["obelisk", "next", "orders"]).text().trim(), "1");
 }
 
+#[test]
+fn a_log_without_its_write_quorum_stops_no_backup_and_can_be_deleted() {
+    let (mut cluster, place) = (Cluster::three(), tempfile::tempdir().unwrap());
+    let first = &cluster.nodes[0];
+    ask(first, &["log", "create", "two", "--partitions", "3", "--replicas", "2"]).text();
+    first.run_with(&["produce", "two", "--partition", "0"], b"1\n").text();
+    replicate(first, "1\n2\n3\n");
+    let leader =
+        ask(first, &["partition", "describe", "two", "0", "--json"]).json()["leader"].clone();
+    let at = cluster.nodes.iter().position(|node| node.ready["node"] == leader).unwrap();
+    cluster.nodes.remove(at).kill();
+    let first = &cluster.nodes[0];
+    eventually(|| first.run(&["log", "describe", "two", "--timeout", "3s"]).code != 0);
+    let saved = place.path().join("saved");
+    let backup = first.run(&["backup", saved.to_str().unwrap(), "--timeout", "5s"]);
+    assert!(String::from_utf8_lossy(&backup.stdout).contains("3 records"), "{backup:?}");
+    assert!(backup.failed(1).contains("unavailable: two/"));
+    ask(first, &["log", "delete", "two", "--yes"]).text();
+}
+
 /// Creates the log `a` with these lines, and waits until all three replicas have them.
 fn replicate(node: &Served, lines: &str) {
     ask(node, &["log", "create", "a", "--partitions", "1"]).text();
