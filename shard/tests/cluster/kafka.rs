@@ -183,6 +183,6 @@ fn a_group_keeps_its_generation_and_offsets_and_a_lone_node_reports_neither() {
 
     // The coordinator cannot know whether the other two have replaced it.
     servers.remove(1 - second).shutdown().unwrap();
-    assert_eq!(until(|| fetch_at(&servers[0])), (COORDINATOR_NOT_AVAILABLE, -1));
+    assert_eq!(fetch_at(&servers[0]), None, "librdkafka would not retry after an error code");
     assert_eq!(until(|| beat_at(&servers[0])), COORDINATOR_NOT_AVAILABLE);
 }

@@ -240,8 +240,11 @@ impl Broker {
             3 => self.answer(head, reader, topics::metadata),
             8 | 11..=14 | 24..=26 | 28 | 68 | 76 => Ok(self.coordinate_or_redirect(frame)),
             27 | 47 | 65 | 69 | 91 | 92 => Ok(self.coordinate(frame)),
-            9 => self
-                .answer(head, reader, |broker, request| groups::positions(broker, request, frame)),
+            9 => {
+                let fetch =
+                    groups::fetch_offsets(self.clone(), head, Field::read(&mut { reader })?, frame);
+                Ok(Box::pin(fetch))
+            }
             10 => self.answer(head, reader, groups::find),
             15 => self.answer(head, reader, groups::describe),
             16 => {

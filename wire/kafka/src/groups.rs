@@ -15,6 +15,7 @@ use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::positions::{METADATA, PositionKey, Subject, decode_position};
 use pyralog_wire::{ErrorReply, LogConfig};
 
+use crate::api::Head;
 use crate::broker::{Broker, Pending, Reply, ask};
 use crate::brokers::BrokerInfo;
 use crate::error;
@@ -277,7 +278,25 @@ impl Committed {
     }
 }
 
-/// Tells how far groups have read.
+/// Responds to `OffsetFetch`, or closes the connection while the offsets are unavailable.
+///
+/// librdkafka repeats this request after a lost connection, but not after `COORDINATOR_NOT_AVAILABLE`. Its consumer would then stay
+/// in the group and never read its partitions.
+pub(crate) async fn fetch_offsets(
+    broker: Broker,
+    head: Head,
+    request: OffsetFetchRequest,
+    frame: Bytes,
+) -> Reply {
+    let response = positions(broker, request, frame).await;
+    let mut codes = response.groups.iter().map(|it| it.error_code).chain([response.error_code]);
+    if codes.any(|code| code == error::COORDINATOR_NOT_AVAILABLE) {
+        return Reply::Close;
+    }
+    Reply::Frame(head.answer_in_pieces(&response))
+}
+
+/// Returns the committed offsets of groups.
 pub(crate) async fn positions(
     broker: Broker,
     request: OffsetFetchRequest,
