@@ -186,7 +186,14 @@ impl Epochs {
     }
 
     /// Makes `survivor` the only replica of every partition, after the other nodes were lost for good. The epochs have no living leader.
-    pub fn keep_only(&mut self, survivor: NodeId) {
+    ///
+    /// `placed` are all partitions of the group. The survivor may have followed the first epoch of one without having received it here.
+    pub fn keep_only(&mut self, survivor: NodeId, placed: impl IntoIterator<Item = PartitionKey>) {
+        for key in placed {
+            let (epoch, low) = (Epoch::ZERO, Offset::ZERO);
+            let unled = Leadership { epoch, leader: survivor, life: 0, quorums: Vec::new(), low };
+            self.leaders.0.entry(key).or_insert(unled);
+        }
         for leadership in self.leaders.0.values_mut() {
             leadership.epoch = Epoch::new(leadership.epoch.get() + RECOVERY_EPOCHS);
             (leadership.leader, leadership.life) = (survivor, 0);

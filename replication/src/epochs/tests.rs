@@ -157,3 +157,14 @@ fn ten_thousand_partitions_take_twenty_bytes_each() {
     let begin = Command::Begin { leaders: Leaders(leaders.collect()) }.encode();
     assert!(begin.len() < 201_000, "{} bytes", begin.len());
 }
+
+#[test]
+fn a_recovery_also_skips_the_epochs_of_a_partition_that_has_none_yet() {
+    let mut epochs = Epochs::default();
+    begin(&mut epochs, key(1, 0), leadership(1, 1, &[quorum(&[1, 2, 3], 2)]));
+    epochs.keep_only(NodeId::new(3), [key(1, 0), key(2, 0)]);
+    for (log, epoch) in [(1, RECOVERY_EPOCHS + 1), (2, RECOVERY_EPOCHS)] {
+        let expected = Leadership { life: 0, ..leadership(epoch, 3, &[quorum(&[3], 1)]) };
+        assert_eq!(epochs.get(key(log, 0)), Some(&expected));
+    }
+}

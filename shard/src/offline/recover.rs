@@ -3,6 +3,7 @@
 //! The node's Raft groups are replayed, reduced to this node, and stored as snapshots with a single voter. Replicas are not touched. The
 //! other nodes count as removed, so one that returns after all stops when it reaches this node.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
@@ -104,14 +105,17 @@ async fn recover_groups(
     if mode == RecoveryMode::DryRun {
         return Ok(report);
     }
+    // The node may not have received anything of a copyset's group yet.
+    let copysets = global.members.copysets().map(|(group, _)| group);
+    let groups: BTreeSet<GroupId> = store.groups().into_iter().chain(copysets).collect();
     // Group 0 goes last, so that a recovery that is repeated reports the same.
-    for group in store.groups().into_iter().filter(|group| *group != GroupId::GLOBAL) {
+    for group in groups.into_iter().filter(|group| *group != GroupId::GLOBAL) {
         let snapshot = store.snapshot(group).map(|it| Epochs::restore(&it.state));
         let mut epochs = snapshot.transpose().map_err(text)?.unwrap_or_default();
         for command in store.commands_after_snapshot(group) {
             epochs.apply(&command).map_err(text)?;
         }
-        epochs.keep_only(survivor);
+        epochs.keep_only(survivor, global.members.wanted(group).into_keys());
         store.force_single_member(group, survivor, epochs.save()).await.map_err(text)?;
     }
     remember_replica_counts(&global, data).await?;
