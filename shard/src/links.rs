@@ -204,6 +204,8 @@ struct Peer {
     relay: Cell<Option<NodeId>>,
     rerouted: Event,
     redial: Cell<Redial>,
+    /// The error of the link that ended last. Calls get it until the node may be dialled again.
+    last_error: RefCell<String>,
     /// False once it is no member of the cluster any more.
     is_member: Cell<bool>,
 }
@@ -289,6 +291,7 @@ impl Links {
             relay: Cell::default(),
             rerouted: Event::new(),
             redial: Cell::default(),
+            last_error: RefCell::default(),
             is_member: Cell::new(true),
         });
         if self.0.me.shard == CATALOG_SHARD {
@@ -417,8 +420,7 @@ impl Links {
             return Ok(Rc::clone(link));
         }
         if time::now() < peer.redial.get().after {
-            let problem = format!("node {} cannot be reached", peer.node);
-            return Err(LinkError::Unreachable(problem));
+            return Err(LinkError::Unreachable(peer.last_error.borrow().clone()));
         }
         let link = Rc::new(Link::default());
         peer.links.borrow_mut().insert(key, Rc::clone(&link));
@@ -455,7 +457,9 @@ impl Links {
         peer.links.borrow_mut().remove(&key);
         let is_well = link.has_answered() || is_rerouted;
         peer.pause(if is_well { Duration::ZERO } else { self.0.beat / 2 });
-        link.end(&format!("node {} cannot be reached: {problem}", peer.node));
+        let error = format!("node {} cannot be reached: {problem}", peer.node);
+        link.end(&error);
+        peer.last_error.replace(error);
         if was_open || is_rerouted {
             peer.link_ended.notify_all();
         }
