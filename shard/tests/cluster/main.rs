@@ -95,11 +95,15 @@ fn three_with(folder: &Path, change: impl Fn(usize, &mut ServerConfig)) -> Vec<S
 }
 
 /// Asks until there is an answer. Each question is one to a server, which takes as long as it takes.
+#[track_caller]
+#[expect(clippy::disallowed_methods, reason = "the deadline of a wait for real servers")]
 fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
+    let began = std::time::Instant::now();
     loop {
         if let Some(found) = found() {
             return found;
         }
+        assert!(began.elapsed().as_secs() < 180, "the cluster did not reach the expected state");
     }
 }
 

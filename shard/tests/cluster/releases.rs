@@ -39,8 +39,12 @@ fn nodes_heed_the_limits_of_an_older_one_until_it_is_upgraded() {
         ask_once(server, append, batch).map(drop)
     };
     for server in &servers {
-        let refused =
-            until(|| append(server, &batch(1 << 20)).err().filter(|it| !it.is(ErrorCode::Busy)));
+        let transient = [ErrorCode::Busy, ErrorCode::DeadlineExceeded];
+        let refused = until(|| {
+            append(server, &batch(1 << 20))
+                .err()
+                .filter(|it| !transient.iter().any(|code| it.is(*code)))
+        });
         assert!(refused.is(ErrorCode::BatchTooLarge), "{refused}");
         until(|| append(server, &batch(1 << 19)).ok());
     }
