@@ -8,8 +8,8 @@ use pyralog_client::{
     ClusterDescription, ClusterMember, ClusterNode, MemberChange, MemberHealth, MemberState,
 };
 use pyralog_shard::data_dir::ExpectedOwner;
-use pyralog_shard::membership::{self, Joining};
-use pyralog_shard::offline::recover::RecoveryMode;
+use pyralog_shard::data_dir::membership::{self, Joining};
+use pyralog_shard::data_dir::offline::recover::RecoveryMode;
 use pyralog_shard::{DataConfig, ServerConfig};
 use serde_json::{Value, json};
 

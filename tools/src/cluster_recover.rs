@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use pyralog_log::ids::Offset;
-use pyralog_shard::offline::recover::{RecoveryMode, RecoveryReport, recover};
+use pyralog_shard::data_dir::offline::recover::{RecoveryMode, RecoveryReport, recover};
 use serde_json::json;
 
 use crate::exit::Failure;

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use pyralog_shard::{DataConfig, node_key};
+use pyralog_shard::DataConfig;
+use pyralog_shard::data_dir::node_key;
 use serde_json::json;
 
 use crate::args::KeyArgs;

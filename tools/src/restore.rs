@@ -2,7 +2,7 @@
 
 use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_seq::clock::BACK_MS_MAX;
-use pyralog_shard::offline::restore::{
+use pyralog_shard::data_dir::offline::restore::{
     RestoreCounter, RestoreLog, RestoreOrder, RestorePartition, RestoreTree, restore,
 };
 use pyralog_wire::message::CounterConfig;

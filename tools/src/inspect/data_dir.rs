@@ -7,8 +7,8 @@ use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::inspect::Seen;
 use pyralog_log::segment::segment_name;
 use pyralog_shard::catalog::{Catalog, LogEntry};
+use pyralog_shard::data_dir::offline::{CatalogReader, partition_folder};
 use pyralog_shard::data_dir::{Identity, identity_of};
-use pyralog_shard::offline::{CatalogReader, partition_folder};
 use pyralog_wire::LogStorage;
 
 use super::files::{Source, list};

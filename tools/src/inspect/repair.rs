@@ -7,7 +7,7 @@ use pyralog_log::ids::PartitionId;
 use pyralog_log::segment::keys_name;
 use pyralog_runtime::file::blocking;
 use pyralog_shard::catalog::LogEntry;
-use pyralog_shard::offline::{Repaired, partition_folder, repair};
+use pyralog_shard::data_dir::offline::{Repaired, partition_folder, repair};
 use serde_json::{Value, json};
 
 use super::Subject;

@@ -79,7 +79,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
     ("glommio", "glommio", &["pyralog-runtime"]),
     ("io-uring", "io_uring", &["pyralog-runtime"]),
     ("socket2", "socket2", &["pyralog-runtime", "pyralog-perf"]),
-    // `shard` hands requests of the admin listener over: see `shard/src/admin.rs`.
+    // `shard` hands requests of the admin listener over: see `shard/server/src/protocols/http.rs`.
     (
         "tokio",
         "tokio",

@@ -15,7 +15,7 @@ use pyralog_client::{ClusterJoined, ClusterNode, ReplicaStatus, StartFrom};
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{Crash, note};
 use pyralog_runtime::{MachineConfig, spawn, time};
-use pyralog_shard::membership::{self, Joining};
+use pyralog_shard::data_dir::membership::{self, Joining};
 use pyralog_wire::message::MemberChange;
 
 use super::{BOOT_WAIT, CHECK_WAIT, GRACE_US, Run, SWEEP_GLANCE, SWEEP_WAIT, is_clean};

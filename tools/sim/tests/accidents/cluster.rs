@@ -10,7 +10,7 @@ use std::time::Duration;
 use pyralog_client::{ClientConfig, ClientError, ClusterNode, PartitionReplicas, Security};
 use pyralog_runtime::sim::{Crash, NodeId, Simulation};
 use pyralog_runtime::{MachineConfig, spawn, time};
-use pyralog_shard::membership::{self, Joining};
+use pyralog_shard::data_dir::membership::{self, Joining};
 use pyralog_shard::{ClusterConfig, DataConfig, Node, ServerConfig};
 use pyralog_sim::client::{Identity, SimClient};
 

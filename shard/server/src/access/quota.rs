@@ -1,0 +1,236 @@
+//! How much a user has used of the node, and holding back who has used too much.
+//!
+//! A rate is a debt in time: a byte or a request moves the moment until which the user has paid. While that is more than [`QUOTA_BURST`]
+//! ahead, the user's connections are not read; if it is far ahead, their requests are refused with the time to wait. Nobody else waits.
+//!
+//! Every core has a meter for each user with a quota, and once a second tells the others what was used there. So a limit holds for the
+//! node, a second late, and a request costs no message.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use pyralog_runtime::time::{self, Monotonic};
+use pyralog_wire::message::Quota;
+use pyralog_wire::name::{is_internal, user_of};
+use pyralog_wire::rights::{Permission, Scope};
+use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Request};
+
+use super::Visitor;
+use crate::catalog::Accounts;
+use crate::limits::{QUOTA_BURST, QUOTA_WAIT};
+use crate::metrics::Counter;
+use crate::shard::Shard;
+use crate::shard::message::Message;
+
+/// The meters of a core, by user.
+#[derive(Debug, Default)]
+pub(crate) struct Meters(RefCell<BTreeMap<String, Rc<Meter>>>);
+
+/// What one user has used.
+#[derive(Debug, Default)]
+pub(super) struct Meter {
+    quota: Cell<Quota>,
+    /// For bytes, and for requests.
+    paid_until: Cell<[Monotonic; 2]>,
+    /// On this core. Bytes and requests are those that the others have not heard of.
+    here: Cell<Usage>,
+    /// What the other cores have said last.
+    others: RefCell<BTreeMap<usize, Usage>>,
+}
+
+/// What a user has used on one core.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    bytes: u64,
+    requests: u64,
+    connections: u64,
+    stored_bytes: u64,
+}
+
+/// Which rates hold a request back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cost {
+    /// That of requests.
+    Request,
+    /// That of bytes too.
+    Records,
+}
+
+/// Counts a connection for as long as it lives.
+#[derive(Debug)]
+pub(super) struct Seat(Rc<Meter>);
+
+impl Meters {
+    /// The meter of an account's user, if that has a quota.
+    pub(super) fn of(&self, accounts: &Accounts, account: &str) -> Option<Rc<Meter>> {
+        let user = accounts.get(user_of(account)).filter(|it| it.quota != Quota::default())?;
+        let meter = Rc::clone(self.0.borrow_mut().entry(user.name.clone()).or_default());
+        if meter.quota.replace(user.quota) != user.quota {
+            meter.paid_until.take();
+        }
+        Some(meter)
+    }
+
+    /// Another core says what was used there.
+    pub(crate) fn heard(&self, core: usize, used: Vec<(String, Usage)>) {
+        for (user, usage) in used {
+            if let Some(meter) = self.0.borrow().get(&user) {
+                meter.pay(usage.bytes, usage.requests);
+                meter.others.borrow_mut().insert(core, usage);
+            }
+        }
+    }
+}
+
+impl Meter {
+    /// Lets a request with a payload of so many bytes in, after a wait if the user is a little in debt.
+    pub(super) async fn admit(
+        &self,
+        shard: &Shard,
+        visitor: &Visitor,
+        request: &Request,
+        bytes: usize,
+    ) -> Result<(), ErrorReply> {
+        if let Request::Append(append) = request {
+            let (most, stored) = (self.quota.get().stored_bytes, self.sum(|it| it.stored_bytes));
+            let counts =
+                || shard.catalog.borrow().get(append.log).is_none_or(|it| !is_internal(&it.name));
+            if most > 0 && stored >= most && counts() {
+                let text = format!(
+                    "the logs that the user may write to hold {stored} bytes, and its quota is {most}: truncate them, or \
+                     have an admin run `pyralog user limit`"
+                );
+                return Err(ErrorReply::new(ErrorCode::OverQuota, text));
+            }
+        }
+        if visitor.is_paced.get() {
+            self.charge(bytes as u64, 0);
+            return Ok(());
+        }
+        let deadline = time::now() + QUOTA_WAIT;
+        while let Some(debt) = self.debt(Cost::Records) {
+            shard.metrics.add(Counter::QuotaWaits, 1);
+            if time::now() >= deadline {
+                let ms = u64::try_from(debt.as_millis()).unwrap_or(u64::MAX).max(1);
+                let text = format!("the user is over the rate of its quota: try again in {ms} ms");
+                let busy = ErrorReply::new(ErrorCode::Busy, text);
+                return Err(busy.with_detail(ErrorDetail::RetryAfter { ms }));
+            }
+            time::sleep_until(deadline.min(time::now() + debt)).await;
+        }
+        self.charge(bytes as u64, 1);
+        Ok(())
+    }
+
+    /// The user has used this here.
+    pub(super) fn charge(&self, bytes: u64, requests: u64) {
+        self.pay(bytes, requests);
+        self.here.update(|it| Usage {
+            bytes: it.bytes + bytes,
+            requests: it.requests + requests,
+            ..it
+        });
+    }
+
+    /// Counts another connection.
+    pub(super) fn seat(self: &Rc<Self>) -> Result<Seat, ErrorReply> {
+        let most = self.quota.get().connections;
+        if most > 0 && self.sum(|it| it.connections) >= most {
+            let text = format!(
+                "the user has {most} connections, as many as its quota allows: close some, or have an admin run `pyralog user limit`"
+            );
+            return Err(ErrorReply::new(ErrorCode::OverQuota, text));
+        }
+        self.here.update(|it| Usage { connections: it.connections + 1, ..it });
+        Ok(Seat(Rc::clone(self)))
+    }
+
+    fn pay(&self, bytes: u64, requests: u64) {
+        let (quota, [for_bytes, for_requests]) = (self.quota.get(), self.paid_until.get());
+        let later = |until: Monotonic, amount: u64, rate: u64| {
+            let nanos = (u128::from(amount) * 1_000_000_000).checked_div(rate.into());
+            let cost = Duration::from_nanos(u64::try_from(nanos.unwrap_or(0)).unwrap_or(u64::MAX));
+            until.max(time::now()).after(cost)
+        };
+        self.paid_until.set([
+            later(for_bytes, bytes, quota.bytes_per_second),
+            later(for_requests, requests, quota.requests_per_second),
+        ]);
+    }
+
+    /// How long the user has to wait.
+    fn debt(&self, cost: Cost) -> Option<Duration> {
+        let [for_bytes, for_requests] = self.paid_until.get();
+        let until = if cost == Cost::Records { for_bytes.max(for_requests) } else { for_requests };
+        let debt = until.since(time::now()).checked_sub(QUOTA_BURST);
+        debt.filter(|debt| !debt.is_zero())
+    }
+
+    fn sum(&self, of: fn(&Usage) -> u64) -> u64 {
+        of(&self.here.get()) + self.others.borrow().values().map(of).sum::<u64>()
+    }
+}
+
+impl Seat {
+    pub(super) fn is_at(&self, meter: &Rc<Meter>) -> bool {
+        Rc::ptr_eq(&self.0, meter)
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.0.here.update(|it| Usage { connections: it.connections - 1, ..it });
+    }
+}
+
+/// For protocols whose requests become several at the door: counts one, or tells how long it has to wait first. From then on the door
+/// holds nothing of this visitor back.
+pub(crate) fn pace(shard: &Shard, visitor: &Visitor, cost: Cost) -> Option<Duration> {
+    visitor.is_paced.set(true);
+    let standing = visitor.standing(shard).ok()?;
+    let meter = standing.meter.as_ref()?;
+    let debt = meter.debt(cost);
+    match debt {
+        Some(_) => shard.metrics.add(Counter::QuotaWaits, 1),
+        None => meter.charge(0, 1),
+    }
+    debt
+}
+
+/// Measures what users store here, and tells the other cores what they have used.
+pub(super) fn tick(shard: &Shard) {
+    let catalog = shard.catalog.borrow();
+    let (accounts, meters) = (catalog.accounts(), &shard.access.meters);
+    let is_limited = |name: &str| accounts.get(name).is_some_and(|it| it.quota != Quota::default());
+    meters.0.borrow_mut().retain(|user, _| is_limited(user));
+    let (mut used, mut sizes) = (Vec::new(), None);
+    for user in accounts.after("").filter(|it| it.quota != Quota::default()) {
+        let Some(meter) = meters.of(accounts, &user.name) else { continue };
+        let mut usage = meter.here.get();
+        if let Some((rights, _)) =
+            accounts.rights(&user.name).filter(|_| user.quota.stored_bytes > 0)
+        {
+            let logs = sizes.get_or_insert_with(|| sizes_of_logs(shard)).iter();
+            let own = logs.filter(|(log, _)| rights.allow(Permission::Write, Scope::Log, log));
+            usage.stored_bytes = own.map(|(_, bytes)| bytes).sum();
+        }
+        meter.here.set(Usage { bytes: 0, requests: 0, ..usage });
+        used.push((user.name.clone(), usage));
+    }
+    for to in (0..shard.shards).filter(|to| *to != shard.index && !used.is_empty()) {
+        shard.post(to, Message::Used(used.clone()));
+    }
+}
+
+/// The bytes that this core has of each log, those in the object store included.
+fn sizes_of_logs(shard: &Shard) -> BTreeMap<String, u64> {
+    let mut sizes = BTreeMap::new();
+    for owned in shard.partitions.all().iter().filter(|owned| !is_internal(owned.name())) {
+        let snapshot = owned.snapshot(shard.index);
+        *sizes.entry(snapshot.name).or_default() +=
+            snapshot.bytes + snapshot.tier.remote_only_bytes;
+    }
+    sizes
+}

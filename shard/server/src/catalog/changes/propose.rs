@@ -1,0 +1,271 @@
+//! What a client asks for becomes a command of the catalog, if the catalog and this node allow it.
+//!
+//! The rules of the catalog are the same on every node and are checked again when a command is applied. Those of the node (its
+//! memory, its disk, its object store) are checked here only: a command that is written is applied.
+
+use pyralog_log::durability::Durability;
+use pyralog_log::limits::MEMORY_BYTES_MIN;
+use pyralog_wire::limits::MEMORY_BYTES_DEFAULT;
+use pyralog_wire::message::{AddPartitions, AlterLog, CreateSpace};
+use pyralog_wire::name;
+use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, LogStorage, Request};
+
+use crate::catalog::{Command, LogEntry, is_new_name};
+use crate::cluster::Directory;
+use crate::config::DataConfig;
+use crate::data_dir::membership::FEATURE_LEVEL;
+use crate::partitions::disk_space;
+use crate::request::errors::{refusal, unknown_log};
+use crate::shard::Shard;
+
+/// The [`FEATURE_LEVEL`] from which on logs may have the names of [`is_new_name`].
+const LEVEL_OF_NEW_NAMES: u32 = 2;
+
+/// The [`FEATURE_LEVEL`] from which on nodes know accounts and encrypted logs.
+const LEVEL_OF_ACCOUNTS: u32 = 4;
+
+/// The [`FEATURE_LEVEL`] from which on nodes know key-value spaces.
+const LEVEL_OF_SPACES: u32 = 5;
+
+/// The command that does what is asked for. Nothing has changed yet.
+///
+/// # Errors
+/// If the catalog or the node does not allow it.
+pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command, ErrorReply> {
+    let command = match request {
+        Request::CreateLog(create) => {
+            create_command(shard, &create.name, create.config, None).await?
+        }
+        Request::CreateLogWith(create) => {
+            let config = create.options.over(shard.config.log_defaults);
+            create_command(shard, &create.name, config, None).await?
+        }
+        Request::CreateEncryptedLog(create) => {
+            let config = create.options.over(shard.config.log_defaults);
+            create_command(shard, &create.name, config, Some(&create.master)).await?
+        }
+        Request::CreateSpace(create) => {
+            require_level(shard, LEVEL_OF_SPACES, "key-value spaces", ErrorCode::InvalidConfig)?;
+            let log = create_command(
+                shard,
+                &create.name,
+                log_of_space(shard, create),
+                create.master.as_ref(),
+            )
+            .await?;
+            Command::CreateSpace(Box::new(log), create.config)
+        }
+        Request::AlterSpace(alter) => {
+            Command::AlterSpace(entry_of(shard, &alter.name)?.id, alter.config)
+        }
+        Request::RewrapKey(rewrap) => {
+            let id = entry_of(shard, &rewrap.name)?.id;
+            Command::Rewrap { id, key: shard.wrap_key(Some(id), &rewrap.master).await? }
+        }
+        Request::AlterLog(alter) => alter_command(shard, alter)?,
+        Request::AddPartitions(add) => add_command(shard, add)?,
+        Request::DeleteLog(delete) => Command::Delete { id: entry_of(shard, &delete.name)?.id },
+        Request::ChangeAccount(change) => {
+            require_level(shard, LEVEL_OF_ACCOUNTS, "accounts", ErrorCode::AccountRefused)?;
+            Command::Account(change.clone())
+        }
+        other => {
+            let text = format!("{} is no change of the catalog", other.kind());
+            return Err(ErrorReply::new(ErrorCode::Internal, text));
+        }
+    };
+    shard.catalog.borrow().check(&command).map_err(|error| refusal(&error))?;
+    shard.catalog.borrow().check_size(&command).map_err(|error| refusal(&error))?;
+    require_space(shard, &command).await?;
+    Ok(command)
+}
+
+/// A compacted log; for a space in memory alone, a short one that says which keys change.
+fn log_of_space(shard: &Shard, create: &CreateSpace) -> LogConfig {
+    let partitions = if create.partitions == 0 {
+        shard.shards.try_into().unwrap_or(1)
+    } else {
+        create.partitions
+    };
+    if create.durability == Durability::Memory || shard.config.data.path().is_none() {
+        return LogConfig { partitions, memory_bytes_max: MEMORY_BYTES_MIN, ..LogConfig::memory() };
+    }
+    LogConfig {
+        partitions,
+        durability: create.durability,
+        segment_bytes: 64 << 20,
+        ..LogConfig::internal()
+    }
+}
+
+fn entry_of(shard: &Shard, name: &str) -> Result<LogEntry, ErrorReply> {
+    shard.catalog.borrow().by_name(name).cloned().ok_or_else(|| unknown_log(name))
+}
+
+async fn create_command(
+    shard: &Shard,
+    name: &str,
+    mut config: LogConfig,
+    master: Option<&String>,
+) -> Result<Command, ErrorReply> {
+    let is_internal = name::is_internal(name);
+    if is_internal {
+        config = if name == name::AUDIT_LOG { LogConfig::audit() } else { LogConfig::internal() };
+    }
+    if matches!(shard.config.data, DataConfig::MemoryOnly { .. }) {
+        if is_internal {
+            config = LogConfig { key_index: true, ..LogConfig::memory() };
+        }
+        config.storage = LogStorage::Memory;
+        config.durability = Durability::Memory;
+        // Whoever names a budget gets it or hears that it is not there. The default gives way: at most half of what is
+        // left, so that other logs fit as well.
+        if config.memory_bytes_max == MEMORY_BYTES_DEFAULT {
+            let half = memory_left(shard) / 2 / u64::from(config.partitions.max(1));
+            config.memory_bytes_max = MEMORY_BYTES_DEFAULT.min(half.max(MEMORY_BYTES_MIN));
+        }
+    }
+    require_memory(shard, &config, None)?;
+    require_store(shard, &config)?;
+    require_members(shard, config.partitions)?;
+    require_release(shard, name)?;
+    let key = match (config.storage, master, &shard.config.encryption.default) {
+        (LogStorage::Durable, Some(master), _) | (LogStorage::Durable, None, Some(master)) => {
+            require_level(shard, LEVEL_OF_ACCOUNTS, "encrypted logs", ErrorCode::InvalidConfig)?;
+            Some(shard.wrap_key(None, master).await?)
+        }
+        (LogStorage::Memory, Some(_), _) => {
+            let text = "a log in memory has nothing at rest: leave its encryption out";
+            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+        }
+        (_, None, _) => None,
+    };
+    Ok(Command::create(name.to_owned(), config, shard.wall(), key))
+}
+
+fn alter_command(shard: &Shard, alter: &AlterLog) -> Result<Command, ErrorReply> {
+    let entry = entry_of(shard, &alter.name)?;
+    let changed = entry.config.changed(&alter.changes);
+    let config =
+        changed.map_err(|error| ErrorReply::new(ErrorCode::InvalidConfig, error.to_string()))?;
+    require_memory(shard, &config, Some(&entry.config))?;
+    if !entry.config.is_tiered {
+        require_store(shard, &config)?;
+    }
+    Ok(Command::Alter { id: entry.id, config })
+}
+
+fn add_command(shard: &Shard, add: &AddPartitions) -> Result<Command, ErrorReply> {
+    let LogEntry { id, config, .. } = entry_of(shard, &add.name)?;
+    let partitions = add.partitions;
+    require_memory(shard, &LogConfig { partitions, ..config }, Some(&config))?;
+    require_members(shard, partitions)?;
+    Ok(Command::AddPartitions { id, partitions })
+}
+
+/// Refuses partitions that the disk has no space for.
+async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
+    match command {
+        Command::Create { config, .. } | Command::CreateEncrypted { config, .. } => {
+            disk_space::require(shard, config, config.partitions).await
+        }
+        Command::AddPartitions { id, partitions } => {
+            let config = shard.catalog.borrow().get(*id).map(|entry| entry.config);
+            let Some(config) = config else { return Ok(()) };
+            disk_space::require(shard, &config, partitions.saturating_sub(config.partitions)).await
+        }
+        Command::CreateSpace(creation, _) => Box::pin(require_space(shard, creation)).await,
+        Command::Alter { .. }
+        | Command::AlterSpace(..)
+        | Command::Rewrap { .. }
+        | Command::Delete { .. }
+        | Command::Account(_) => Ok(()),
+    }
+}
+
+/// Bytes that memory logs may still be promised.
+fn memory_left(shard: &Shard) -> u64 {
+    let promised: u64 = shard.catalog.borrow().iter().map(|entry| promise(&entry.config)).sum();
+    shard.config.memory_log_bytes_max().saturating_sub(promised)
+}
+
+fn promise(config: &LogConfig) -> u64 {
+    match config.storage {
+        LogStorage::Memory => config.memory_bytes_max.saturating_mul(u64::from(config.partitions)),
+        LogStorage::Durable => 0,
+    }
+}
+
+/// Refuses what the node's memory could not hold.
+fn require_memory(
+    shard: &Shard,
+    config: &LogConfig,
+    replaced: Option<&LogConfig>,
+) -> Result<(), ErrorReply> {
+    if config.storage == LogStorage::Memory && config.memory_bytes_max < MEMORY_BYTES_MIN {
+        let text = format!(
+            "memory_bytes_max is {}: a partition in memory needs at least {MEMORY_BYTES_MIN}",
+            config.memory_bytes_max
+        );
+        return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+    }
+    let left = memory_left(shard) + replaced.map_or(0, promise);
+    let wanted = promise(config);
+    if wanted <= left {
+        return Ok(());
+    }
+    Err(ErrorReply::new(
+        ErrorCode::InvalidConfig,
+        format!(
+            "{} partitions of memory_bytes_max {} are {wanted} bytes, but {left} of the node's {} are left: lower it, delete logs, or give the server more memory",
+            config.partitions,
+            config.memory_bytes_max,
+            shard.config.memory_log_bytes_max()
+        ),
+    ))
+}
+
+/// Refuses what the node has no store for.
+fn require_store(shard: &Shard, config: &LogConfig) -> Result<(), ErrorReply> {
+    if !config.is_tiered || shard.tier.is_some() {
+        return Ok(());
+    }
+    let text = "the server has no object store: start it with tier.url (file:///path, s3://bucket/prefix, \
+                gs://bucket/prefix, az://container/prefix), or leave the log untiered";
+    Err(ErrorReply::new(ErrorCode::InvalidConfig, text))
+}
+
+/// Refuses a name that an older node of the cluster would refuse.
+fn require_release(shard: &Shard, name: &str) -> Result<(), ErrorReply> {
+    let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
+    if level >= LEVEL_OF_NEW_NAMES || !is_new_name(name) {
+        return Ok(());
+    }
+    let text = format!(
+        "an older node of the cluster takes no log called {name}: upgrade it, or take another name"
+    );
+    Err(ErrorReply::new(ErrorCode::InvalidName, text))
+}
+
+/// Refuses accounts or encryption while a node of the cluster knows neither.
+fn require_level(shard: &Shard, least: u32, what: &str, code: ErrorCode) -> Result<(), ErrorReply> {
+    let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
+    if level >= least {
+        return Ok(());
+    }
+    let text = format!("an older node of the cluster knows no {what}: upgrade it first");
+    Err(ErrorReply::new(code, text))
+}
+
+/// Refuses more partitions than every node of the cluster takes: an older one would not have the log that the others have.
+fn require_members(shard: &Shard, partitions: u32) -> Result<(), ErrorReply> {
+    let members = shard.directory.as_ref().map(Directory::members);
+    let most = members.map_or(u32::MAX, |members| members.limits().partitions);
+    if partitions <= most {
+        return Ok(());
+    }
+    let text = format!(
+        "{partitions} partitions, and an older node of the cluster takes at most {most}: ask for fewer, or upgrade it"
+    );
+    Err(ErrorReply::new(ErrorCode::InvalidConfig, text))
+}

@@ -1,0 +1,226 @@
+//! The command log of the catalog, on shard 0: written by [changes](crate::catalog::changes), replayed at the start.
+//!
+//! A command is a record of its own in a control batch of the catalog's partition (log 0).
+
+use std::path::Path;
+use std::rc::Rc;
+
+use pyralog_log::batch::{Batch, BuilderConfig, Decoder, Flags, Item, Items, Record, RowsBuilder};
+use pyralog_log::durability::Durability;
+use pyralog_log::ids::{LogId, PartitionId, Timestamp};
+use pyralog_log::partition::{AppendError, AppendNow, PartitionConfig, Storage};
+use pyralog_log::partition_file::Partition;
+use pyralog_log::recovery::RecoveryReport;
+use pyralog_log::reserve;
+use pyralog_runtime::channel::oneshot;
+use pyralog_runtime::file;
+use pyralog_wire::{ErrorCode, ErrorReply};
+
+use crate::catalog::{Catalog, Command, decode, encode};
+use crate::config::DataConfig;
+use crate::ownership::CATALOG_LOG;
+use crate::partitions::deleted_logs;
+use crate::partitions::disk_space;
+use crate::partitions::{log_folder, recovery_line, recycle_folder};
+use crate::request::errors::append_error;
+use crate::shard::Shard;
+use crate::shard::in_flight::{Landing, PendingOperation};
+
+/// Bytes of commands read at once at boot.
+const REPLAY_BYTES: usize = 1 << 20;
+/// Segments of the catalog: a command takes some 300 bytes, so one holds two hundred thousand of them.
+pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
+
+/// The catalog's partition; none on a node that keeps nothing.
+#[derive(Debug)]
+pub(crate) struct CatalogLog {
+    partition: Option<Partition>,
+}
+
+/// What commands have led to, one after another.
+#[derive(Default)]
+pub(crate) struct Replayed {
+    /// The state after all commands.
+    pub(crate) catalog: Catalog,
+    decoder: Decoder,
+}
+
+impl Replayed {
+    /// Applies the commands of the next batch.
+    ///
+    /// # Errors
+    /// What is wrong with it, in words; the commands before it have been applied.
+    pub(crate) fn take(&mut self, batch: &Batch<'_>) -> Result<(), String> {
+        let batch = batch.verify().map_err(|error| error.to_string())?;
+        let rows = self.decoder.rows(&batch).map_err(|error| error.to_string())?;
+        for record in rows.iter() {
+            let value = record.value.unwrap_or_default();
+            let command = decode(value).map_err(|error| error.to_string())?;
+            // A refused command was refused when it was new as well: see `Catalog::apply`.
+            self.catalog.apply(&command).ok();
+        }
+        Ok(())
+    }
+}
+
+impl CatalogLog {
+    /// Of a node that keeps nothing.
+    pub(crate) const fn in_memory() -> Self {
+        Self { partition: None }
+    }
+
+    /// Opens the command log and replays it.
+    ///
+    /// # Errors
+    /// One sentence, if it cannot be read to its end: serving with half a catalog would deal ids twice.
+    pub(crate) async fn open(shard: &Rc<Shard>) -> Result<(Self, Replayed), String> {
+        let DataConfig::Dir(data) = &shard.config.data else {
+            return Ok((Self::in_memory(), Replayed::default()));
+        };
+        let storage = Storage::Durable { dir: data.join("catalog"), recycle: recycle_folder(data) };
+        let config = PartitionConfig {
+            segment_bytes: SEGMENT_BYTES,
+            tail_bytes: REPLAY_BYTES,
+            ..PartitionConfig::new(CATALOG_LOG, PartitionId::ZERO, storage)
+        };
+        let (partition, report) = Partition::open(config, Rc::new(Landing::new(shard)))
+            .await
+            .map_err(|error| format!("the catalog cannot be opened: {error}"))?;
+        refuse_damage(&report)?;
+        let replayed = replay(&partition).await?;
+        refuse_later_logs(data, &replayed.catalog).await?;
+        Ok((Self { partition: Some(partition) }, replayed))
+    }
+
+    /// Appends a command; resolves when it is on stable storage. On a full disk the reserve is there for it, unless it makes
+    /// partitions: others are how space comes back.
+    pub(crate) async fn persist(&self, shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
+        let persisted = self.append(shard, command).await;
+        let is_full = |error: &ErrorReply| error.number == ErrorCode::NoSpace.number();
+        let makes = matches!(command, Command::Create { .. } | Command::AddPartitions { .. });
+        if let (Some(recycle), Some(partition)) = (disk_space::recycle(shard), &self.partition)
+            && !makes
+            && persisted.as_ref().is_err_and(is_full)
+            && reserve::release(&recycle).await
+        {
+            partition.look_for_space();
+            return self.append(shard, command).await;
+        }
+        persisted
+    }
+
+    async fn append(&self, shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
+        let Some(partition) = &self.partition else { return Ok(()) };
+        let batch = command_batch(command, shard.wall())?;
+        let (sender, receiver) = oneshot();
+        let key = shard.flights.borrow_mut().insert(PendingOperation::Internal(sender));
+        match partition.append(&batch, Durability::Synced, PendingOperation::ticket(key)) {
+            AppendNow::Pending => {}
+            AppendNow::Done(appended) => shard.landed(key, Ok(appended)),
+            AppendNow::Refused(error) => shard.landed(key, Err(error)),
+        }
+        match receiver.await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(AppendError::Closed)) | Err(_) => Err(ErrorCode::ShuttingDown.into()),
+            Ok(Err(error)) => Err(append_error(&error)),
+        }
+    }
+
+    /// Closes it: everything is on stable storage.
+    pub(crate) async fn close(&self) {
+        if let Some(partition) = &self.partition {
+            partition.close().await;
+        }
+    }
+}
+
+fn refuse_damage(report: &RecoveryReport) -> Result<(), String> {
+    let line = recovery_line(report);
+    if let Some(line) = &line {
+        tracing::warn!("the catalog: {line}");
+    }
+    if report.damaged.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "the catalog is damaged on disk ({}): restore the folder `catalog` of the data directory from a copy",
+        line.unwrap_or_default()
+    ))
+}
+
+/// Refuses folders of logs that the catalog has not dealt yet. A log gets its folder when its creation is on stable
+/// storage, so the catalog has lost its end, which may look like a torn write, or it is an older copy. The next log to be
+/// created would get the id, and with it the records of another.
+async fn refuse_later_logs(data: &Path, catalog: &Catalog) -> Result<(), String> {
+    let ids = logs_with_folders(data).await?.into_iter();
+    let Some(log) = ids.filter(|id| !catalog.has_dealt(*id)).min() else { return Ok(()) };
+    Err(format!(
+        "the catalog ends before log {log}, but {} is there: the catalog has lost its end, or is an older copy. Restore the folder `catalog` of the data directory from a copy that knows log {log}; or move the folders of logs from {log} on away, whose records are not served then",
+        log_folder(data, log).display()
+    ))
+}
+
+/// A batch with the command.
+///
+/// # Errors
+/// If it cannot be encoded, for which there is no reason.
+pub(crate) fn command_batch(command: &Command, now: Timestamp) -> Result<Vec<u8>, ErrorReply> {
+    let internal = |text: String| ErrorReply::new(ErrorCode::Internal, text);
+    let value = encode(command).map_err(|error| internal(error.to_string()))?;
+    let config = BuilderConfig { flags: Flags::CONTROL, ..BuilderConfig::default() };
+    let mut builder = RowsBuilder::new(config);
+    let record = Record { value: Some(&value), create_time: now, ..Record::default() };
+    builder.push(&record).map_err(|error| internal(error.to_string()))?;
+    builder.finish(None).map_err(|error| internal(error.to_string()))
+}
+
+async fn replay(partition: &Partition) -> Result<Replayed, String> {
+    let mut replayed = Replayed::default();
+    let mut next = partition.watermarks().low;
+    while next < partition.watermarks().high {
+        let read = partition
+            .read(next, REPLAY_BYTES)
+            .await
+            .map_err(|error| format!("the catalog cannot be read at {next}: {error}"))?;
+        for slice in &read.slices {
+            let problem = |error| format!("the catalog cannot be replayed after {next}: {error}");
+            for item in Items::new(slice) {
+                if let Item::Batch(batch) = item.map_err(|error| problem(error.to_string()))? {
+                    replayed.take(&batch).map_err(problem)?;
+                }
+            }
+        }
+        if read.next_offset <= next {
+            return Err(format!("the catalog ends at {next}, before its high watermark"));
+        }
+        next = read.next_offset;
+    }
+    Ok(replayed)
+}
+
+/// Removes the folders of deleted logs: a crash has interrupted the deletion, or the node was away from its cluster. A folder that
+/// the catalog has never heard of is a mistake of the operator, or of a log that the node has yet to hear of, and stays.
+pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
+    let DataConfig::Dir(data) = &shard.config.data else { return };
+    let logs = logs_with_folders(data).await;
+    let logs = logs.inspect_err(|problem| tracing::warn!("{problem}")).unwrap_or_default();
+    let is_deleted =
+        |log: &LogId| *log != CATALOG_LOG && catalog.has_dealt(*log) && catalog.get(*log).is_none();
+    for log in logs.into_iter().filter(is_deleted) {
+        match deleted_logs::remove_folder(shard, log, &log_folder(data, log)).await {
+            Ok(()) => tracing::info!(log = log.get(), "removed what a deletion had left"),
+            Err(error) => tracing::warn!(log = log.get(), %error, "a deleted log is left over"),
+        }
+    }
+}
+
+async fn logs_with_folders(data: &Path) -> Result<Vec<LogId>, String> {
+    let folder = data.join("logs");
+    let entries = file::list_dir(&folder)
+        .await
+        .map_err(|error| format!("the logs in {} cannot be listed: {error}", folder.display()))?;
+    Ok(entries.iter().filter_map(|entry| entry.name.parse().ok()).map(LogId::new).collect())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,279 @@
+//! What a node does for its cluster: the Raft groups, on core 0, and who leads the partitions of every core.
+//!
+//! | what is agreed on | by | takes effect |
+//! |---|---|---|
+//! | logs, members, where partitions are | group 0: [`machine::Global`] | on every core, as a change of logs without a cluster |
+//! | which numbers of counters are reserved | group 0 | on the node that leads it, which issues them: [`counting`] |
+//! | who leads which epoch | the group of the copyset: [`machine::Leaders`] | every core hears of it: [`directory`]; the owner leads: [`leading`] |
+//!
+//! The Raft leader of a copyset has its partitions get leaders ([`coordinator`]). That of group 0 gives nodes their votes and logs
+//! their places ([`members`]). A node that is not fit to lead hands over ([`health`]). A node that belongs to no cluster has none of this.
+
+mod answer;
+mod checkpoints;
+mod coordinator;
+mod counting;
+mod directory;
+mod disk;
+pub(crate) mod endpoints;
+mod global_state;
+mod health;
+mod internal_logs;
+mod isolated;
+mod leading;
+mod machine;
+mod members;
+mod objects;
+pub(crate) mod restored;
+mod seeds;
+mod view;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::{Rc, Weak};
+
+use futures_util::future::{LocalBoxFuture, select};
+use pyralog_replication::failover::Failover;
+use pyralog_replication::ids::{GroupId, NodeId};
+use pyralog_replication::raft::{Group, Host, RaftStore, Timing, Transport, Unreachable};
+use pyralog_runtime::buffer::Slice;
+use pyralog_runtime::channel::{Event, Turns};
+use pyralog_runtime::{spawn, time};
+use pyralog_wire::message::Consensus;
+
+use crate::catalog::Catalog;
+use crate::config::DataConfig;
+use crate::data_dir::membership::{self, First};
+use crate::limits::CALL_WAIT;
+use crate::links::{Health, Links};
+use crate::partitions::recycle_folder;
+use crate::shard::{Phase, Shard};
+
+pub(crate) use answer::answer;
+pub(crate) use checkpoints::begin_to_copy;
+pub(crate) use directory::{Directory, Home, Led};
+pub(crate) use global_state::GlobalState;
+pub(crate) use leading::Reign;
+use machine::Copyset;
+pub(crate) use objects::key_of;
+pub(crate) use view::HealthView;
+
+/// The Raft groups of a node. Core 0 has it.
+pub(crate) struct Cluster {
+    shard: Rc<Shard>,
+    links: Links,
+    host: Host,
+    /// What the node knew before it had spoken to the others.
+    first: RefCell<First>,
+    /// The seed addresses at which members were found. They override what the cluster has agreed on.
+    moved: RefCell<BTreeMap<NodeId, String>>,
+    global: Group<machine::Global>,
+    machine: Rc<machine::Global>,
+    copysets: RefCell<BTreeMap<GroupId, Rc<Copyset>>>,
+    reports: leading::Reports,
+    disk: RefCell<disk::DiskHealth>,
+    assessment: RefCell<health::Assessment>,
+    /// Changes that rest on where partitions are: the second one has to see what the first has changed.
+    placing: Turns,
+    /// Something has changed that decisions rest on.
+    changed: Event,
+    /// The others have removed this node.
+    was_removed: Cell<bool>,
+}
+
+impl fmt::Debug for Cluster {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Cluster").field("node", &self.host.node).finish_non_exhaustive()
+    }
+}
+
+/// Carries messages of Raft over the links.
+struct Carrier(Links, Weak<Shard>);
+
+impl Transport for Carrier {
+    fn call(
+        &self,
+        to: NodeId,
+        group: GroupId,
+        message: Vec<u8>,
+    ) -> LocalBoxFuture<'static, Result<Vec<u8>, Unreachable>> {
+        let links = self.0.clone();
+        let is_muted =
+            self.1.upgrade().is_some_and(|it| it.directory().view().muted.contains(&group));
+        Box::pin(async move {
+            if is_muted {
+                return Err(Unreachable("this node is on standby".to_owned()));
+            }
+            let range = 0..message.len();
+            let payload = vec![Slice::of_shared(Rc::new(message), range)];
+            let reply = links.call(to, Consensus { group: group.get() }.into(), payload).await;
+            let reply = reply.map_err(|error| Unreachable(error.to_string()))?;
+            Ok(reply.payload.to_vec())
+        })
+    }
+}
+
+impl Cluster {
+    /// Opens group 0. Then the catalog and the directory of this core are as of the last change that the node knows to be agreed on.
+    /// Nothing runs yet.
+    ///
+    /// # Errors
+    /// One sentence, if what is stored cannot be used.
+    pub(crate) async fn open(shard: &Rc<Shard>, links: &Links) -> Result<Rc<Self>, String> {
+        let DataConfig::Dir(data) = &shard.config.data else {
+            return Err("a node of a cluster keeps its records in files".to_owned());
+        };
+        let first = membership::read(data).map_err(|error| error.to_string())?;
+        let folder = membership::agreed(data);
+        let store = RaftStore::open(&folder, &recycle_folder(data)).await;
+        let config = &shard.config.cluster;
+        let host = Host {
+            node: shard.directory().me,
+            store: store.map_err(|error| error.to_string())?,
+            transport: Rc::new(Carrier(links.clone(), Rc::downgrade(shard))),
+            timing: Timing { heartbeat: config.beat, silence: config.silence, ..Timing::default() },
+        };
+        let changed = Event::new();
+        let machine = Rc::new(machine::Global::new(shard, &changed));
+        let global = Group::open(GroupId::GLOBAL, &host, Rc::clone(&machine)).await;
+        Ok(Rc::new(Self {
+            shard: Rc::clone(shard),
+            links: links.clone(),
+            host,
+            first: RefCell::new(first),
+            moved: RefCell::default(),
+            global: global.map_err(|error| error.to_string())?,
+            machine,
+            copysets: RefCell::default(),
+            reports: leading::Reports::default(),
+            disk: RefCell::new(disk::DiskHealth::new(config.silence)),
+            assessment: RefCell::default(),
+            placing: Turns::default(),
+            changed,
+            was_removed: Cell::new(false),
+        }))
+    }
+
+    /// The node that leads group 0, if one is known that can take changes.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        let status = self.global.status();
+        let is_ready = status.is_leader || status.leader != Some(self.host.node);
+        let view = self.shard.directory().view();
+        let is_fit =
+            |node: &NodeId| !view.standby.contains(node) && !view.unreachable.contains(node);
+        status.leader.filter(|node| is_ready && view.has_quorum() && is_fit(node))
+    }
+
+    /// Waits until `is_so`, but not for long, and not while the node stops: then it hears nothing of the others.
+    async fn until(&self, is_so: impl Fn() -> bool) {
+        let deadline = time::now() + CALL_WAIT;
+        while time::now() < deadline {
+            let woken = select(self.changed.listen(), self.shard.phase_changed());
+            if is_so() || self.shard.phase() >= Phase::Quiet {
+                return;
+            }
+            time::timeout_at(deadline, woken).await.ok(); // Elapsed: then it is so later
+        }
+    }
+
+    /// Whether the node begins the cluster, with the logs that it has.
+    pub(crate) fn begins(&self) -> bool {
+        self.machine.is_new() && self.first.borrow().members.is_empty()
+    }
+
+    /// Takes part in the cluster. `logs` are those from before there was one, if the node [begins](Self::begins) it.
+    pub(crate) fn run(self: &Rc<Self>, logs: Option<Catalog>) {
+        self.meet();
+        self.global.run();
+        let tasks: [LocalBoxFuture<'static, ()>; _] = [
+            Box::pin(Rc::clone(self).join(logs)),
+            Box::pin(Rc::clone(self).search_seeds()),
+            Box::pin(Rc::clone(self).meet_strangers()),
+            Box::pin(Rc::clone(self).keep_up()),
+            Box::pin(Rc::clone(self).watch_health()),
+            Box::pin(Rc::clone(self).probe_disk()),
+            Box::pin(Rc::clone(self).govern()),
+            Box::pin(Rc::clone(self).grow_internal_logs()),
+            Box::pin(Rc::clone(self).report()),
+            Box::pin(Rc::clone(self).tell_leader()),
+            Box::pin(Rc::clone(self).note_ids()),
+        ];
+        spawn(Rc::clone(self).track_endpoints()).detach(); // ends with the core
+        spawn(Rc::clone(self).replicate_restored_logs()).detach(); // ends with the core
+        for task in tasks {
+            spawn(task).detach(); // ends with the core
+        }
+    }
+
+    /// Follows the members and their health: tells the links where they are, opens copysets, and has groups elect another leader
+    /// when the process of theirs has ended.
+    async fn keep_up(self: Rc<Self>) {
+        let mut known = None;
+        loop {
+            let wakes = [self.changed.listen(), self.links.health_changed()];
+            let addresses = self.addresses();
+            let health: Vec<_> =
+                addresses.iter().map(|address| self.links.health(address.node)).collect();
+            // All partitions that this node leads call: not for each of them whose epoch has changed.
+            let now = Some((addresses, health));
+            if known != now {
+                self.meet();
+                self.shard.call_replicas_again();
+                known = now;
+            }
+            self.open_copysets().await;
+            self.remember().await;
+            let others: Vec<NodeId> =
+                self.shard.directory().members().by_slot().iter().map(|(node, _)| *node).collect();
+            for node in others {
+                if self.links.health(node) == Health::Gone && !self.shard.directory().is_standby() {
+                    self.global.bury(node);
+                    self.copysets.borrow().values().for_each(|copyset| copyset.group.bury(node));
+                }
+            }
+            futures_util::future::select_all(wakes).await;
+        }
+    }
+
+    /// Opens the copysets that this node belongs to and has not opened.
+    async fn open_copysets(self: &Rc<Self>) {
+        let mine: Vec<(GroupId, bool)> = {
+            let (me, members) = (self.host.node, self.shard.directory().members());
+            let of_me = members.copysets().filter(|(_, nodes)| nodes.contains(&me));
+            of_me.map(|(group, _)| (group, members.founds(me, group))).collect()
+        };
+        for (id, is_founder) in mine {
+            if self.copysets.borrow().contains_key(&id) {
+                continue;
+            }
+            let machine = Rc::new(machine::Leaders::new(&self.shard, &self.changed));
+            let group = match Group::open(id, &self.host, Rc::clone(&machine)).await {
+                Ok(group) => group,
+                Err(error) => {
+                    tracing::error!(group = %id, %error, "cannot take part in a copyset");
+                    continue;
+                }
+            };
+            group.run();
+            // The others get their votes from it.
+            if is_founder && let Err(error) = group.found([self.host.node].into()).await {
+                tracing::error!(group = %id, %error, "cannot begin a copyset");
+            }
+            let failover = RefCell::new(Failover::default());
+            let copyset = Rc::new(Copyset { id, group, machine, failover });
+            self.copysets.borrow_mut().insert(id, Rc::clone(&copyset));
+            spawn(Rc::clone(self).coordinate(copyset)).detach(); // ends with the core
+        }
+    }
+
+    /// Ends the groups, so that the others elect leaders at once.
+    pub(crate) async fn stop(&self) {
+        let copysets: Vec<_> = self.copysets.borrow().values().cloned().collect();
+        for copyset in copysets {
+            copyset.group.stop().await;
+        }
+        self.global.stop().await;
+        self.host.store.close().await;
+    }
+}

@@ -1,0 +1,450 @@
+//! Requests about the cluster, on core 0.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use pyralog_log::ids::{Offset, PartitionId};
+use pyralog_replication::failover::Health;
+use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
+use pyralog_replication::members::{Command, Member, MemberState};
+use pyralog_runtime::time;
+use pyralog_wire::message::{
+    ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember, ClusterNode,
+    ConsensusAnswered, DescribePartition, EpochsReported, JoinCluster, ListReplicas, LogReplicas,
+    MemberChange, MemberHealth, MemberState as WireState, MoveLeader, PartitionDescription,
+    PartitionReplicas, ReplicaStatus, SetReplicas, ShardAddress, TokenRenewed,
+};
+use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Request, Response};
+
+use super::members::can_have_replicas;
+use super::{Cluster, Home};
+use crate::catalog::LogEntry;
+use crate::catalog::changes::part::Part;
+use crate::data_dir::membership;
+use crate::limits::CALL_WAIT;
+use crate::request::errors::{unknown_log, unknown_partition};
+use crate::service::{CoreReply, Outcome, Payload, busy};
+use crate::shard::Shard;
+use crate::shard::message::{Answer, Question};
+
+/// Carries out a request about the cluster.
+pub(crate) async fn answer(
+    shard: &Rc<Shard>,
+    request: Request,
+    payload: &[u8],
+    is_from_node: bool,
+) -> Outcome {
+    let Some(cluster) = shard.cluster() else {
+        return Err(busy("the node is not ready to take part in its cluster"));
+    };
+    let answer = match request {
+        Request::Consensus(consensus) => {
+            // A group that waits for a stalled disk never responds, and its messages would use up the credit of the link.
+            let receiving = Box::pin(cluster.receive(GroupId::new(consensus.group), payload));
+            let received = time::timeout(CALL_WAIT, receiving).await;
+            return received.unwrap_or_else(|_elapsed| Err(ErrorCode::DeadlineExceeded.into()));
+        }
+        Request::ReportEpochs(report) => {
+            let copyset = cluster.copysets.borrow().get(&GroupId::new(report.group)).cloned();
+            let copyset = copyset.ok_or(ErrorCode::NotOwner)?;
+            cluster.take_reports(&copyset, &report.partitions);
+            Ok(Response::ReportEpochs(EpochsReported {}))
+        }
+        Request::DescribeCluster(_) => Ok(Response::DescribeCluster(cluster.describe())),
+        Request::DescribeHealth(_) => Ok(Response::DescribeHealth(cluster.describe_health())),
+        Request::ListReplicas(ListReplicas { name }) => {
+            cluster.replicas(&name, is_from_node).await.map(Response::ListReplicas)
+        }
+        Request::DescribePartition(describe) => {
+            let described = cluster.describe_partition(describe, is_from_node).await;
+            described.map(Response::DescribePartition)
+        }
+        Request::SetReplicas(set) => cluster.set_replicas(set).await.map(Response::SetReplicas),
+        Request::MoveLeader(moving) => {
+            cluster.move_leader(moving, is_from_node).await.map(Response::MoveLeader)
+        }
+        Request::JoinCluster(join) => {
+            cluster.take_member(join, is_from_node).await.map(Response::JoinCluster)
+        }
+        Request::ChangeMember(change) => {
+            cluster.change_member(change).await.map(Response::ChangeMember)
+        }
+        Request::RenewToken(_) => cluster.renew_token().await.map(Response::RenewToken),
+        _ => Err(ErrorCode::Internal.into()),
+    };
+    answer.map(CoreReply::from)
+}
+
+impl Cluster {
+    /// Hands a message of Raft to its group.
+    async fn receive(&self, group: GroupId, message: &[u8]) -> Outcome {
+        let answer = if group == GroupId::GLOBAL {
+            self.global.receive(message).await
+        } else {
+            let copyset = self.copysets.borrow().get(&group).cloned();
+            let copyset =
+                copyset.ok_or_else(|| busy("the node has not opened this copyset yet"))?;
+            copyset.group.receive(message).await
+        };
+        let response = Response::Consensus(ConsensusAnswered {});
+        Ok(CoreReply { response, payload: Payload::Bytes(vec![Bytes::from(answer)]), held: None })
+    }
+
+    fn describe(&self) -> ClusterDescription {
+        let (members, status) = (self.shard.directory().members(), self.global.status());
+        let member = |(node, member): (NodeId, &Member)| ClusterMember {
+            slot: member.slot,
+            node: node_of(node, member),
+            state: match member.state {
+                MemberState::Active => WireState::Active,
+                MemberState::Draining => WireState::Draining,
+            },
+            health: match self.health(node) {
+                Health::Unknown => MemberHealth::Unknown,
+                Health::Alive { .. } => MemberHealth::Alive,
+                Health::Silent => MemberHealth::Silent,
+                Health::Gone => MemberHealth::Gone,
+            },
+            is_voter: status.voters.contains(&node),
+        };
+        let global = ClusterGroup {
+            group: GroupId::GLOBAL.get(),
+            leader: self.leader().map(NodeId::get),
+            nodes: members.by_slot().iter().map(|(node, _)| node.get()).collect(),
+            partitions: 0,
+        };
+        let copysets = members.copysets().map(|(group, nodes)| {
+            let copyset = self.copysets.borrow().get(&group).cloned();
+            ClusterGroup {
+                group: group.get(),
+                leader: copyset.and_then(|it| it.group.status().leader).map(NodeId::get),
+                nodes: nodes.iter().map(|node| node.get()).collect(),
+                partitions: u32::try_from(members.wanted(group).len()).unwrap_or(u32::MAX),
+            }
+        });
+        ClusterDescription {
+            cluster: self.shard.identity.cluster_id,
+            node: self.host.node.get(),
+            members: members.by_slot().into_iter().map(member).collect(),
+            groups: [global].into_iter().chain(copysets).collect(),
+        }
+    }
+
+    fn log(&self, name: &str) -> Result<LogEntry, ErrorReply> {
+        let entry = self.shard.catalog.borrow().by_name(name).cloned();
+        entry.ok_or_else(|| unknown_log(name))
+    }
+
+    /// Where the replicas of a log are. How far they are is known where their partition is led.
+    async fn replicas(&self, name: &str, is_from_node: bool) -> Result<LogReplicas, ErrorReply> {
+        let (entry, shard) = (self.log(name)?, &self.shard);
+        let progress = shard.ask_all(Question::Progress(entry.id), |answer| match answer {
+            Answer::Progress(partitions) => Some(partitions),
+            _ => None,
+        });
+        let mut progress: BTreeMap<_, _> = progress.await?.into_iter().flatten().collect();
+        if !is_from_node {
+            let list = ListReplicas { name: name.to_owned() };
+            // Err: it is not known how far they are.
+            let others = shard.ask_leaders(std::slice::from_ref(&entry), list.into()).await;
+            for answer in others.into_iter().flatten() {
+                let Response::ListReplicas(theirs) = answer else { continue };
+                let led = theirs.partitions.into_iter();
+                let led =
+                    led.filter(|it| it.replicas.iter().any(|replica| replica.end > Offset::ZERO));
+                progress.extend(led.map(|it| (it.partition, it.replicas)));
+            }
+        }
+        let partitions = (0..entry.config.partitions).map(PartitionId::new);
+        let partitions = partitions.map(|partition| {
+            let progress = progress.remove(&partition).unwrap_or_default();
+            self.partition_replicas(PartitionKey { log: entry.id, partition }, &progress)
+        });
+        Ok(LogReplicas { log: entry.id, partitions: partitions.collect() })
+    }
+
+    fn partition_replicas(
+        &self,
+        key: PartitionKey,
+        progress: &[ReplicaStatus],
+    ) -> PartitionReplicas {
+        let directory = self.shard.directory();
+        let members = directory.members();
+        let place = members.partition(key);
+        let leadership = directory.leadership(key);
+        let nodes = match place {
+            Some(place) => place.order.clone(),
+            None => members.first().into_iter().collect(),
+        };
+        let leader = match &leadership {
+            Some(leadership) => Some(leadership.leader),
+            None => nodes.first().copied().filter(|_| place.is_none()),
+        };
+        let is_known =
+            !matches!(directory.home(key.log, key.partition), Home::Unknown | Home::Nobody);
+        let leader = leader.filter(|node| is_known && !directory.is_unreachable(*node));
+        let status = |node: NodeId| {
+            let known = progress.iter().find(|replica| replica.node == node.get()).copied();
+            let unknown =
+                ReplicaStatus { node: node.get(), end: Offset::ZERO, reached: Offset::ZERO };
+            known.unwrap_or(unknown)
+        };
+        let mut replicas: Vec<_> = nodes.into_iter().map(status).collect();
+        replicas.sort_by_key(|replica| replica.node);
+        PartitionReplicas {
+            partition: key.partition,
+            group: place.map_or(0, |place| place.group.get()),
+            epoch: leadership.map(|it| it.epoch).unwrap_or_default(),
+            leader: leader.map(NodeId::get),
+            quorum: members.place(key.log).map_or(1, |place| place.writes),
+            replicas,
+        }
+    }
+
+    /// A partition in full. Another node is told what this one has of it, and asks the others itself.
+    async fn describe_partition(
+        &self,
+        describe: DescribePartition,
+        is_from_node: bool,
+    ) -> Result<PartitionDescription, ErrorReply> {
+        let entry = self.log(&describe.name)?;
+        if describe.partition.get() >= entry.config.partitions {
+            return Err(unknown_partition(&entry, describe.partition));
+        }
+        let key = PartitionKey { log: entry.id, partition: describe.partition };
+        let mine = self.shard.ask_all(Question::Replica(key), |answer| match answer {
+            Answer::Replica(replica) => Some(replica),
+            _ => None,
+        });
+        let mut found: Vec<_> = mine.await?.into_iter().flatten().collect();
+        let PartitionReplicas { group, epoch, leader, quorum, replicas, .. } =
+            self.partition_replicas(key, &[]);
+        let nodes: Vec<_> = replicas.iter().map(|replica| replica.node).collect();
+        if !is_from_node {
+            let directory = self.shard.directory();
+            let others = nodes.iter().filter(|node| **node != self.host.node.get());
+            let others = others.filter(|node| !directory.is_unreachable(NodeId::new(**node)));
+            let calls = others.map(|node| {
+                self.links.call(NodeId::new(*node), describe.clone().into(), Vec::new())
+            });
+            // Err: the node is among `nodes` only.
+            for answer in join_all(calls).await.into_iter().flatten() {
+                if let Response::DescribePartition(theirs) = answer.response {
+                    found.extend(theirs.replicas);
+                }
+            }
+            found.sort_by_key(|replica| replica.node);
+        }
+        Ok(PartitionDescription {
+            log: entry.id,
+            group,
+            epoch,
+            leader,
+            quorum,
+            nodes,
+            replicas: found,
+        })
+    }
+
+    async fn set_replicas(&self, set: SetReplicas) -> Result<LogReplicas, ErrorReply> {
+        let SetReplicas { name, replicas, quorum } = set;
+        let entry = self.log(&name)?;
+        if !can_have_replicas(&entry.config) && replicas > 1 {
+            if entry.config.is_tiered {
+                return Err(super::objects::cannot_be_shared());
+            }
+            let text = "logs in memory cannot have replicas: create a durable log";
+            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+        }
+        let turn = self.placing.take().await;
+        let place = {
+            let members = self.shard.directory().members();
+            if replicas == 1 && members.place(entry.id).is_none() {
+                None
+            } else {
+                let counts = (replicas, quorum);
+                Some(self.find_place(Some(entry.id), entry.config.partitions, counts)?)
+            }
+        };
+        if let Some(place) = place {
+            let change = Command::Place { log: entry.id, place };
+            self.administer(&[Part::Members(change.encode())]).await?;
+        }
+        drop(turn);
+        self.replicas(&name, false).await
+    }
+
+    async fn move_leader(
+        &self,
+        moving: MoveLeader,
+        is_from_node: bool,
+    ) -> Result<LogReplicas, ErrorReply> {
+        let entry = self.log(&moving.name)?;
+        if moving.partition.get() >= entry.config.partitions {
+            return Err(unknown_partition(&entry, moving.partition));
+        }
+        let key = PartitionKey { log: entry.id, partition: moving.partition };
+        let to = moving.to.map(NodeId::new);
+        let group = {
+            let members = self.shard.directory().members();
+            let place = members.partition(key).ok_or_else(|| {
+                let text = format!("partition {} of {} has no replicas", key.partition, entry.name);
+                ErrorReply::new(ErrorCode::InvalidConfig, text)
+            })?;
+            if to.is_some_and(|to| !place.order.contains(&to)) {
+                let text = "the node has no replica of the partition: `pyralog partition list` shows those that have";
+                return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+            }
+            place.group
+        };
+        let copyset = self.copysets.borrow().get(&group).cloned();
+        let copyset = copyset.ok_or(ErrorCode::NotOwner)?;
+        let before = self.shard.directory().leadership(key).map(|it| it.epoch);
+        match copyset.group.status().leader {
+            Some(leader) if leader == self.host.node => {
+                copyset.failover.borrow_mut().move_leader(key, to);
+                self.changed.notify_all();
+            }
+            Some(leader) if !is_from_node => {
+                self.links.call(leader, moving.clone().into(), Vec::new()).await?;
+            }
+            _ => return Err(busy("no node coordinates the partition now")),
+        }
+        let directory = self.shard.directory();
+        self.until(|| directory.leadership(key).map(|it| it.epoch) != before).await;
+        self.replicas(&moving.name, is_from_node).await
+    }
+
+    async fn take_member(
+        &self,
+        join: JoinCluster,
+        is_from_node: bool,
+    ) -> Result<ClusterJoined, ErrorReply> {
+        self.until(|| !self.machine.is_new()).await;
+        if self.machine.is_new() {
+            return Err(busy("the node has yet to learn about its cluster"));
+        }
+        let node = NodeId::new(join.node.node);
+        if self.shard.directory().members().removed().contains(&node) {
+            let text = "the node was removed from the cluster: join with an empty data directory";
+            return Err(ErrorReply::new(ErrorCode::UnknownNode, text));
+        }
+        let is_known = self.shard.directory().members().get(node).is_some();
+        let has_token = join.knows(self.shard.directory().members().token());
+        if !has_token && !is_known && join.proof == [0; 32] {
+            return Err(busy("this node has yet to hear of that member"));
+        }
+        if !(has_token || is_from_node && is_known) {
+            let text = "the token is not that of this cluster: use what `pyralog cluster token` shows on a member";
+            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+        }
+        self.take_node(join.node, join.abilities).await?;
+        let ids_after_unix_ms = self.ids_until().await?;
+        let members = self.shard.directory().members();
+        let slot = members.get(node).map_or(0, |member| member.slot);
+        let ids_after_unix_ms = ids_after_unix_ms.max(members.ids_until(slot));
+        let joined = ClusterJoined {
+            cluster: self.shard.identity.cluster_id,
+            slot,
+            members: members.by_slot().into_iter().map(|(node, it)| node_of(node, it)).collect(),
+            ids_after_unix_ms,
+            proof: [0; 32],
+        };
+        Ok(joined.with_token(members.token()))
+    }
+
+    /// A time, in milliseconds since 1970, before which the first node has issued all ids that it issued alone, when it had all slots.
+    ///
+    /// Each member begins after what it is told when it joins, so what this node knows is enough.
+    async fn ids_until(&self) -> Result<u64, ErrorReply> {
+        let snapshots = self.shard.ask_all(Question::Snapshot, |answer| match answer {
+            Answer::Snapshot(snapshot) => Some(snapshot.ids),
+            _ => None,
+        });
+        let (mut until, snapshots) = (self.shard.config.ids.not_before_unix_ms, snapshots.await?);
+        for ids in snapshots {
+            if !ids.problem.is_empty() {
+                return Err(busy("a core of this node issues no ids, so it cannot take members"));
+            }
+            until = until.max(ids.high_water_unix_ms);
+        }
+        Ok(until)
+    }
+
+    /// Has the nodes agree on another token.
+    async fn renew_token(&self) -> Result<TokenRenewed, ErrorReply> {
+        let command = Command::Token { token: membership::draw_token() };
+        self.administer(&[Part::Members(command.encode())]).await?;
+        Ok(TokenRenewed {})
+    }
+
+    /// A log without replicas whose files only this node has.
+    fn only_log_of(&self, node: NodeId) -> Option<String> {
+        let (members, catalog) = (self.shard.directory().members(), self.shard.catalog.borrow());
+        let is_here = |entry: &&LogEntry| {
+            entry.config.storage == LogStorage::Durable && members.place(entry.id).is_none()
+        };
+        let is_first = members.first() == Some(node);
+        catalog.iter().find(is_here).filter(|_| is_first).map(|entry| entry.name.clone())
+    }
+
+    async fn change_member(&self, change: ChangeMember) -> Result<ClusterDescription, ErrorReply> {
+        let node = NodeId::new(change.node);
+        // A client repeats the request if the response is lost.
+        let is_removed = self.shard.directory().members().removed().contains(&node);
+        if is_removed && change.change == MemberChange::Remove {
+            return Ok(self.describe());
+        }
+        if self.shard.directory().members().get(node).is_none() {
+            let text = format!("node {node} is no member: `pyralog cluster status` shows them");
+            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+        }
+        let refused = |text: String| ErrorReply::new(ErrorCode::InvalidConfig, text);
+        let _turn = self.placing.take().await;
+        let commands = match change.change {
+            MemberChange::Drain => vec![Command::Drain { node, is_drained: true }],
+            MemberChange::Undrain => vec![Command::Drain { node, is_drained: false }],
+            MemberChange::Remove if matches!(self.health(node), Health::Alive { .. }) => {
+                return Err(refused(format!("node {node} is running: stop it for good first")));
+            }
+            MemberChange::Remove if self.health(node) == Health::Unknown => {
+                return Err(busy("it is not known yet whether the node is running"));
+            }
+            MemberChange::Remove => {
+                if let Some(log) =
+                    self.only_log_of(node).or_else(|| self.uncopied_internal_log(node))
+                {
+                    let text = format!(
+                        "only node {node} has the records of log {log}: start it again, or delete the log"
+                    );
+                    return Err(refused(text));
+                }
+                self.removal(node).map_err(|error| refused(error.to_string()))?
+            }
+        };
+        let parts: Vec<_> =
+            commands.iter().map(|command| Part::Members(command.encode())).collect();
+        self.administer(&parts).await?;
+        Ok(self.describe())
+    }
+}
+
+fn node_of(node: NodeId, member: &Member) -> ClusterNode {
+    let info = &member.info;
+    let shards = (0..).zip(&info.shards).map(|(shard, (host, port))| ShardAddress {
+        shard,
+        port: *port,
+        host: host.clone(),
+    });
+    ClusterNode {
+        node: node.get(),
+        name: info.name.clone(),
+        rack: info.rack.clone(),
+        address: info.address.clone(),
+        shards: shards.collect(),
+        key: info.key,
+        level: info.level,
+    }
+}

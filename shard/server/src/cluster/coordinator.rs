@@ -1,0 +1,203 @@
+//! The coordinator of a copyset, its Raft leader: has every partition get a leader. What it decides is in
+//! [`pyralog_replication::failover`]; this carries it out.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_all};
+use pyralog_log::ids::{Epoch, LogId, Offset};
+use pyralog_log::manifest::EpochStart;
+use pyralog_log::partition::History;
+use pyralog_replication::epochs::Command as EpochCommand;
+use pyralog_replication::failover::{Command, Failover, Health, Sealed, View};
+use pyralog_replication::ids::{NodeId, PartitionKey};
+use pyralog_replication::members::MemberState;
+use pyralog_runtime::time::{self, Monotonic};
+use pyralog_runtime::{Class, spawn_into};
+use pyralog_wire::message::{PartitionEpoch, SealPartitions, SealedReplica};
+use pyralog_wire::{ErrorCode, ErrorReply, Response, limits as wire};
+
+use super::{Cluster, Copyset};
+use crate::ownership;
+use crate::request::replicas;
+use crate::shard::Shard;
+use crate::shard::message::{Answer, Question};
+
+/// The coordinator looks at its partitions at least so often.
+const LOOK_AGAIN: Duration = Duration::from_secs(10);
+
+impl Cluster {
+    /// Coordinates a copyset whenever this node is its Raft leader.
+    pub(super) async fn coordinate(self: Rc<Self>, copyset: Rc<Copyset>) {
+        loop {
+            let changed = copyset.group.changed();
+            if !copyset.group.status().is_leader {
+                changed.await;
+                continue;
+            }
+            tracing::info!(group = %copyset.id, "chooses the leaders of partitions");
+            copyset.failover.replace(Failover::default());
+            while copyset.group.status().is_leader {
+                let wakes =
+                    [copyset.group.changed(), self.changed.listen(), self.links.health_changed()];
+                let mut commands = Vec::new();
+                let next = self.plan(&copyset, &mut commands);
+                for command in commands {
+                    let work = Rc::clone(&self).carry_out(Rc::clone(&copyset), command);
+                    spawn_into(Class::Replication, work).detach(); // it ends with an answer
+                }
+                let deadline = next.min(time::now() + LOOK_AGAIN);
+                time::timeout_at(deadline, select_all(wakes)).await.ok(); // Elapsed: it is time
+            }
+        }
+    }
+
+    fn plan(&self, copyset: &Copyset, commands: &mut Vec<Command>) -> Monotonic {
+        let directory = self.shard.directory();
+        if directory.view().muted.contains(&copyset.id) {
+            return Monotonic::MAX; // Another node is about to coordinate, or does already.
+        }
+        let (members, catalog) = (directory.members(), self.shard.catalog.borrow());
+        let health = members.by_slot().into_iter().map(|(node, _)| (node, self.health(node)));
+        let epochs = copyset.machine.epochs.borrow();
+        let is_tiered = |key: PartitionKey| {
+            catalog.get(key.log).is_some_and(|entry| entry.config.is_tiered)
+                || epochs.objects(key).is_some_and(|agreed| !agreed.objects.is_empty())
+        };
+        let avoids = |key, node| {
+            members.get(node).is_some_and(|member| {
+                member.state == MemberState::Draining
+                    || directory.view().standby.contains(&node)
+                    || !member.info.has_store && is_tiered(key)
+            })
+        };
+        let view = View {
+            epochs: &epochs,
+            wanted: &members.wanted(copyset.id),
+            health: &health.collect(),
+            avoids: &avoids,
+            has_handed_over: &|key, node| directory.has_handed_over(key, node),
+            removed: members.removed(),
+            is_deleted: &|log: LogId| catalog.has_dealt(log) && catalog.get(log).is_none(),
+        };
+        copyset.failover.borrow_mut().plan(time::now(), &view, commands)
+    }
+
+    /// What is known about the process of a node.
+    pub(super) fn health(&self, node: NodeId) -> Health {
+        let directory = self.shard.directory();
+        if node == directory.me {
+            return Health::Alive { life: directory.life };
+        }
+        self.links.health(node)
+    }
+
+    async fn carry_out(self: Rc<Self>, copyset: Rc<Copyset>, command: Command) {
+        match command {
+            Command::Seal { node, partitions } => self.seal(&copyset, node, &partitions).await,
+            Command::Propose(command) => self.propose(&copyset, &command).await,
+        }
+        self.changed.notify_all();
+    }
+
+    /// Proposes a change to a copyset. One that fails comes again.
+    async fn propose(&self, copyset: &Copyset, command: &EpochCommand) {
+        match (copyset.group.propose(command.encode()).await, command) {
+            (Ok(()), EpochCommand::Begin { leaders }) => {
+                let partitions = leaders.0.len();
+                tracing::info!(group = %copyset.id, partitions, "partitions have new leaders");
+            }
+            (Ok(()), _) => {}
+            (Err(error), _) => {
+                tracing::debug!(group = %copyset.id, %error, "a change of leaders was not agreed on");
+            }
+        }
+    }
+
+    /// Has a node seal epochs, and notes what it says.
+    async fn seal(&self, copyset: &Copyset, node: NodeId, partitions: &[(PartitionKey, Epoch)]) {
+        let mut rest = partitions;
+        while !rest.is_empty() {
+            let most = rest.len().min(wire::PARTITIONS_PER_REQUEST_MAX);
+            let wanted = rest[..most].iter().map(|(key, epoch)| PartitionEpoch {
+                log: key.log,
+                partition: key.partition,
+                epoch: *epoch,
+            });
+            let answers = self.ask_to_seal(node, wanted.collect()).await.unwrap_or_default();
+            let (answered, after) = rest.split_at(answers.len().min(rest.len()));
+            let mut failover = copyset.failover.borrow_mut();
+            for ((key, epoch), answer) in answered.iter().zip(answers) {
+                match answer {
+                    Ok(replica) => failover.sealed(node, &[(*key, *epoch, sealed(replica))]),
+                    Err(error) => {
+                        tracing::debug!(%node, partition = %key, %error, "did not seal");
+                        failover.refused(time::now(), node, &[(*key, *epoch)]);
+                    }
+                }
+            }
+            if answered.is_empty() {
+                return failover.refused(time::now(), node, rest);
+            }
+            rest = after;
+        }
+    }
+
+    /// `None` if the node does not answer.
+    async fn ask_to_seal(
+        &self,
+        node: NodeId,
+        partitions: Vec<PartitionEpoch>,
+    ) -> Option<Vec<Result<SealedReplica, ErrorReply>>> {
+        if node == self.host.node {
+            return Some(self.shard.seal(partitions).await);
+        }
+        let call = self.links.call(node, SealPartitions { partitions }.into(), Vec::new());
+        match call.await.ok()?.response {
+            Response::SealPartitions(sealed) => {
+                Some(sealed.partitions.into_iter().map(|it| it.map_err(ErrorReply::from)).collect())
+            }
+            _ => None,
+        }
+    }
+}
+
+fn sealed(replica: SealedReplica) -> Sealed {
+    let SealedReplica { epochs, low, end, has_all } = replica;
+    let epochs = epochs.into_iter().map(|it| EpochStart { epoch: it.epoch, start: it.start });
+    let history = History { epochs: epochs.collect(), low, end, stored: Offset::ZERO };
+    Sealed { rank: history.rank(), has_all, low }
+}
+
+impl Shard {
+    /// Has replicas of this node seal epochs, whichever cores own them. In order.
+    pub(crate) async fn seal(
+        self: &Rc<Self>,
+        partitions: Vec<PartitionEpoch>,
+    ) -> Vec<Result<SealedReplica, ErrorReply>> {
+        let mut by_core = BTreeMap::<usize, Vec<(usize, PartitionEpoch)>>::new();
+        for (place, partition) in partitions.iter().enumerate() {
+            let owner = ownership::owner(partition.log, partition.partition, self.shards);
+            by_core.entry(owner).or_default().push((place, *partition));
+        }
+        let sealing = by_core.into_iter().map(|(core, wanted)| async move {
+            let (places, partitions): (Vec<_>, Vec<_>) = wanted.into_iter().unzip();
+            let answers = if core == self.index {
+                replicas::seal(self, partitions).await
+            } else {
+                match self.ask(core, Question::Seal(partitions)).await {
+                    Some(Answer::Sealed(answers)) => answers,
+                    _ => Vec::new(),
+                }
+            };
+            places.into_iter().zip(answers).collect::<Vec<_>>()
+        });
+        let silent = || Err(ErrorCode::DeadlineExceeded.into());
+        let mut answers: Vec<_> = partitions.iter().map(|_| silent()).collect();
+        for (place, answer) in join_all(sealing).await.into_iter().flatten() {
+            answers[place] = answer;
+        }
+        answers
+    }
+}

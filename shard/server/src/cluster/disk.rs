@@ -1,0 +1,185 @@
+//! Finds out whether the disk of this node is stalled, slow, full or failing.
+//!
+//! A task overwrites and syncs one small file twice per `cluster.silence`. The node's own writes would not do as a probe: an idle
+//! node has none, and the first write after a stall would wait for the whole detection.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use pyralog_runtime::{IoError, IoErrorKind, file, time};
+
+use super::Cluster;
+use crate::config::DataConfig;
+use crate::data_dir::membership;
+use crate::partitions::disk_space;
+use crate::shard::Phase;
+
+/// Silences after which an unfinished probe is a stall: a sync of a loaded disk can take a second or two.
+const STALL_SILENCES: u32 = 3;
+/// The disk is slow or failing if [`BAD_PROBES`] of this many recent probes were.
+const RECENT_PROBES: usize = 5;
+const BAD_PROBES: usize = 3;
+/// Good probes in a row after which a problem is over, so that leaders do not return to a disk that comes and goes.
+const RECOVERY_PROBES: usize = 10;
+
+/// Why a node is not fit to lead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Problem {
+    DiskStalled,
+    DiskSlow,
+    DiskFull,
+    DiskFailing,
+    /// It reaches the other nodes, but most of them cannot connect to it.
+    Unreachable,
+}
+
+impl Problem {
+    /// Returns the words for `cluster status`.
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::DiskStalled => "disk stalled",
+            Self::DiskSlow => "disk slow",
+            Self::DiskFull => "disk full",
+            Self::DiskFailing => "disk failing",
+            Self::Unreachable => "unreachable",
+        }
+    }
+
+    pub(super) const fn explanation(self) -> &'static str {
+        match self {
+            Self::DiskStalled => "the disk is stalled: a synced write does not finish",
+            Self::DiskSlow => "the disk is slow: synced writes take over half of cluster.silence",
+            Self::DiskFull => "the disk is full, or files cannot grow or be opened",
+            Self::DiskFailing => "the disk is failing: repair it, then restart the node",
+            Self::Unreachable => "the other nodes cannot connect to cluster.listen of this node",
+        }
+    }
+}
+
+/// The condition of a disk, by the results of its probes.
+#[derive(Debug)]
+pub(super) struct DiskHealth {
+    silence: Duration,
+    /// For how long the current probe has run, and how long the last one took.
+    running: Duration,
+    last: Duration,
+    /// The results of the newest probes.
+    recent: VecDeque<Option<Problem>>,
+    problem: Option<Problem>,
+}
+
+impl DiskHealth {
+    pub(super) fn new(silence: Duration) -> Self {
+        let (running, last) = Default::default();
+        Self { silence, running, last, recent: VecDeque::new(), problem: None }
+    }
+
+    pub(super) const fn problem(&self) -> Option<Problem> {
+        self.problem
+    }
+
+    pub(super) fn latency(&self) -> Duration {
+        self.running.max(self.last)
+    }
+
+    /// The current probe has run for this much longer.
+    fn wait(&mut self, time: Duration) {
+        self.running += time;
+        if self.running >= self.silence * STALL_SILENCES {
+            self.problem = Some(Problem::DiskStalled);
+        }
+    }
+
+    /// The current probe has ended, maybe with an error.
+    fn finish(&mut self, error: Option<Problem>) {
+        self.last = std::mem::take(&mut self.running);
+        let found = error.or((self.last >= self.silence / 2).then_some(Problem::DiskSlow));
+        self.recent.push_front(found);
+        self.recent.truncate(RECOVERY_PROBES);
+        let bad = self.recent.iter().take(RECENT_PROBES).flatten().count();
+        if found == Some(Problem::DiskFull) || found.is_some() && bad >= BAD_PROBES {
+            self.problem = found;
+        } else if self.recent.iter().all(Option::is_none) {
+            self.problem = None;
+        }
+    }
+}
+
+impl Cluster {
+    /// Probes the disk until the node stops.
+    pub(super) async fn probe_disk(self: Rc<Self>) {
+        let DataConfig::Dir(data) = &self.shard.config.data else { return };
+        let (path, config) = (membership::folder(data).join("probe"), &self.shard.config.cluster);
+        while self.shard.phase() < Phase::Quiet {
+            let mut probe = pin!(self.probe(&path));
+            let error = loop {
+                let began = time::now();
+                let outcome = time::timeout(config.beat, probe.as_mut()).await;
+                // Time in which the process was paused or had no CPU does not count against the disk.
+                self.disk.borrow_mut().wait(time::now().since(began).min(config.beat));
+                if let Ok(error) = outcome {
+                    break error;
+                }
+            };
+            self.disk.borrow_mut().finish(error);
+            time::sleep(config.silence / 2).await;
+        }
+    }
+
+    async fn probe(&self, path: &Path) -> Option<Problem> {
+        match write(path).await {
+            _ if self.host.store.has_failed() => Some(Problem::DiskFailing),
+            Ok(()) => disk_space::is_exhausted(&self.shard).await.then_some(Problem::DiskFull),
+            Err(error) => Some(match error.kind() {
+                IoErrorKind::NoSpace | IoErrorKind::TooManyFiles => Problem::DiskFull,
+                _ => Problem::DiskFailing,
+            }),
+        }
+    }
+}
+
+async fn write(path: &Path) -> Result<(), IoError> {
+    let bytes = || time::unix_us().to_le_bytes().to_vec();
+    match file::write_over(path, 0, bytes()).await {
+        Err(error) if error.kind() == IoErrorKind::NotFound => {
+            file::append(path, bytes(), file::Sync::Data).await
+        }
+        written => written,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs probes with these durations in milliseconds, and returns the problem after the last one.
+    fn after(disk: &mut DiskHealth, millis: &[u64], error: Option<Problem>) -> Option<Problem> {
+        for millis in millis {
+            disk.wait(Duration::from_millis(*millis));
+            disk.finish(error);
+        }
+        disk.problem()
+    }
+
+    #[test]
+    fn single_slow_or_failed_probes_are_no_problem_and_repeated_ones_are() {
+        let mut disk = DiskHealth::new(Duration::from_secs(1));
+        assert_eq!(after(&mut disk, &[2900, 1, 1, 900, 1, 1, 1, 1], None), None);
+        assert_eq!(after(&mut disk, &[1, 1], Some(Problem::DiskFailing)), None);
+        assert_eq!(after(&mut disk, &[1], Some(Problem::DiskFailing)), Some(Problem::DiskFailing));
+        assert_eq!(after(&mut disk, &[1; RECOVERY_PROBES], None), None);
+        assert_eq!(after(&mut disk, &[600, 1, 600, 600], None), Some(Problem::DiskSlow));
+    }
+
+    #[test]
+    fn a_stall_shows_before_its_probe_ends_and_lasts_until_the_disk_has_been_well_for_a_while() {
+        let mut disk = DiskHealth::new(Duration::from_secs(1));
+        disk.wait(Duration::from_secs(3));
+        assert_eq!(disk.problem(), Some(Problem::DiskStalled));
+        assert_eq!(after(&mut disk, &[1; RECOVERY_PROBES], None), Some(Problem::DiskStalled));
+        assert_eq!(after(&mut disk, &[1], None), None);
+    }
+}

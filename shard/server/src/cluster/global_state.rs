@@ -1,0 +1,70 @@
+//! The state of group 0 as one value, and its form in a snapshot.
+
+use pyralog_replication::counters::Counters;
+use pyralog_replication::members::Members;
+use rkyv::{Archive, Deserialize, Serialize, rancor};
+
+use crate::catalog::changes::part::{self, Part};
+use crate::catalog::{Applied, Catalog};
+
+/// Everything that group 0 agrees on. A running node keeps these parts on its cores instead.
+#[derive(Debug, Default)]
+pub(crate) struct GlobalState {
+    pub(crate) catalog: Catalog,
+    pub(crate) members: Members,
+    pub(crate) counters: Counters,
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct Saved {
+    catalog: Vec<u8>,
+    members: Vec<u8>,
+    counters: Vec<u8>,
+}
+
+impl GlobalState {
+    /// Returns the bytes of a snapshot.
+    pub(crate) fn save(&self) -> Vec<u8> {
+        let catalog = self.catalog.save().expect("a catalog can be encoded");
+        let saved = Saved { catalog, members: self.members.save(), counters: self.counters.save() };
+        rkyv::to_bytes::<rancor::Error>(&saved).expect("bytes can be encoded").to_vec()
+    }
+
+    /// Decodes a snapshot.
+    pub(crate) fn restore(state: &[u8]) -> Result<Self, String> {
+        let saved =
+            rkyv::from_bytes::<Saved, rancor::Error>(state).map_err(|error| error.to_string())?;
+        Ok(Self {
+            catalog: Catalog::restore(&saved.catalog).map_err(|error| error.to_string())?,
+            members: Members::restore(&saved.members).map_err(|error| error.to_string())?,
+            counters: Counters::restore(&saved.counters).map_err(|error| error.to_string())?,
+        })
+    }
+
+    /// Applies a command without a running node, as [`record`](crate::catalog::changes::apply::record) does on a core.
+    ///
+    /// # Errors
+    /// If this release does not know the command.
+    pub(crate) fn apply(&mut self, command: &[u8]) -> Result<(), String> {
+        for part in part::decode(command).map_err(|error| error.to_string())? {
+            let applied = match part {
+                Part::Begin(catalog) => {
+                    self.catalog = catalog;
+                    Ok(())
+                }
+                Part::Log(command) if self.catalog.apply(&command).is_ok() => Ok(()),
+                Part::Placed { creation, place }
+                    if let Ok(Applied::Created(log)) = self.catalog.apply(&creation) =>
+                {
+                    self.members.put(log.id, &place)
+                }
+                // The catalog has rejected this part, which cancels the rest.
+                Part::Log(_) | Part::Placed { .. } => break,
+                Part::Members(command) => self.members.apply(&command),
+                Part::Counters(command) => self.counters.apply(&command).map(drop),
+            };
+            applied.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,293 @@
+//! Assesses the health of this node and of its cluster, and puts the node on standby when it is not fit to lead.
+//!
+//! A node on standby needs no disk to hand over. It stops sending Raft messages, so the others elect leaders as after a crash, and
+//! the lease of group 0 runs out first. It gives up its epochs, which the coordinators learn from its heartbeats. It still votes
+//! and takes records as well as it can, and a healthy node routes the requests of its clients.
+//!
+//! A node goes on standby only while most voters are healthy. So nothing moves when all disks are slow, and the node returns to duty
+//! when the quorum depends on it.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use pyralog_replication::failover::Health;
+use pyralog_replication::ids::{GroupId, NodeId};
+use pyralog_runtime::time::{self, Monotonic};
+use pyralog_wire::message::{ClusterHealth, MemberCondition};
+
+use super::disk::Problem;
+use super::{Cluster, HealthView, Home};
+use crate::shard::Shard;
+use crate::shard::message::Question;
+
+/// Silences for which the others must fail to reach this node, or group 0 must lack a leader, before that is a problem: longer than
+/// a reconnection or an election takes.
+const GRACE_SILENCES: u32 = 3;
+/// A slow disk is a reason to hand over only if those of the others are this many times faster. Otherwise they share the cause, and
+/// are about to report it too.
+const SLOWER_TIMES: u32 = 4;
+
+/// The state that one assessment leaves for the next.
+#[derive(Debug, Default)]
+pub(super) struct Assessment {
+    problem: Option<Problem>,
+    /// Since when most voters report that they cannot reach this node.
+    unreachable_since: Option<Monotonic>,
+    /// When group 0 last had a leader.
+    led: Option<Monotonic>,
+}
+
+fn is_majority(voters: &BTreeSet<NodeId>, has: impl Fn(NodeId) -> bool) -> bool {
+    2 * voters.iter().filter(|node| has(**node)).count() > voters.len()
+}
+
+impl Cluster {
+    /// Keeps the [`HealthView`] of all cores up to date. It never waits for the disk.
+    pub(super) async fn watch_health(self: Rc<Self>) {
+        loop {
+            let changed = self.links.health_changed();
+            let view = self.assess();
+            if view != *self.shard.directory().view() {
+                self.publish(view);
+            }
+            let next = time::now().next(self.shard.config.cluster.beat);
+            time::timeout_at(next, changed).await.ok(); // Elapsed: it is time to assess again
+        }
+    }
+
+    fn assess(&self) -> HealthView {
+        let (me, voters) = (self.host.node, self.global.status().voters);
+        let problem = self.find_problem(&voters);
+        let mut view = HealthView::default();
+        for node in self.peers() {
+            let condition = self.condition_of(node);
+            let is_alive = matches!(self.health(node), Health::Alive { .. });
+            view.unreachable.extend(condition.is_unreachable.then_some(node));
+            view.healthy.extend((is_alive && condition.problem.is_empty()).then_some(node));
+            view.standby.extend(condition.is_standby.then_some(node));
+            view.relays.extend(self.links.relay_of(node).map(|relay| (node, relay)));
+        }
+        match problem {
+            None => drop(view.healthy.insert(me)),
+            Some(problem) if self.should_stand_by(problem, &voters, &view) => {
+                view.standby.insert(me);
+                view.proxy = self.choose_proxy(&view);
+            }
+            Some(_) => {}
+        }
+        let copysets = self.copysets.borrow();
+        let copysets = copysets.values().map(|it| (it.id, it.group.status().voters));
+        for (group, voters) in copysets.chain([(GroupId::GLOBAL, voters)]) {
+            if is_majority(&voters, |node| view.unreachable.contains(&node)) {
+                view.cut_off.insert(group);
+            }
+            if view.standby.contains(&me) && is_majority(&voters, |it| view.healthy.contains(&it)) {
+                view.muted.insert(group);
+            }
+        }
+        view
+    }
+
+    fn find_problem(&self, voters: &BTreeSet<NodeId>) -> Option<Problem> {
+        let (now, mut state) = (time::now(), self.assessment.borrow_mut());
+        let misses_me = |node| {
+            let report = self.links.report(node);
+            let me = report.as_ref().and_then(|report| report.member(self.host.node.get()));
+            me.is_some_and(|me| me.is_unreachable)
+        };
+        let since = state.unreachable_since.unwrap_or(now);
+        state.unreachable_since = is_majority(voters, misses_me).then_some(since);
+        let is_unreachable = state.unreachable_since.is_some() && now.since(since) >= self.grace();
+        let problem = self.disk.borrow().problem();
+        let problem = problem.or(is_unreachable.then_some(Problem::Unreachable));
+        match problem {
+            _ if problem == state.problem => {}
+            Some(problem) => tracing::error!("{}", problem.explanation()),
+            None => tracing::info!("the node is healthy again"),
+        }
+        state.problem = problem;
+        state.led = self.leader().map(|_| now).or(state.led);
+        problem
+    }
+
+    fn grace(&self) -> Duration {
+        self.shard.config.cluster.silence * GRACE_SILENCES
+    }
+
+    fn should_stand_by(
+        &self,
+        problem: Problem,
+        voters: &BTreeSet<NodeId>,
+        view: &HealthView,
+    ) -> bool {
+        let is_relative = matches!(problem, Problem::DiskSlow | Problem::DiskStalled)
+            && !self.shard.directory().is_standby();
+        let is_faster = |node| {
+            let theirs = self.links.report(node).map_or(0, |report| report.disk_latency_ms);
+            Duration::from_millis(theirs.into()) * SLOWER_TIMES < self.disk.borrow().latency()
+        };
+        is_majority(voters, |node| {
+            view.healthy.contains(&node) && (!is_relative || is_faster(node))
+        })
+    }
+
+    /// Returns a member that can route requests for this node. A node on standby may miss changes of accounts, and must not pass
+    /// on what it has authorized by outdated ones.
+    fn choose_proxy(&self, view: &HealthView) -> Option<NodeId> {
+        let version = self.shard.catalog.borrow().version();
+        let is_fit = |node: &NodeId| {
+            view.healthy.contains(node)
+                && !view.relays.contains_key(node)
+                && self.links.report(*node).is_some_and(|it| it.accounts_version <= version)
+        };
+        let current = self.shard.directory().view().proxy;
+        current.into_iter().chain(view.healthy.iter().copied()).find(is_fit)
+    }
+
+    fn publish(&self, view: HealthView) {
+        match (self.shard.directory().is_standby(), view.standby.contains(&self.host.node)) {
+            (false, true) => {
+                tracing::warn!("the node goes on standby, and hands over what it leads");
+            }
+            (true, false) => tracing::info!("the node is no longer on standby"),
+            _ => {}
+        }
+        for to in (0..self.shard.shards).filter(|to| *to != self.shard.index) {
+            drop(self.shard.tell(to, Question::Health(view.clone())));
+        }
+        self.shard.take_health(view);
+        self.changed.notify_all();
+    }
+
+    /// Returns the other members.
+    fn peers(&self) -> Vec<NodeId> {
+        let members = self.shard.directory().members();
+        members.by_slot().iter().map(|it| it.0).filter(|node| *node != self.host.node).collect()
+    }
+
+    /// Returns the members that should get no new replica now.
+    pub(super) fn unavailable(&self) -> BTreeSet<NodeId> {
+        let (members, view) = (self.shard.directory().members(), self.shard.directory().view());
+        let is_available = |node: &NodeId| {
+            matches!(self.health(*node), Health::Alive { .. }) && !view.standby.contains(node)
+        };
+        members.by_slot().iter().map(|it| it.0).filter(|node| !is_available(node)).collect()
+    }
+
+    fn condition_of(&self, node: NodeId) -> MemberCondition {
+        let report = self.links.report(node);
+        let own = report.as_ref().and_then(|report| report.member(node.get()));
+        MemberCondition {
+            node: node.get(),
+            is_unreachable: matches!(self.health(node), Health::Silent | Health::Gone),
+            relay: self.links.relay_of(node).map(NodeId::get),
+            ..own.cloned().unwrap_or_default()
+        }
+    }
+
+    /// Returns this node's response to a heartbeat.
+    pub(super) fn describe_health(&self) -> ClusterHealth {
+        let me = MemberCondition {
+            node: self.host.node.get(),
+            problem: self.assessment.borrow().problem.map_or("", Problem::name).to_owned(),
+            is_standby: self.shard.directory().is_standby(),
+            ..MemberCondition::default()
+        };
+        let others = self.peers().into_iter().map(|node| self.condition_of(node));
+        let latency_ms = self.disk.borrow().latency().as_millis();
+        ClusterHealth {
+            life: self.shard.directory().life,
+            disk_latency_ms: u32::try_from(latency_ms).unwrap_or(u32::MAX),
+            accounts_version: self.machine.accounts_version.get(),
+            members: [me].into_iter().chain(others).collect(),
+        }
+    }
+
+    /// Returns why this node cannot serve as it should. These problems make it unready.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let (directory, state) = (self.shard.directory(), self.assessment.borrow());
+        let mut problems = Vec::new();
+        if let Some(problem) = state.problem {
+            let standby = "; the node is on standby, and has handed over what it leads";
+            let standby = if directory.is_standby() { standby } else { "" };
+            problems.push(format!("{}{standby}", problem.explanation()));
+        }
+        let was_led = state.led.is_some_and(|led| time::now().since(led) < self.grace());
+        if !directory.view().cut_off.is_empty() {
+            let names: Vec<_> =
+                directory.view().unreachable.iter().map(|it| self.name(*it)).collect();
+            problems.push(format!(
+                "the node is cut off from the quorum: it cannot reach {}. Start them, or repair the network",
+                names.join(", ")
+            ));
+        } else if !was_led && self.leader().is_none() && !directory.is_standby() {
+            problems.push("the node knows no leader of the cluster: there is no quorum".to_owned());
+        }
+        problems
+    }
+
+    /// Returns what is wrong elsewhere in the cluster. This node is ready all the same.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for node in self.peers() {
+            let (name, condition) = (self.name(node), self.condition_of(node));
+            if condition.is_unreachable {
+                warnings.push(format!("node {name} does not respond"));
+            } else if !condition.problem.is_empty() {
+                warnings.push(format!("node {name} reports: {}", condition.problem));
+            }
+            if let Some(relay) = self.links.relay_of(node) {
+                let relay = self.name(relay);
+                warnings.push(format!("the link to node {name} is broken; node {relay} relays it"));
+            }
+        }
+        let directory = self.shard.directory();
+        for entry in self.shard.catalog.borrow().iter().filter(|_| !directory.is_standby()) {
+            let is_leaderless =
+                |partition: &u32| match directory.home(entry.id, (*partition).into()) {
+                    Home::Here => false,
+                    Home::Node(node) => directory.is_unreachable(node),
+                    Home::Nobody | Home::Unknown => true,
+                };
+            let (name, all) = (&entry.name, entry.config.partitions);
+            if let count @ 1.. = (0..all).filter(is_leaderless).count() {
+                warnings.push(format!("log {name} has no leader for {count} of {all} partitions"));
+            }
+        }
+        warnings
+    }
+
+    /// Returns the name of a node, or its id if other nodes have the same name.
+    fn name(&self, node: NodeId) -> String {
+        let members = self.shard.directory().members();
+        let is_unique = |name: &&String| {
+            members.by_slot().iter().filter(|it| it.1.info.name == **name).count() == 1
+        };
+        let name = members.get(node).map(|member| &member.info.name);
+        name.filter(is_unique).map_or_else(|| node.to_string(), String::clone)
+    }
+}
+
+impl Shard {
+    /// Routes by this view from now on.
+    pub(crate) fn take_health(self: &Rc<Self>, view: HealthView) {
+        let directory = self.directory();
+        let before = directory.replace_view(view);
+        if let Some(links) = &self.links {
+            let view = directory.view();
+            view.unreachable.difference(&before.unreachable).for_each(|it| links.close_idle(*it));
+            for node in before.relays.keys().chain(view.relays.keys()) {
+                links.set_relay(*node, view.relays.get(node).copied());
+            }
+        }
+        let is_concerned = directory.is_standby() || before.standby.contains(&directory.me);
+        for owned in self.partitions.all() {
+            if is_concerned {
+                self.reign(&owned);
+            }
+            owned.waiting.look();
+        }
+        self.relieve();
+    }
+}

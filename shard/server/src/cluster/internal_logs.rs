@@ -1,0 +1,101 @@
+//! Keeps the number of replicas of the internal logs in step with the size of the cluster.
+//!
+//! An internal log is created when a client first needs it, often before the server has become a cluster, and operators cannot alter
+//! it. So the leader of group 0 adds replicas when nodes join, and the removal of a node takes surplus replicas away.
+
+use std::rc::Rc;
+
+use futures_util::future::select_all;
+use pyralog_replication::ids::{NodeId, PartitionKey};
+use pyralog_replication::members::{Command, Irreplaceable, Place};
+use pyralog_replication::placement::{internal_replicas, shrink_internal};
+use pyralog_runtime::time;
+use pyralog_wire::name::is_internal;
+
+use super::Cluster;
+use super::members::{TRY_AGAIN, can_have_replicas};
+use crate::catalog::LogEntry;
+use crate::catalog::changes::part::Part;
+
+impl Cluster {
+    /// Gives internal logs the replicas that they lack, whenever this node leads group 0.
+    pub(super) async fn grow_internal_logs(self: Rc<Self>) {
+        loop {
+            let wakes = [self.changed.listen(), self.global.changed(), self.links.health_changed()];
+            if self.leader() != Some(self.host.node) || self.missing_replicas().is_empty() {
+                select_all(wakes).await;
+                continue;
+            }
+            let turn = self.placing.take().await;
+            // Again: a change that had its turn before may have removed a node.
+            let parts = self.missing_replicas();
+            if !parts.is_empty() {
+                let is_agreed = self.agree(&parts).await.is_ok();
+                tracing::info!(logs = parts.len(), is_agreed, "internal logs get more replicas");
+            }
+            drop(turn);
+            time::sleep(TRY_AGAIN).await;
+        }
+    }
+
+    /// Returns the new places of the internal logs that have fewer replicas than the available nodes allow.
+    fn missing_replicas(&self) -> Vec<Part> {
+        let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
+        // With two replicas, the loss of either node would stop all groups and transactions. Of three, one may be unavailable.
+        let (nodes, available) =
+            (members.by_slot().len(), members.by_slot().len() - unavailable.len());
+        if nodes < 3 || available < 2 {
+            return Vec::new();
+        }
+        let replicas = internal_replicas(available.max(3));
+        // A log without a place is on the first node.
+        let can_be_copied = members.first().is_some_and(|first| !unavailable.contains(&first));
+        let grow = |entry: LogEntry| {
+            let present = members.place(entry.id).map_or(1, Place::replicas);
+            if present >= replicas || present == 1 && !can_be_copied {
+                return None;
+            }
+            let place = self.find_place(Some(entry.id), entry.config.partitions, (replicas, 0));
+            Some(Part::Members(Command::Place { log: entry.id, place: place.ok()? }.encode()))
+        };
+        self.internal_logs().into_iter().filter_map(grow).collect()
+    }
+
+    /// Returns the commands that remove a node. Internal logs lose a replica if the remaining cluster wants fewer; all other replicas
+    /// of the node move to other nodes.
+    pub(super) fn removal(&self, node: NodeId) -> Result<Vec<Command>, Irreplaceable> {
+        let mut members = self.shard.directory().members().clone();
+        let mut commands = Vec::new();
+        for LogEntry { id: log, .. } in self.internal_logs() {
+            if let Some(place) = shrink_internal(&members, log, node) {
+                let command = Command::Place { log, place };
+                members.apply(&command.encode()).expect("a release knows its own commands");
+                commands.push(command);
+            }
+        }
+        commands.extend(members.replace(node)?);
+        Ok(commands)
+    }
+
+    /// Returns an internal log that has got more replicas, but whose records are still complete only on `node`.
+    pub(super) fn uncopied_internal_log(&self, node: NodeId) -> Option<String> {
+        let directory = self.shard.directory();
+        let is_first = directory.members().first() == Some(node);
+        let is_uncopied = |entry: &LogEntry| {
+            (0..entry.config.partitions).any(|number| {
+                let key = PartitionKey { log: entry.id, partition: number.into() };
+                match directory.leadership(key) {
+                    Some(it) => it.quorums.iter().any(|quorum| quorum.replicas == [node]),
+                    None => is_first && directory.keeps(key.log, key.partition),
+                }
+            })
+        };
+        self.internal_logs().into_iter().find(is_uncopied).map(|entry| entry.name)
+    }
+
+    fn internal_logs(&self) -> Vec<LogEntry> {
+        let catalog = self.shard.catalog.borrow();
+        let is_wanted = |log: &&LogEntry| is_internal(&log.name) && can_have_replicas(&log.config);
+        catalog.iter().filter(is_wanted).cloned().collect()
+    }
+}

@@ -1,0 +1,341 @@
+//! The epochs that this node leads, each on the core that owns the partition, and what their leaders report to the coordinator.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use pyralog_log::durability::Durability;
+use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId};
+use pyralog_log::manifest::EpochStart;
+use pyralog_log::partition::History;
+use pyralog_log::partition_file::Partition;
+use pyralog_replication::epochs::Leadership;
+use pyralog_replication::failover::Health;
+use pyralog_replication::ids::{GroupId, PartitionKey};
+use pyralog_replication::leader::{EpochState, Leading, Position};
+use pyralog_runtime::channel::Event;
+use pyralog_runtime::{Class, Task, spawn, spawn_into, time};
+use pyralog_wire::message::{
+    EpochBegan, EpochReport, ReplicaDescription, ReplicaStatus, ReportEpochs,
+};
+
+use super::Cluster;
+use super::checkpoints::{self, Replicas};
+use super::directory::{Home, Led};
+use super::objects::key_of;
+use crate::metrics::ClusterSnapshot;
+use crate::ownership::CATALOG_SHARD;
+use crate::partitions::Owned;
+use crate::partitions::tiering;
+use crate::request::replicas;
+use crate::shard::Shard;
+use crate::shard::message::Question;
+
+/// How long until a coordinator is told again of what it has not acted on: it may be another one.
+const REPORT_AGAIN: Duration = Duration::from_millis(500);
+
+/// An epoch that this core leads.
+#[derive(Debug)]
+pub(crate) struct Reign {
+    epoch: Epoch,
+    leading: Rc<Leading>,
+    _watch: Task<()>,
+    /// Of a log with proofs.
+    _checkpoints: Option<Task<()>>,
+}
+
+impl Reign {
+    pub(crate) const fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        self.leading.is_serving()
+    }
+
+    pub(crate) fn leading(&self) -> Rc<Leading> {
+        Rc::clone(&self.leading)
+    }
+}
+
+impl Shard {
+    /// Other nodes lead these partitions now, or this one.
+    pub(crate) fn take_leaders(self: &Rc<Self>, led: Led) {
+        for (key, leadership) in led {
+            self.directory().set_leader(key, leadership);
+            if let Some(owned) = self.partitions.get(key.log, key.partition) {
+                self.reign(&owned);
+                owned.waiting.look();
+                self.leave_what_moved([owned]);
+            }
+        }
+        // Requests that waited for a leader look again.
+        self.relieve();
+    }
+
+    /// Leads a partition of this core if that is this node's part, and only then.
+    pub(crate) fn reign(self: &Rc<Self>, owned: &Rc<Owned>) {
+        let (Some(directory), Some(links)) = (&self.directory, &self.links) else { return };
+        self.give_objects(owned);
+        let key = key_of(owned);
+        let is_mine = |it: &Leadership| it.leader == directory.me && it.life == directory.life;
+        let Some(leadership) = directory.leadership(key).filter(is_mine) else {
+            owned.set_reign(None);
+            return self.coordinator.look();
+        };
+        let epoch = leadership.epoch;
+        let current = owned.reign().as_ref().filter(|it| it.epoch == epoch).map(Reign::leading);
+        if let Some(leading) = current {
+            if leading.is_serving() && directory.has_handed_over(key, directory.me) {
+                leading.give_up();
+            }
+            return self.coordinator.look();
+        }
+        let led = replicas::lead(self, links, owned, &leadership);
+        match led.and_then(|leading| Ok((Rc::new(leading), owned.partition()?))) {
+            Ok((leading, partition)) => {
+                let replicas = Replicas { shard: Rc::clone(self), key, epoch };
+                let checkpoints = partition.tree_status().map(|_tree| {
+                    let leading = Rc::clone(&leading);
+                    let work = checkpoints::lead(replicas, partition.clone(), leading);
+                    spawn_into(Class::Replication, work)
+                });
+                let watch = watch(Rc::clone(self), key, epoch, Rc::clone(&leading), partition);
+                let watch = spawn(watch);
+                let reign = Reign { epoch, leading, _watch: watch, _checkpoints: checkpoints };
+                owned.set_reign(Some(reign));
+                self.coordinator.look();
+            }
+            Err(error) => {
+                tracing::error!(partition = %key, %epoch, %error, "cannot lead");
+                self.report(key, epoch, false);
+            }
+        }
+    }
+
+    /// Requests that waited for the leader of a partition look again.
+    fn serves_now(&self, key: PartitionKey) {
+        if let Some(owned) = self.partitions.get(key.log, key.partition) {
+            owned.waiting.look();
+        }
+        self.relieve();
+    }
+
+    fn report(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
+        drop(self.tell(CATALOG_SHARD, Question::Report { key, epoch, is_led }));
+    }
+}
+
+impl Shard {
+    /// An epoch that a core of this node leads is established, or over. For shard 0.
+    pub(crate) fn take_report(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
+        if let Some(cluster) = self.cluster() {
+            cluster.reports.add(key, epoch, is_led);
+        }
+    }
+
+    /// Has the partitions that this core leads look for replicas that did not answer: a node may be back.
+    pub(crate) fn call_replicas_again(&self) {
+        for owned in self.partitions.all() {
+            owned.reign().iter().for_each(|reign| reign.leading.call_again());
+        }
+    }
+
+    /// How far the replicas are of the partitions of a log that this core leads.
+    pub(crate) fn progress_of(&self, log: LogId) -> Vec<(PartitionId, Vec<ReplicaStatus>)> {
+        let owned = self.partitions.of_log(log).into_iter().filter(|owned| self.is_home(owned));
+        let progress = owned.filter_map(|owned| {
+            let partition = owned.partition().ok()?;
+            let (end, reached) =
+                (partition.watermarks().end, partition.reached(owned.config().durability));
+            let me = ReplicaStatus { node: self.identity.node_id, end, reached };
+            let reign = owned.reign();
+            let others = reign.iter().flat_map(|reign| reign.leading.progress());
+            let others = others.map(|(node, at)| ReplicaStatus {
+                node: node.get(),
+                end: at.end,
+                reached: at.reached,
+            });
+            Some((owned.number(), others.chain([me]).collect()))
+        });
+        progress.collect()
+    }
+}
+
+impl Shard {
+    /// What this node has of a partition, if this core owns it.
+    pub(crate) fn describe_replica(&self, key: PartitionKey) -> Option<ReplicaDescription> {
+        let owned = self.partitions.get(key.log, key.partition)?;
+        let (node, problem) = (self.identity.node_id, owned.failure().unwrap_or_default());
+        let Ok(partition) = owned.partition() else {
+            return Some(ReplicaDescription { node, problem, ..ReplicaDescription::default() });
+        };
+        let History { epochs, low, end, .. } = partition.history();
+        let began = |it: EpochStart| EpochBegan { epoch: it.epoch, start: it.start };
+        Some(ReplicaDescription {
+            node,
+            epochs: epochs.into_iter().map(began).collect(),
+            low,
+            committed: partition.committed(),
+            synced: partition.reached(Durability::Synced),
+            end,
+            damaged_ranges: u32::try_from(partition.damaged_ranges().len()).unwrap_or(u32::MAX),
+            problem,
+        })
+    }
+
+    /// What this core does for the partitions of the cluster, if the node belongs to one.
+    pub(crate) fn cluster_snapshot(&self) -> Option<ClusterSnapshot> {
+        let directory = self.directory.as_ref()?;
+        let mut found = ClusterSnapshot::default();
+        for owned in self.partitions.all() {
+            let (log, number) = (owned.log(), owned.number());
+            if !directory.is_replicated(log) {
+                continue;
+            }
+            match directory.home(log, number) {
+                Home::Node(_) => found.followed += 1,
+                Home::Nobody | Home::Unknown => found.without_leader += 1,
+                Home::Here => {
+                    found.led += 1;
+                    let end = owned.partition().map_or(Offset::ZERO, |it| it.watermarks().end);
+                    let missing = |(_, at): (_, Position)| end.get().saturating_sub(at.end.get());
+                    let reign = owned.reign();
+                    let others = reign.iter().flat_map(|reign| reign.leading.progress());
+                    found.missing_records += others.map(missing).sum::<u64>();
+                }
+            }
+        }
+        let links = self.links.as_ref()?;
+        for (node, _) in directory.members().by_slot() {
+            let is_reached =
+                node == directory.me || matches!(links.health(node), Health::Alive { .. });
+            found.nodes_reached += u64::from(is_reached);
+            found.nodes_missing += u64::from(!is_reached);
+        }
+        Some(found)
+    }
+}
+
+/// Tells who has to know what becomes of an epoch.
+async fn watch(
+    shard: Rc<Shard>,
+    key: PartitionKey,
+    epoch: Epoch,
+    leading: Rc<Leading>,
+    partition: Partition,
+) {
+    loop {
+        let changed = leading.changed();
+        match leading.state() {
+            EpochState::Beginning => {}
+            EpochState::Serving => {
+                shard.serves_now(key);
+                spawn(tiering::introduce_objects(Rc::clone(&shard), key)).detach(); // ends when it has, or with the epoch
+            }
+            // It was chosen although it is on standby, because only it had all records. Now others have them.
+            EpochState::Established
+                if shard.directory().has_handed_over(key, shard.directory().me) =>
+            {
+                leading.give_up();
+            }
+            EpochState::Established => {
+                shard.serves_now(key);
+                // The earlier replicas may be the only ones that know the newest checkpoint.
+                match select(pin!(partition.until_told()), changed).await {
+                    Either::Left(((), changed)) => {
+                        shard.report(key, epoch, true);
+                        changed.await;
+                    }
+                    Either::Right(_) => {}
+                }
+                continue;
+            }
+            EpochState::Over => return shard.report(key, epoch, false),
+        }
+        changed.await;
+    }
+}
+
+/// What leaders of this node have said of their epochs, until their groups know it.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    waiting: RefCell<BTreeMap<PartitionKey, (Epoch, bool)>>,
+    added: Event,
+}
+
+impl Reports {
+    /// The leader of an epoch says that it is established, or over.
+    pub(super) fn add(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
+        self.waiting.borrow_mut().insert(key, (epoch, is_led));
+        self.added.notify_all();
+    }
+}
+
+impl Cluster {
+    /// Tells the coordinators what the leaders of this node have reported, until the groups have acted on it.
+    pub(super) async fn report(self: Rc<Self>) {
+        loop {
+            let added = self.reports.added.listen();
+            for (group, partitions) in self.open_reports() {
+                self.report_to(group, partitions).await;
+            }
+            let is_idle = self.reports.waiting.borrow().is_empty();
+            if is_idle {
+                added.await;
+            } else {
+                time::timeout(REPORT_AGAIN, added).await.ok(); // Elapsed: tell again
+            }
+        }
+    }
+
+    /// What the groups do not know yet. The rest is forgotten.
+    fn open_reports(&self) -> BTreeMap<GroupId, Vec<EpochReport>> {
+        let (mut open, directory) = (BTreeMap::<_, Vec<_>>::new(), self.shard.directory());
+        self.reports.waiting.borrow_mut().retain(|key, (epoch, is_led)| {
+            let group = directory.members().partition(*key).map(|place| place.group);
+            let current = directory.leadership(*key).filter(|current| current.epoch == *epoch);
+            let is_open = current.is_some_and(|it| !*is_led || it.quorums.len() > 1);
+            if let Some(group) = group.filter(|_| is_open) {
+                let PartitionKey { log, partition } = *key;
+                let report = EpochReport { log, partition, epoch: *epoch, is_led: *is_led };
+                open.entry(group).or_default().push(report);
+            }
+            is_open
+        });
+        open
+    }
+
+    async fn report_to(&self, group: GroupId, partitions: Vec<EpochReport>) {
+        let copyset = self.copysets.borrow().get(&group).cloned();
+        let Some(copyset) = copyset else { return };
+        match copyset.group.status().leader {
+            Some(leader) if leader == self.host.node => self.take_reports(&copyset, &partitions),
+            Some(leader) => {
+                let (node, life) = (self.host.node.get(), self.shard.directory().life);
+                let report = ReportEpochs { group: group.get(), node, life, partitions };
+                // Err: it is told again.
+                self.links.call(leader, report.into(), Vec::new()).await.ok();
+            }
+            None => {}
+        }
+    }
+
+    /// Leaders have said what became of their epochs. For the coordinator.
+    pub(super) fn take_reports(&self, copyset: &super::Copyset, partitions: &[EpochReport]) {
+        let mut failover = copyset.failover.borrow_mut();
+        for EpochReport { log, partition, epoch, is_led } in partitions {
+            let key = PartitionKey { log: *log, partition: *partition };
+            if *is_led {
+                failover.established(key, *epoch);
+            } else {
+                failover.given_up(key, *epoch);
+            }
+        }
+        drop(failover);
+        self.changed.notify_all();
+    }
+}

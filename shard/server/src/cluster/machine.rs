@@ -1,0 +1,199 @@
+//! The state machines of a node's Raft groups: what they agree on takes effect on all cores.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use futures_util::future::LocalBoxFuture;
+use pyralog_replication::counters::{Counters, Outcome};
+use pyralog_replication::epochs::Epochs;
+use pyralog_replication::failover::Failover;
+use pyralog_replication::ids::GroupId;
+use pyralog_replication::raft::{Group, StateMachine};
+use pyralog_runtime::channel::Event;
+use pyralog_wire::{ErrorCode, ErrorReply};
+
+use super::GlobalState;
+use super::directory::Led;
+use crate::catalog::changes::apply::{Replicas, record};
+use crate::catalog::changes::part::{self, Part};
+use crate::catalog::{Applied, Command};
+use crate::request::errors::refusal;
+use crate::sequencers::counters::superseded;
+use crate::shard::message::Question;
+use crate::shard::{Phase, Shard};
+
+/// Group 0: logs, members, where partitions are, and which numbers of counters are reserved.
+pub(crate) struct Global {
+    shard: Rc<Shard>,
+    replicas: RefCell<Option<Replicas>>,
+    /// Other cores ask for them.
+    pub(super) counters: RefCell<Counters>,
+    /// The accounts have not changed since this version of the catalog.
+    pub(super) accounts_version: Cell<u64>,
+    changed: Event,
+}
+
+impl Global {
+    pub(super) fn new(shard: &Rc<Shard>, changed: &Event) -> Self {
+        let replicas = RefCell::new(Some(Replicas::new(shard)));
+        let (shard, changed) = (Rc::clone(shard), changed.clone());
+        Self {
+            shard,
+            replicas,
+            counters: RefCell::default(),
+            accounts_version: Cell::new(0),
+            changed,
+        }
+    }
+
+    /// Whether the cluster has not begun, as far as this node knows. The first node begins it with what it has.
+    pub(super) fn is_new(&self) -> bool {
+        self.shard.directory().members().is_empty()
+    }
+
+    fn change_counters(&self, command: &[u8]) -> Result<Option<Applied>, ErrorReply> {
+        let outcome = self.counters.borrow_mut().apply(command);
+        match outcome
+            .expect("a member knows all changes of counters: start the release of the other nodes")
+        {
+            Outcome::Done => Ok(None),
+            Outcome::TooMany => Err(ErrorCode::TooManyCounters.into()),
+            Outcome::Superseded => Err(superseded()),
+        }
+    }
+}
+
+impl StateMachine for Global {
+    /// As a change of the catalog has without a cluster.
+    type Outcome = Result<Option<Applied>, ErrorReply>;
+
+    /// # Panics
+    /// If this release does not know the command. The node must not go on, because the others have applied it.
+    fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, Self::Outcome> {
+        let parts = part::decode(command)
+            .expect("a member knows all changes of group 0: start the release of the other nodes");
+        Box::pin(async move {
+            if let [Part::Counters(command)] = &parts[..] {
+                return self.change_counters(command);
+            }
+            if let [Part::Log(Command::Account(_))] = &parts[..] {
+                self.accounts_version.set(self.shard.catalog.borrow().version() + 1);
+            }
+            if self.shard.phase() == Phase::Booting {
+                // The other cores get the whole when all that is known was applied, and open partitions then.
+                let recorded = record(&self.shard, &parts).map_err(|error| refusal(&error));
+                return recorded.map(|mut recorded| recorded.applied.pop());
+            }
+            let mut replicas = self.replicas.take().expect("one change at a time");
+            let outcome = replicas.apply(parts).await;
+            self.replicas.replace(Some(replicas));
+            self.changed.notify_all();
+            outcome
+        })
+    }
+
+    /// A node authorizes requests by its own catalog, so it must never forget that an account or a log was removed. Reservations of
+    /// counters are frequent, and only a leader reads them, which has all committed entries.
+    fn must_outlast_restart(&self, command: &[u8]) -> bool {
+        !part::decode(command).is_ok_and(|parts| matches!(parts[..], [Part::Counters(_)]))
+    }
+
+    fn save(&self) -> Vec<u8> {
+        let (catalog, counters) =
+            (self.shard.catalog.borrow().clone(), self.counters.borrow().clone());
+        GlobalState { catalog, members: self.shard.directory().members().clone(), counters }.save()
+    }
+
+    fn restore(&self, state: &[u8]) -> LocalBoxFuture<'_, Result<(), String>> {
+        let restored = GlobalState::restore(state);
+        Box::pin(async move {
+            let GlobalState { catalog, members, counters } = restored?;
+            self.counters.replace(counters);
+            if catalog.accounts() != self.shard.catalog.borrow().accounts() {
+                self.accounts_version.set(catalog.version());
+            }
+            if self.shard.phase() == Phase::Booting {
+                self.shard.catalog.replace(catalog);
+                self.shard.directory().replace_members(members);
+                return Ok(());
+            }
+            let mut replicas = self.replicas.take().expect("one change at a time");
+            replicas.adopt(catalog, members).await;
+            self.replicas.replace(Some(replicas));
+            self.changed.notify_all();
+            Ok(())
+        })
+    }
+}
+
+/// A copyset that this node belongs to, and what its coordinator has under way if this node is it.
+pub(crate) struct Copyset {
+    pub(super) id: GroupId,
+    pub(super) group: Group<Leaders>,
+    pub(super) machine: Rc<Leaders>,
+    pub(super) failover: RefCell<Failover>,
+}
+
+/// The group of a copyset: who leads its partitions.
+pub(crate) struct Leaders {
+    shard: Rc<Shard>,
+    pub(super) epochs: RefCell<Epochs>,
+    changed: Event,
+}
+
+impl Leaders {
+    pub(super) fn new(shard: &Rc<Shard>, changed: &Event) -> Self {
+        let (shard, changed) = (Rc::clone(shard), changed.clone());
+        Self { shard, epochs: RefCell::default(), changed }
+    }
+
+    /// Tells all cores who leads these partitions.
+    fn tell(&self, led: Led) {
+        if !led.is_empty() {
+            let shard = &self.shard;
+            for to in (0..shard.shards).filter(|to| *to != shard.index) {
+                drop(shard.tell(to, Question::Led(led.clone())));
+            }
+            shard.take_leaders(led);
+        }
+        self.changed.notify_all();
+    }
+}
+
+impl StateMachine for Leaders {
+    type Outcome = ();
+
+    /// # Panics
+    /// If this release does not know the command. The node must not go on, because the others have applied it.
+    fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, ()> {
+        let mut epochs = self.epochs.borrow_mut();
+        let changed = epochs
+            .apply(command)
+            .expect("a member knows all changes of epochs: start the release of the other nodes");
+        let led = changed.leaders.into_iter().map(|key| (key, epochs.get(key).cloned())).collect();
+        if let Some((key, agreed)) =
+            changed.objects.and_then(|key| Some((key, epochs.objects(key)?)))
+        {
+            self.shard.tell_objects(key, agreed);
+        }
+        drop(epochs);
+        self.tell(led);
+        Box::pin(async {})
+    }
+
+    fn save(&self) -> Vec<u8> {
+        self.epochs.borrow().save()
+    }
+
+    fn restore(&self, state: &[u8]) -> LocalBoxFuture<'_, Result<(), String>> {
+        let restored = Epochs::restore(state).map_err(|error| error.to_string());
+        let restored = restored.map(|epochs| {
+            // A leader has to know them when it begins.
+            epochs.stored().for_each(|(key, agreed)| self.shard.tell_objects(key, agreed));
+            let led = epochs.iter().map(|(key, it)| (key, Some(it.clone()))).collect();
+            self.epochs.replace(epochs);
+            self.tell(led);
+        });
+        Box::pin(async move { restored })
+    }
+}

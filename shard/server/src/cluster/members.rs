@@ -1,0 +1,515 @@
+//! Group 0: how nodes join, who votes, and where logs are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::slice;
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_replication::failover::Health;
+use pyralog_replication::ids::NodeId;
+use pyralog_replication::limits::MEMBERS_MAX;
+use pyralog_replication::members::{Command, Member, Members, NodeInfo, NodeLimits, Place};
+use pyralog_replication::placement;
+use pyralog_replication::raft::{Group, ProposeError, StateMachine};
+use pyralog_runtime::net::PeerKey;
+use pyralog_runtime::time;
+use pyralog_wire::message::{
+    ClusterNode, DescribeCluster, DescribeLog, JoinCluster, NodeAbilities, ShardAddress,
+};
+use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, LogStorage, Request, Response};
+
+use super::{Cluster, Home, objects};
+use crate::catalog::changes::part::{self, Part};
+use crate::catalog::changes::propose;
+use crate::catalog::{self, Applied, Catalog, LogEntry};
+use crate::config::DataConfig;
+use crate::data_dir::membership::{self, KnownMember};
+use crate::limits::{CALL_WAIT, LEADER_LOOK, LEADER_WAIT};
+use crate::links::{LinkError, LinkReply, NodeAddress};
+use crate::service::busy;
+use crate::shard::Phase;
+use crate::shard::message::Question;
+
+/// Replicas of a log whose creator does not say.
+const REPLICAS_DEFAULT: u32 = 3;
+/// How long until a node tries again to say where it is, or to change the votes.
+pub(super) const TRY_AGAIN: Duration = Duration::from_millis(500);
+
+impl Cluster {
+    /// Begins the cluster, or tells it where this node is now, and again whenever another member takes it for a stranger.
+    pub(super) async fn join(self: Rc<Self>, logs: Option<Catalog>) {
+        if let Some(logs) = logs {
+            self.begin(logs).await;
+        }
+        let mut is_doubted = false;
+        loop {
+            let doubted = self.links.doubted();
+            let changed = self.changed.listen();
+            let (me, abilities) = (self.describe_node(), self.abilities());
+            let directory = self.shard.directory();
+            let info = info_of(&me, abilities);
+            let is_known = directory.members().get(directory.me).is_some_and(|it| it.info == info);
+            if is_known && !is_doubted || self.announce(me, abilities).await {
+                doubted.await;
+                is_doubted = true;
+            }
+            time::timeout(TRY_AGAIN, changed).await.ok(); // Elapsed: again
+        }
+    }
+
+    /// Makes group 0, whose first command has the logs and this node.
+    async fn begin(&self, logs: Catalog) {
+        let me = self.host.node;
+        if let Err(error) = self.global.found([me].into()).await {
+            tracing::error!(%error, "cannot begin the cluster");
+        }
+        while self.machine.is_new() {
+            let changed = self.global.changed();
+            let info = info_of(&self.describe_node(), self.abilities());
+            let join = Command::Join { node: me, info };
+            let token = Command::Token { token: self.first.borrow().token.clone() };
+            let parts = [
+                Part::Begin(logs.clone()),
+                Part::Members(token.encode()),
+                Part::Members(join.encode()),
+            ];
+            let begin = async {
+                self.adopt_counters().await?;
+                self.agree(&parts).await
+            };
+            if self.global.status().is_leader
+                && let Err(error) = begin.await
+            {
+                tracing::warn!(%error, "the cluster has not begun yet");
+            }
+            time::timeout(TRY_AGAIN, changed).await.ok(); // Elapsed: again
+        }
+    }
+
+    /// Tells the leader of group 0 where this node is. Whether it knows it now.
+    async fn announce(&self, node: ClusterNode, abilities: NodeAbilities) -> bool {
+        if self.global.status().is_leader {
+            return self.take_node(node, abilities).await.is_ok();
+        }
+        let known: Vec<_> =
+            self.first.borrow().members.iter().map(|member| NodeId::new(member.node)).collect();
+        let members =
+            self.shard.directory().members().by_slot().iter().map(|it| it.0).collect::<Vec<_>>();
+        let leader = self.global.status().leader;
+        for to in leader.into_iter().chain(members).chain(known).filter(|to| *to != self.host.node)
+        {
+            let request = JoinCluster { proof: [0; 32], node: node.clone(), abilities };
+            match self.links.call(to, request.into(), Vec::new()).await {
+                Ok(_) => return true,
+                Err(LinkError::Refused(error)) if error.is(ErrorCode::UnknownNode) => {
+                    self.leave().await;
+                    return true;
+                }
+                Err(LinkError::Refused(error)) if error.is(ErrorCode::InvalidConfig) => {
+                    tracing::error!(%error, "the cluster does not take this node");
+                    return true; // nor will it later
+                }
+                Err(_) => {}
+            }
+        }
+        false
+    }
+
+    /// The others have removed this node. It ends, and never starts again: it must not issue ids of slots that another node gets.
+    async fn leave(&self) {
+        if self.first.borrow().was_removed {
+            return;
+        }
+        tracing::error!(
+            "the others have removed this node from the cluster, so it stops. To use the machine again, join with an empty data directory"
+        );
+        self.first.borrow_mut().was_removed = true;
+        self.write_down().await;
+        self.was_removed.set(true);
+        self.changed.notify_all();
+    }
+
+    /// Asks members who else is one whenever a stranger calls: it may have joined while this node was away, and lead the cluster now.
+    /// Then nothing else would tell this node.
+    pub(super) async fn meet_strangers(self: Rc<Self>) {
+        loop {
+            self.links.strange().await;
+            for to in self.addresses() {
+                let call = self.links.call(to.node, DescribeCluster {}.into(), Vec::new()).await;
+                if let Ok(LinkReply { response: Response::DescribeCluster(told), .. }) = call
+                    && self.note_members(told.members.into_iter().map(|it| it.node))
+                {
+                    self.meet();
+                    break;
+                }
+            }
+            time::sleep(TRY_AGAIN).await;
+        }
+    }
+
+    /// Remembers members that this node did not know. `false` if there is none among these.
+    fn note_members(&self, members: impl Iterator<Item = ClusterNode>) -> bool {
+        let known: BTreeSet<u64> = self.addresses().iter().map(|it| it.node.get()).collect();
+        let new = members.filter(|it| it.node != self.host.node.get() && !known.contains(&it.node));
+        let new = new.map(|it| {
+            let (node, key) = (NodeId::new(it.node), PeerKey(it.key));
+            KnownMember::of(&NodeAddress { node, address: it.address, key })
+        });
+        let mut first = self.first.borrow_mut();
+        let before = first.members.len();
+        first.members.extend(new);
+        first.members.len() > before
+    }
+
+    /// Resolves when the others have removed this node.
+    pub(crate) async fn until_removed(&self) {
+        loop {
+            let changed = self.changed.listen();
+            if self.was_removed.get() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Makes a node a member, or notes where it is now.
+    pub(super) async fn take_node(
+        &self,
+        node: ClusterNode,
+        abilities: NodeAbilities,
+    ) -> Result<(), ErrorReply> {
+        let (info, node) = (info_of(&node, abilities), NodeId::new(node.node));
+        if let Some(text) = unfit(&self.shard.directory().members(), &info) {
+            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+        }
+        self.agree(&[Part::Members(Command::Join { node, info }.encode())]).await?;
+        let members = self.shard.directory().members();
+        if members.get(node).is_some() {
+            return Ok(());
+        }
+        let text = format!("a cluster has at most {MEMBERS_MAX} nodes: remove one first");
+        Err(ErrorReply::new(ErrorCode::InvalidConfig, text))
+    }
+
+    /// What this node says of itself.
+    pub(super) fn describe_node(&self) -> ClusterNode {
+        let (shard, listening) = (&self.shard, self.shard.listening.borrow());
+        // Clients on other machines know the host only by what this node says.
+        let host = listening.node_address.rsplit_once(':').map_or("", |(host, _)| host);
+        let reachable = |address: &ShardAddress| ShardAddress {
+            host: if address.host.is_empty() { host.to_owned() } else { address.host.clone() },
+            ..address.clone()
+        };
+        ClusterNode {
+            node: self.host.node.get(),
+            name: shard.config.node_name.clone(),
+            rack: shard.config.cluster.rack.clone(),
+            address: listening.node_address.clone(),
+            shards: listening.for_clients.iter().map(reachable).collect(),
+            key: self.links.identity().public().0,
+            level: membership::FEATURE_LEVEL,
+        }
+    }
+
+    fn abilities(&self) -> NodeAbilities {
+        let takes = self.shard.config.cluster.takes;
+        NodeAbilities {
+            batch_bytes_max: takes.batch_bytes,
+            partitions_max: takes.partitions,
+            has_store: self.shard.tier.is_some(),
+        }
+    }
+
+    /// Tells all cores where the members listen for nodes.
+    pub(super) fn meet(&self) {
+        let nodes = self.addresses();
+        for to in (0..self.shard.shards).filter(|to| *to != self.shard.index) {
+            drop(self.shard.tell(to, Question::Meet(nodes.clone())));
+        }
+        self.links.learn(nodes);
+    }
+
+    /// Where the members listen for nodes, as far as this one knows.
+    pub(super) fn addresses(&self) -> Vec<NodeAddress> {
+        let first = self.first.borrow();
+        let remembered: Vec<_> = {
+            let (members, known) = (self.shard.directory().members(), first.members.iter());
+            let known = known.filter_map(KnownMember::address);
+            known.filter(|it| !members.removed().contains(&it.node)).collect()
+        };
+        let agreed = self.agreed_addresses();
+        // What this node knows to be agreed on may be older than the file until it has heard from a leader.
+        let nodes: BTreeMap<_, _> = if self.global.status().leader.is_some() {
+            remembered.into_iter().chain(agreed).map(|it| (it.node, it)).collect()
+        } else {
+            agreed.into_iter().chain(remembered).map(|it| (it.node, it)).collect()
+        };
+        let moved = self.moved.borrow();
+        let locate = |it: NodeAddress| NodeAddress {
+            address: moved.get(&it.node).cloned().unwrap_or(it.address),
+            ..it
+        };
+        nodes.into_values().map(locate).collect()
+    }
+
+    fn agreed_addresses(&self) -> Vec<NodeAddress> {
+        let members = self.shard.directory().members();
+        let address = |(node, it): (NodeId, &Member)| NodeAddress {
+            node,
+            address: it.info.address.clone(),
+            key: PeerKey(it.info.key),
+        };
+        members.by_slot().into_iter().map(address).collect()
+    }
+
+    /// Writes down where the members are, for the next start: a restarted node must find one of the others.
+    pub(super) async fn remember(&self) {
+        if self.global.status().leader.is_none() {
+            return;
+        }
+        let members = {
+            let (first, directory) = (self.first.borrow(), self.shard.directory());
+            let known = first.members.iter().map(|it| (it.node, it.clone()));
+            // What this node knows to be agreed on may lack the latest members. They are not forgotten.
+            let agreed = self.agreed_addresses();
+            let agreed = agreed.iter().map(|it| (it.node.get(), KnownMember::of(it)));
+            let mut members: BTreeMap<_, _> = known.chain(agreed).collect();
+            members.retain(|node, _| !directory.members().removed().contains(&NodeId::new(*node)));
+            members.into_values().collect::<Vec<_>>()
+        };
+        let token = self.shard.directory().members().token().to_owned();
+        {
+            let mut first = self.first.borrow_mut();
+            if first.members == members && first.token == token {
+                return;
+            }
+            (first.members, first.token) = (members, token);
+        }
+        self.write_down().await;
+    }
+
+    async fn write_down(&self) {
+        let first = self.first.borrow().clone();
+        if let DataConfig::Dir(data) = &self.shard.config.data
+            && let Err(error) = membership::remember(data, &first).await
+        {
+            tracing::warn!(%error, "cannot note where the members are");
+        }
+    }
+
+    /// Has the groups that this node leads give their votes to the members that should have them.
+    pub(super) async fn govern(self: Rc<Self>) {
+        loop {
+            let wakes = [self.changed.listen(), self.global.changed(), self.links.health_changed()];
+            let wanted = placement::voters(&self.shard.directory().members());
+            let mut is_settled = self.give_votes(&self.global, self.members_but([]), wanted).await;
+            let copysets: Vec<_> = self.copysets.borrow().values().cloned().collect();
+            for copyset in copysets {
+                let nodes = {
+                    let members = self.shard.directory().members();
+                    let of_it = members.copysets().find(|(group, _)| *group == copyset.id);
+                    of_it.map(|(_, nodes)| nodes.clone()).unwrap_or_default()
+                };
+                let wanted = placement::voters_of(&self.shard.directory().members(), &nodes);
+                is_settled &= self.give_votes(&copyset.group, nodes, wanted).await;
+            }
+            if is_settled {
+                select_all(wakes).await;
+            } else {
+                time::timeout(TRY_AGAIN, select_all(wakes)).await.ok(); // Elapsed: again
+            }
+        }
+    }
+
+    fn members_but<const N: usize>(&self, gone: [NodeId; N]) -> BTreeSet<NodeId> {
+        let members = self.shard.directory().members();
+        members.by_slot().iter().map(|it| it.0).filter(|node| !gone.contains(node)).collect()
+    }
+
+    /// Makes `nodes` the members of a group, and `voters` those with a vote, if this node leads it. Whether they are.
+    async fn give_votes<S: StateMachine>(
+        &self,
+        group: &Group<S>,
+        nodes: BTreeSet<NodeId>,
+        voters: BTreeSet<NodeId>,
+    ) -> bool {
+        let status = group.status();
+        if !status.is_leader || voters.is_empty() {
+            return true;
+        }
+        let known: BTreeSet<_> = status.voters.union(&status.learners).copied().collect();
+        let is_alive = |node: &&NodeId| matches!(self.health(**node), Health::Alive { .. });
+        for node in nodes.difference(&known).filter(is_alive) {
+            if let Err(error) = group.add(*node).await {
+                tracing::debug!(%node, %error, "a node is no member of the group yet");
+            }
+        }
+        let is_other = status.voters != voters || status.is_changing;
+        let alive = voters.iter().filter(is_alive).count();
+        // A group begins with one voter, which alone knows who leads the partitions. So the leader does not wait for all voters.
+        let is_safer = voters.len() > status.voters.len() && 2 * alive > voters.len();
+        if is_other && (alive == voters.len() || is_safer) {
+            let changed = group.set_voters(voters.clone()).await;
+            tracing::info!(?voters, ok = changed.is_ok(), "votes of a group");
+        }
+        let status = group.status();
+        let known: BTreeSet<_> = status.voters.union(&status.learners).copied().collect();
+        status.voters == voters && !status.is_changing && nodes.is_subset(&known)
+    }
+
+    /// Has group 0 agree on a change. Returns what came of the last log in it.
+    pub(super) async fn agree(&self, parts: &[Part]) -> Result<Option<Applied>, ErrorReply> {
+        let command = part::encode(parts)
+            .map_err(|error| ErrorReply::new(ErrorCode::Internal, error.to_string()))?;
+        match self.global.propose(command).await {
+            Ok(outcome) => outcome,
+            Err(ProposeError::NotLeader { .. }) => Err(busy("another node leads the cluster now")),
+            Err(ProposeError::Stopped) => Err(ErrorCode::ShuttingDown.into()),
+            Err(error) => Err(ErrorReply::new(ErrorCode::DeadlineExceeded, error.to_string())),
+        }
+    }
+
+    /// As [`Cluster::agree`], for an operator's command. A leader without a quorum would append the change, report a timeout, and
+    /// maybe commit it hours later. So this first confirms the quorum, and otherwise fails without an effect.
+    pub(super) async fn administer(&self, parts: &[Part]) -> Result<Option<Applied>, ErrorReply> {
+        let confirmed = self.global.confirm().await;
+        confirmed.map_err(|_| busy("the node has no quorum, and nothing was changed"))?;
+        self.agree(parts).await
+    }
+
+    /// Makes a change of logs that a client has asked for.
+    pub(crate) async fn change_logs(&self, request: &Request) -> Result<Applied, ErrorReply> {
+        let turn = self.placing.take().await;
+        let command = propose::command(&self.shard, request).await?;
+        let created =
+            command.creation(pyralog_log::ids::LogId::ZERO).map(|(entry, _)| entry.config);
+        let part = match command {
+            _ if let Some(config) = created.filter(can_have_replicas) => {
+                let place = self.place_new(config.partitions)?.encode();
+                Part::Placed { creation: command, place }
+            }
+            catalog::Command::Alter { id, config }
+                if self.shard.directory().is_replicated(id) && !can_have_replicas(&config) =>
+            {
+                return Err(objects::cannot_be_shared());
+            }
+            command => Part::Log(command),
+        };
+        let mut parts = vec![part];
+        parts.extend(self.follow_log(&parts[0])?.map(|change| Part::Members(change.encode())));
+        let applied = self.administer(&parts).await?.ok_or(ErrorCode::Internal)?;
+        drop(turn);
+        if let Applied::Created(entry) | Applied::Extended(entry) = &applied {
+            let directory = self.shard.directory();
+            let is_led = |partition| directory.home(entry.id, partition) != Home::Nobody;
+            self.until(|| (0..entry.config.partitions).map(PartitionId::new).all(is_led)).await;
+        }
+        if let Applied::Altered(entry) = &applied {
+            self.until_followed(entry).await?;
+        }
+        Ok(applied)
+    }
+
+    /// Waits until all nodes that lead partitions of a log go by its settings, as without a cluster all cores do when it was altered.
+    ///
+    /// # Errors
+    /// If they do not in time, or this node stops. They will.
+    async fn until_followed(&self, entry: &LogEntry) -> Result<(), ErrorReply> {
+        let (failed_over, deadline) = (time::now() + LEADER_WAIT, time::now() + CALL_WAIT);
+        while time::now() < deadline && self.shard.phase() < Phase::Quiet {
+            // As they are now: another client may have altered the log meanwhile.
+            let config = self.shard.catalog.borrow().get(entry.id).map(|entry| entry.config);
+            let Some(config) = config else { return Ok(()) };
+            let describe = DescribeLog { name: entry.name.clone() };
+            let answers = self.shard.ask_leaders(slice::from_ref(entry), describe.into()).await;
+            let follows = |answer: &Result<Response, LinkError>| match answer {
+                Ok(answer) => matches!(answer, Response::DescribeLog(it) if it.config == config),
+                // No other replica has taken over: the partition is unavailable, and its leader applies the change when it returns.
+                Err(LinkError::Unreachable(_)) => time::now() > failed_over,
+                Err(_) => false,
+            };
+            if answers.iter().all(follows) {
+                return Ok(());
+            }
+            time::sleep(LEADER_LOOK).await;
+        }
+        let text = "the change is agreed on, but not all nodes that lead partitions of the log go by it yet";
+        Err(ErrorReply::new(ErrorCode::DeadlineExceeded, text))
+    }
+
+    /// What changes of its place when a log does.
+    fn follow_log(&self, part: &Part) -> Result<Option<Command>, ErrorReply> {
+        let members = self.shard.directory().members();
+        Ok(match part {
+            Part::Log(catalog::Command::Delete { id }) => {
+                members.place(*id).map(|_| Command::Forget { log: *id })
+            }
+            Part::Log(catalog::Command::AddPartitions { id, partitions }) => {
+                let Some(place) = members.place(*id) else { return Ok(None) };
+                let counts = (place.replicas(), place.writes);
+                let place = self.find_place(Some(*id), *partitions, counts)?;
+                Some(Command::Place { log: *id, place })
+            }
+            _ => None,
+        })
+    }
+
+    fn place_new(&self, partitions: u32) -> Result<Place, ErrorReply> {
+        let nodes = self.shard.directory().members().by_slot().len();
+        let replicas = REPLICAS_DEFAULT.min(u32::try_from(nodes).unwrap_or(u32::MAX));
+        self.find_place(None, partitions, (replicas, 0))
+    }
+
+    /// A place for a log; `writes` 0 stands for more than half of the replicas.
+    pub(super) fn find_place(
+        &self,
+        log: Option<LogId>,
+        partitions: u32,
+        (replicas, writes): (u32, u32),
+    ) -> Result<Place, ErrorReply> {
+        let writes = if writes == 0 { replicas / 2 + 1 } else { writes };
+        let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
+        members.find_place(log, partitions, (replicas, writes), &unavailable).map_err(|nodes| {
+            let text = format!("{replicas} replicas are wanted, and {nodes} nodes could have one: add nodes, or ask for fewer");
+            ErrorReply::new(ErrorCode::InvalidConfig, text)
+        })
+    }
+}
+
+/// Whether the partitions of such a log can have replicas.
+pub(super) fn can_have_replicas(config: &LogConfig) -> bool {
+    config.storage == LogStorage::Durable && (!config.is_tiered || objects::can_be_shared(config))
+}
+
+/// Why a node cannot be a member, if its release is too old for that.
+fn unfit(members: &Members, info: &NodeInfo) -> Option<String> {
+    let (theirs, limits) = (info.limits, members.limits());
+    if members.fits(info) {
+        return None;
+    }
+    let problem = if info.level < members.level() {
+        "the others agree on things that it does not know".to_owned()
+    } else {
+        format!(
+            "it takes batches of {} bytes and logs of {} partitions at most, and the others {} and {}",
+            theirs.batch_bytes, theirs.partitions, limits.batch_bytes, limits.partitions
+        )
+    };
+    Some(format!("the release of the node is too old: {problem}. Install theirs"))
+}
+
+fn info_of(node: &ClusterNode, abilities: NodeAbilities) -> NodeInfo {
+    let NodeAbilities { batch_bytes_max, partitions_max, has_store } = abilities;
+    NodeInfo {
+        name: node.name.clone(),
+        rack: node.rack.clone(),
+        address: node.address.clone(),
+        shards: node.shards.iter().map(|shard| (shard.host.clone(), shard.port)).collect(),
+        key: node.key,
+        level: node.level,
+        limits: NodeLimits { batch_bytes: batch_bytes_max, partitions: partitions_max },
+        has_store,
+    }
+}

@@ -1,0 +1,62 @@
+//! The beginning of a client's connection to a core: TLS if the client wants it, and the rule for who must.
+
+use std::pin::pin;
+
+use futures_util::future::{Either, select};
+use pyralog_http::tls::Subject;
+use pyralog_kafka::limits::IDLE_MAX;
+use pyralog_runtime::net::Stream;
+use pyralog_runtime::time;
+use pyralog_wire::{ErrorCode, ErrorReply};
+
+use crate::access::Visitor;
+use crate::connection::Port;
+use crate::connection::accept::{refuse, say_last};
+use crate::metrics::Counter;
+use crate::shard::{Phase, Shard};
+
+/// The stream to serve, encrypted or plain. `None` if the handshake failed, plain text was refused, or the core stops. A node
+/// without a certificate reads nothing here and does not wait.
+pub(crate) async fn accept(shard: &Shard, stream: Stream, port: Port) -> Option<Stream> {
+    let certificate = shard.certificates.current().filter(|_| port != Port::Nodes);
+    let Some(certificate) = certificate else { return Some(stream) };
+    let peer = stream.peer_addr().ok()?; // Err: it has gone
+    let complain = |problem: &str| {
+        shard.metrics.add(Counter::ConnectionsFailed, 1);
+        if shard.coordinator.complaints.is_due(&peer.to_string(), time::now()) {
+            tracing::info!(%peer, "refused a client: {problem}");
+        }
+    };
+    let time_max = shard.config.limits.handshake_timeout;
+    // Clients of other protocols may connect long before their first request.
+    let patience = if port == Port::Clients { time_max } else { IDLE_MAX };
+    let accepting = time::timeout(patience, stream.accept_tls(certificate.rustls(), time_max));
+    let stream = match select(Box::pin(accepting), pin!(shard.reached(Phase::Quiet))).await {
+        Either::Left((Ok(accepted), _)) => accepted.map_err(|it| complain(&it.to_string())).ok()?,
+        Either::Left((Err(_), _)) | Either::Right(_) => return None,
+    };
+    if stream.is_encrypted()
+        || shard.config.insecure
+        || !shard.certificates.are_required_of(peer.ip())
+    {
+        return Some(stream);
+    }
+    let text = "this server requires TLS of other machines";
+    complain(text);
+    shard.metrics.failed(None, ErrorCode::TlsRequired.number());
+    // Kafka's protocol has no error for this. Its clients suggest TLS when the first request gets no answer.
+    if port == Port::Clients {
+        Box::pin(refuse(stream, &ErrorReply::new(ErrorCode::TlsRequired, text))).await;
+    } else if port == Port::Redis {
+        Box::pin(say_last(stream, format!("-ERR {text}\r\n").as_bytes())).await;
+    }
+    None
+}
+
+/// If the client has shown a certificate, the visitor has proven its common name.
+pub(crate) fn identify(stream: &Stream, visitor: &Visitor) {
+    if let Some(name) = stream.peer_certificate().and_then(|it| Subject::from_der(it)?.common_name)
+    {
+        visitor.prove(name);
+    }
+}

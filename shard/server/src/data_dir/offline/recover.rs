@@ -1,0 +1,178 @@
+//! Makes the last node of a cluster a cluster of its own, after the others were lost for good.
+//!
+//! The node's Raft groups are replayed, reduced to this node, and stored as snapshots with a single voter. Replicas are not touched. The
+//! other nodes count as removed, so one that returns after all stops when it reaches this node.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use pyralog_log::ids::PartitionId;
+use pyralog_replication::epochs::Epochs;
+use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
+use pyralog_replication::raft::RaftStore;
+use pyralog_runtime::file;
+use pyralog_wire::LogStorage;
+use pyralog_wire::name::is_internal;
+
+use super::{OfflineError, on_a_core, partition_folder};
+use crate::catalog::LogEntry;
+use crate::cluster::GlobalState;
+use crate::cluster::restored::{self, ReplicaCount};
+use crate::data_dir::membership;
+use crate::data_dir::{DataDir, DataDirError};
+use crate::partitions::recycle_folder;
+
+/// Whether a recovery changes the data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecoveryMode {
+    /// It only reports what it would do.
+    DryRun,
+    /// It removes the other nodes. That cannot be undone.
+    Force,
+}
+
+/// The cluster as the surviving node knew it before the recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveryReport {
+    /// The names of the other nodes.
+    pub removed: Vec<String>,
+    /// The logs that have files.
+    pub logs: Vec<RecoveredLog>,
+    /// The counters, each with the value up to which this node knows it to be reserved.
+    pub counters: Vec<(String, u64)>,
+}
+
+/// A log in a [`RecoveryReport`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveredLog {
+    /// Its name.
+    pub name: String,
+    /// Its number of replicas.
+    pub replicas: usize,
+    /// The folder of each partition's replica on this node; `None` where only other nodes had one.
+    pub partitions: Vec<Option<PathBuf>>,
+}
+
+/// Recovers the cluster from the stopped node at `data`.
+///
+/// # Errors
+/// The outer error if the directory cannot be used, and the inner one if its Raft groups cannot be read or written. A recovery that
+/// fails may be repeated.
+pub fn recover(
+    data: &Path,
+    mode: RecoveryMode,
+) -> Result<Result<RecoveryReport, String>, OfflineError> {
+    let directory = DataDir::open_existing(data)?;
+    if !directory.is_member() {
+        return Err(DataDirError::NotMember { path: data.into() }.into());
+    }
+    if membership::read(data)?.was_removed {
+        return Err(DataDirError::Removed { path: data.into() }.into());
+    }
+    let (data, survivor) = (data.to_owned(), NodeId::new(directory.identity().node_id));
+    on_a_core("recover", move || {
+        let data = data.clone();
+        async move {
+            let store = RaftStore::open(&membership::agreed(&data), &recycle_folder(&data))
+                .await
+                .map_err(text)?;
+            let recovered = recover_groups(&store, &data, survivor, mode).await;
+            store.close().await;
+            recovered
+        }
+    })
+}
+
+async fn recover_groups(
+    store: &RaftStore,
+    data: &Path,
+    survivor: NodeId,
+    mode: RecoveryMode,
+) -> Result<RecoveryReport, String> {
+    let snapshot = store.snapshot(GroupId::GLOBAL);
+    let mut global =
+        snapshot.map(|it| GlobalState::restore(&it.state)).transpose()?.unwrap_or_default();
+    for command in store.commands_after_snapshot(GroupId::GLOBAL) {
+        global.apply(&command)?;
+    }
+    if global.members.get(survivor).is_none() {
+        return Err(
+            "this node has never received the state of its cluster: restore a backup".to_owned()
+        );
+    }
+    let report = report(&global, data, survivor);
+    if mode == RecoveryMode::DryRun {
+        return Ok(report);
+    }
+    // The node may not have received anything of a copyset's group yet.
+    let copysets = global.members.copysets().map(|(group, _)| group);
+    let groups: BTreeSet<GroupId> = store.groups().into_iter().chain(copysets).collect();
+    // Group 0 goes last, so that a recovery that is repeated reports the same.
+    for group in groups.into_iter().filter(|group| *group != GroupId::GLOBAL) {
+        let snapshot = store.snapshot(group).map(|it| Epochs::restore(&it.state));
+        let mut epochs = snapshot.transpose().map_err(text)?.unwrap_or_default();
+        for command in store.commands_after_snapshot(group) {
+            epochs.apply(&command).map_err(text)?;
+        }
+        epochs.keep_only(survivor, global.members.wanted(group).into_keys());
+        store.force_single_member(group, survivor, epochs.save()).await.map_err(text)?;
+    }
+    remember_replica_counts(&global, data).await?;
+    global.members.keep_only(survivor);
+    global.counters.mark_behind();
+    store.force_single_member(GroupId::GLOBAL, survivor, global.save()).await.map_err(text)?;
+    Ok(report)
+}
+
+/// Has the logs get their replicas back when new nodes join, as after a restore.
+async fn remember_replica_counts(global: &GlobalState, data: &Path) -> Result<(), String> {
+    let count = |entry: &LogEntry| {
+        let place = global.members.place(entry.id).filter(|_| !is_internal(&entry.name))?;
+        let replicas = u32::try_from(place.partitions.first()?.order.len()).ok()?;
+        (replicas > 1).then_some(ReplicaCount {
+            log: entry.id,
+            replicas,
+            quorum: place.writes,
+            applied: 1,
+        })
+    };
+    let counts: Vec<_> = global.catalog.iter().filter_map(count).collect();
+    file::write_small_atomic(data.join(restored::FILE), restored::encode(&counts))
+        .await
+        .map_err(text)
+}
+
+fn report(global: &GlobalState, data: &Path, survivor: NodeId) -> RecoveryReport {
+    let GlobalState { catalog, members, counters } = global;
+    let log = |entry: &LogEntry| {
+        let key = |partition| PartitionKey { log: entry.id, partition };
+        let folder = |partition| {
+            members
+                .keeps(survivor, key(partition))
+                .then(|| partition_folder(data, entry.id, partition))
+        };
+        RecoveredLog {
+            name: entry.name.clone(),
+            replicas: members.partition(key(PartitionId::ZERO)).map_or(1, |it| it.order.len()),
+            partitions: (0..entry.config.partitions).map(PartitionId::new).map(folder).collect(),
+        }
+    };
+    let others = members.by_slot().into_iter().filter(|(node, _)| *node != survivor);
+    RecoveryReport {
+        removed: others.map(|(_, member)| member.info.name.clone()).collect(),
+        logs: catalog
+            .iter()
+            .filter(|it| it.config.storage == LogStorage::Durable)
+            .map(log)
+            .collect(),
+        counters: counters
+            .names()
+            .filter_map(|name| Some((name.to_owned(), counters.get(name)?.value)))
+            .collect(),
+    }
+}
+
+fn text(error: impl Display) -> String {
+    error.to_string()
+}

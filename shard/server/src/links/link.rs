@@ -1,0 +1,306 @@
+//! One connection to a core of another node, and the calls over it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::select;
+use pyralog_runtime::buffer::Slice;
+use pyralog_runtime::channel::{Event, OnceSender, oneshot};
+use pyralog_runtime::net::{ReadHalf, Shutdown, Stream, WriteHalf};
+use pyralog_runtime::time;
+use pyralog_wire::client::{ClientConnection, ClientStep, SendError};
+use pyralog_wire::message::{Ping, Reply};
+use pyralog_wire::{Correlation, ErrorCode, ErrorReply, Request};
+
+use super::{LinkError, LinkReply};
+use crate::admission::Budget;
+use crate::connection::outbox::{Outbox, Piece, SEND_PIECES};
+use crate::connection::receive::ReceiveBuffer;
+
+type Outcome = Result<LinkReply, LinkError>;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    state: RefCell<State>,
+    /// There is something to send.
+    outgoing: Event,
+    cut: Event,
+    /// How often something was received.
+    received: Cell<u64>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Once the connection is open.
+    machine: Option<ClientConnection>,
+    outbox: Outbox,
+    /// Calls that were not sent yet, in their order.
+    waiting: BTreeMap<u64, WaitingCall>,
+    calls: u64,
+    /// Who waits for the answer to what was sent.
+    sent: BTreeMap<Correlation, OnceSender<Outcome>>,
+}
+
+#[derive(Debug)]
+struct WaitingCall {
+    request: Request,
+    payload: Vec<Slice>,
+    sender: OnceSender<Outcome>,
+}
+
+/// A call that may be dropped: what was not sent yet is forgotten then.
+struct Forgotten<'a>(&'a Link, u64);
+
+impl Drop for Forgotten<'_> {
+    fn drop(&mut self) {
+        let call = self.0.state.borrow_mut().waiting.remove(&self.1);
+        drop(call);
+    }
+}
+
+impl Link {
+    /// Sends a request when its turn comes, and waits for the answer.
+    pub(super) async fn call(&self, request: Request, payload: Vec<Slice>) -> Outcome {
+        let (sender, receiver) = oneshot();
+        let number = self.enqueue(WaitingCall { request, payload, sender });
+        let _forgotten = Forgotten(self, number);
+        self.send();
+        receiver.await.unwrap_or_else(|_dropped| Err(LinkError::Lost("the core is ending".into())))
+    }
+
+    fn enqueue(&self, call: WaitingCall) -> u64 {
+        let mut state = self.state.borrow_mut();
+        let number = state.calls;
+        state.calls += 1;
+        state.waiting.insert(number, call);
+        number
+    }
+
+    /// Sends what the credit allows.
+    fn send(&self) {
+        let mut state = self.state.borrow_mut();
+        let State { machine: Some(machine), outbox, waiting, sent, .. } = &mut *state else {
+            return;
+        };
+        let mut refused = Vec::new();
+        while let Some(first) = waiting.first_entry() {
+            let payload = first.get().payload.iter().map(|slice| slice.len()).sum::<usize>();
+            let payload = u32::try_from(payload).unwrap_or(u32::MAX);
+            match machine.send(&first.get().request, payload, outbox.tail()) {
+                Ok(correlation) => {
+                    let call = first.remove();
+                    outbox.push_slices(call.payload);
+                    sent.insert(correlation, call.sender);
+                }
+                Err(SendError::NoCredit | SendError::NotOpen) => break,
+                Err(error) => refused.push((first.remove().sender, error.to_string())),
+            }
+        }
+        drop(state);
+        self.outgoing.notify_all();
+        for (sender, problem) in refused {
+            let error = ErrorReply::new(ErrorCode::InvalidRequest, problem);
+            sender.send(Err(LinkError::Refused(error))).ok(); // Err: the call was dropped
+        }
+    }
+
+    /// Carries calls until the connection ends, and returns why it did.
+    pub(super) async fn serve(
+        &self,
+        machine: ClientConnection,
+        stream: Stream,
+        silence: Duration,
+    ) -> String {
+        let cut = self.cut.listen();
+        self.state.borrow_mut().machine = Some(machine);
+        self.send();
+        let (mut read, mut write) = stream.split();
+        let working = async {
+            let receiving = async {
+                let Err(problem) = self.receive(&mut read).await;
+                problem
+            };
+            select(pin!(receiving), pin!(self.write(&mut write))).await.factor_first().0
+        };
+        let watching = async {
+            select(pin!(self.watch(silence)), cut).await;
+            "it does not answer".to_owned()
+        };
+        let problem = select(pin!(working), pin!(watching)).await.factor_first().0;
+        write.shutdown(Shutdown::Write).ok(); // Err: the connection has broken
+        problem
+    }
+
+    /// Ends the connection.
+    pub(super) fn cut(&self) {
+        self.cut.notify_all();
+    }
+
+    /// Whether anything came after the handshake.
+    pub(super) fn has_answered(&self) -> bool {
+        self.received.get() > 0
+    }
+
+    /// Whether no call is waiting or under way.
+    pub(super) fn is_idle(&self) -> bool {
+        let state = self.state.borrow();
+        state.waiting.is_empty() && state.sent.is_empty()
+    }
+
+    /// Fails all calls.
+    pub(super) fn end(&self, problem: &str) {
+        let State { waiting, sent, .. } = self.state.take();
+        for sender in sent.into_values() {
+            sender.send(Err(LinkError::Lost(problem.to_owned()))).ok(); // Err: the call was dropped
+        }
+        for call in waiting.into_values() {
+            call.sender.send(Err(LinkError::Unreachable(problem.to_owned()))).ok(); // as above
+        }
+    }
+
+    async fn write(&self, socket: &mut WriteHalf) -> String {
+        let mut pieces = Vec::with_capacity(SEND_PIECES);
+        loop {
+            let outgoing = self.outgoing.listen();
+            self.state.borrow_mut().outbox.take(&mut pieces);
+            if pieces.is_empty() {
+                outgoing.await;
+                continue;
+            }
+            let mut parts: [&[u8]; SEND_PIECES] = [&[]; SEND_PIECES];
+            for (part, piece) in parts.iter_mut().zip(&pieces) {
+                *part = piece.bytes();
+            }
+            if let Err(error) = socket.write_all_parts(&parts[..pieces.len()]).await {
+                return error.to_string();
+            }
+            let mut state = self.state.borrow_mut();
+            for piece in pieces.drain(..) {
+                if let Piece::Bytes(bytes) = piece {
+                    state.outbox.recycle(bytes);
+                }
+            }
+        }
+    }
+
+    /// Receives answers until the connection ends.
+    async fn receive(&self, socket: &mut ReadHalf) -> Result<Infallible, String> {
+        let mut buffer = ReceiveBuffer::new();
+        let growth = Budget::new(u64::MAX); // at most one body
+        loop {
+            let step = match &mut self.state.borrow_mut().machine {
+                Some(machine) => machine.receive_head(buffer.filled()),
+                None => return Err("it was ended".to_owned()),
+            };
+            match step {
+                ClientStep::NeedMore { at_least } => {
+                    if buffer.should_shrink() {
+                        buffer.shrink();
+                    }
+                    if !buffer.fits(at_least) {
+                        let hold = growth.try_take(ReceiveBuffer::growth(at_least));
+                        buffer.grow(at_least, hold.expect("the budget has no end"));
+                    }
+                    let count = self.read(socket, buffer.room(at_least)).await?;
+                    buffer.received(count);
+                }
+                ClientStep::Reply { correlation, reply, payload_len, consumed, .. } => {
+                    buffer.consume(consumed);
+                    let is_wanted = self.is_wanted(correlation);
+                    let len = payload_len as usize;
+                    let payload = self.payload(socket, &mut buffer, len, is_wanted).await?;
+                    self.answered(correlation, reply, payload);
+                }
+                ClientStep::Failed(error) => return Err(error.to_string()),
+                ClientStep::Welcome { .. } => return Err("it welcomes twice".to_owned()),
+            }
+        }
+    }
+
+    /// Takes the payload of an answer, from the buffer and then from the socket; drops it if it is not wanted.
+    async fn payload(
+        &self,
+        socket: &mut ReadHalf,
+        buffer: &mut ReceiveBuffer,
+        len: usize,
+        is_wanted: bool,
+    ) -> Result<Bytes, String> {
+        let mut payload = vec![0; if is_wanted { len } else { 0 }];
+        let mut at = 0;
+        while at < len {
+            let filled = buffer.filled();
+            let count = filled.len().min(len - at);
+            if count > 0 {
+                if is_wanted {
+                    payload[at..at + count].copy_from_slice(&filled[..count]);
+                }
+                buffer.consume(count);
+                at += count;
+            } else if is_wanted {
+                at += self.read(socket, &mut payload[at..]).await?;
+            } else {
+                let count = self.read(socket, buffer.room(1)).await?;
+                buffer.received(count);
+            }
+        }
+        Ok(payload.into())
+    }
+
+    async fn read(&self, socket: &mut ReadHalf, bytes: &mut [u8]) -> Result<usize, String> {
+        match socket.read(bytes).await {
+            Ok(0) => Err("it closed the connection".to_owned()),
+            Ok(count) => {
+                self.received.set(self.received.get() + 1);
+                Ok(count)
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    fn is_wanted(&self, correlation: Correlation) -> bool {
+        self.state.borrow().sent.get(&correlation).is_some_and(|sender| !sender.is_closed())
+    }
+
+    fn answered(&self, correlation: Correlation, reply: Reply, payload: Bytes) {
+        let sender = self.state.borrow_mut().sent.remove(&correlation);
+        let outcome = match reply {
+            Reply::Done(response) => Ok(LinkReply { response, payload }),
+            Reply::Refused(error) => Err(LinkError::Refused(error)),
+        };
+        if let Some(sender) = sender {
+            sender.send(outcome).ok(); // Err: the call was dropped
+        }
+        self.send();
+    }
+
+    /// Resolves when a node that owes answers is silent for `silence`, and as long again after it was asked for a sign of life.
+    /// Without this the calls to a machine that lost its power would never end.
+    async fn watch(&self, silence: Duration) {
+        let mut was_asked = false;
+        loop {
+            let before = self.received.get();
+            time::sleep(silence).await;
+            let mut state = self.state.borrow_mut();
+            if state.sent.is_empty() && !was_asked || self.received.get() != before {
+                was_asked = false;
+                continue;
+            }
+            if was_asked {
+                return;
+            }
+            let State { machine, outbox, .. } = &mut *state;
+            if let Some(machine) = machine {
+                // Err: without credit the node owes so many answers that its silence says as much.
+                machine.send(&Ping { token: 0 }.into(), 0, outbox.tail()).ok();
+            }
+            was_asked = true;
+            drop(state);
+            self.outgoing.notify_all();
+        }
+    }
+}

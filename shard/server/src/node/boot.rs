@@ -1,0 +1,295 @@
+//! From nothing to serving: shard 0 leads, the others follow.
+//!
+//! 1. Shard 0 listens on the shared port (so that an address in use is known before anything is opened), opens the
+//!    catalog and replays it.
+//! 2. Every shard gets the catalog, listens on the shared port and on its own, and opens the partitions it owns, some at
+//!    a time.
+//! 3. When all are ready, all learn everybody's addresses and begin to accept. Clients that came before wait in the
+//!    listeners' backlogs.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use futures_util::future::join_all;
+use pyralog_log::proof::NodeKey;
+use pyralog_runtime::net::{ListenOptions, Listener};
+use pyralog_runtime::{Task, file, spawn, spawn_blocking};
+use pyralog_wire::message::ShardAddress;
+
+use crate::catalog::Catalog;
+use crate::catalog::changes;
+use crate::catalog::command_log::{self, CatalogLog};
+use crate::cluster::{Cluster, endpoints};
+use crate::config::DataConfig;
+use crate::connection::Port;
+use crate::connection::accept;
+use crate::connection::watchdog;
+use crate::data_dir::node_key;
+use crate::limits::BOOT_WAIT;
+use crate::node::Started;
+use crate::node::server::{Addresses, StartError};
+use crate::ownership::CATALOG_SHARD;
+use crate::partitions::deleted_logs;
+use crate::partitions::disk_space;
+use crate::partitions::housekeeping;
+use crate::partitions::recycle_folder;
+use crate::partitions::scrubber;
+use crate::partitions::tiering;
+use crate::shard::message::{Answer, Boot, Booted, Listening, Question};
+use crate::shard::{Phase, Shard, shard_number};
+use crate::spaces;
+
+/// Boots the node from shard 0. Resolves when every shard accepts; the task takes changes of the catalog.
+pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), StartError> {
+    let address = listen(shard, Port::Clients, shard.config.listen, true)?;
+    let for_nodes = shard.links.as_ref().map(|links| {
+        let mut address = shard.config.cluster.listen;
+        if address.port() == 0 {
+            address.set_port(links.port());
+        }
+        listen(shard, Port::Nodes, address, true)
+    });
+    let for_nodes = for_nodes.transpose()?;
+    let kafka = shard.config.kafka.as_ref();
+    let kafka = kafka.map(|kafka| listen(shard, Port::Kafka, kafka.listen, true)).transpose()?;
+    let redis =
+        shard.config.redis.map(|it| listen(shard, Port::Redis, it.listen, true)).transpose()?;
+    make_folders(shard).await.map_err(|problem| StartError::Shard { shard: 0, problem })?;
+    let Opened { log, catalog, begun } = open_catalog(shard).await.map_err(StartError::Catalog)?;
+    command_log::remove_leftovers(shard, &catalog).await;
+    refuse_logs(shard, &catalog).map_err(StartError::Catalog)?;
+    let members = shard.directory.as_ref().map(|directory| directory.members().clone());
+    let key = signing_key(shard).await;
+    let key = key.map_err(|problem| StartError::Shard { shard: 0, problem })?;
+    let (public, key) = (key.public(), Box::new(key));
+    let order = Boot {
+        catalog,
+        members,
+        key,
+        listen: address,
+        listen_for_nodes: for_nodes,
+        listen_for_kafka: kafka,
+        listen_for_redis: redis,
+    };
+    let booted = boot_all(shard, order).await?;
+    disk_space::remove_old(shard).await;
+    // What the partitions had to take of it to be opened, before appends get it.
+    shard.keep_reserve().await;
+    let own: Vec<SocketAddr> = booted.iter().filter_map(|booted| booted.address).collect();
+    let addresses =
+        Addresses { listen: address, shards: own, nodes: for_nodes, http: None, kafka, redis };
+    let mut told = listening(shard, &addresses, &booted);
+    told.endpoints = endpoints::of_this_node(shard, &addresses, &told);
+    let recovery = booted.into_iter().flat_map(|booted| booted.recovery).collect();
+    let changes = changes::serve(shard, log);
+    for to in 1..shard.shards {
+        if shard.ask(to, Question::Serve(told.clone())).await.is_none() {
+            return Err(StartError::Shard { shard: to, problem: "it does not answer".into() });
+        }
+    }
+    serve(shard, told);
+    if let Some(cluster) = shard.cluster() {
+        cluster.run(begun);
+    }
+    deleted_logs::start(shard);
+    let has_accounts = !shard.catalog.borrow().accounts().are_open();
+    Ok((Started { addresses, recovery, key: public, has_accounts }, changes))
+}
+
+/// Where the logs of the node are written down.
+struct Opened {
+    log: CatalogLog,
+    catalog: Catalog,
+    /// The logs from before there was a cluster, if the node begins one.
+    begun: Option<Catalog>,
+}
+
+/// Opens the catalog; that of a member is what group 0 has agreed on.
+async fn open_catalog(shard: &Rc<Shard>) -> Result<Opened, String> {
+    if let Some(links) = &shard.links {
+        let cluster = Cluster::open(shard, links).await?;
+        let begins = cluster.begins();
+        shard.set_cluster(Some(cluster));
+        if !begins {
+            let catalog = shard.catalog.borrow().clone();
+            return Ok(Opened { log: CatalogLog::in_memory(), catalog, begun: None });
+        }
+    }
+    let (log, replayed) = CatalogLog::open(shard).await?;
+    let begun = shard.links.is_some().then(|| replayed.catalog.clone());
+    Ok(Opened { log, catalog: replayed.catalog, begun })
+}
+
+/// The key that the node signs with. One that has just joined a cluster gets it from another member, and keeps it.
+async fn signing_key(shard: &Rc<Shard>) -> Result<NodeKey, String> {
+    if let Some(key) = shard.own_key() {
+        return Ok(key.clone());
+    }
+    let (Some(cluster), DataConfig::Dir(data)) = (shard.cluster(), &shard.config.data) else {
+        return Err("the node has no key to sign with".into());
+    };
+    let key = cluster.ask_for_key().await;
+    let (data, kept) = (data.clone(), key.clone());
+    let keeping = spawn_blocking(move || node_key::keep(&data, &kept)).await;
+    keeping.map_err(|panicked| panicked.to_string())?.map_err(|error| error.to_string())?;
+    Ok(key)
+}
+
+/// A node that stores no records does not hide those that are there.
+fn refuse_logs(shard: &Shard, catalog: &Catalog) -> Result<(), String> {
+    let (role, logs) = (shard.config.role, catalog.len());
+    if role.stores_records() || logs == 0 {
+        return Ok(());
+    }
+    let plural = if logs == 1 { "log" } else { "logs" };
+    Err(format!(
+        "the data directory holds {logs} {plural}, which a node of the role {role} does not serve: start it with \
+         --role all, or give it a data directory of its own"
+    ))
+}
+
+/// Boots all shards at once; the results are in order of index.
+async fn boot_all(shard: &Rc<Shard>, order: Boot) -> Result<Vec<Booted>, StartError> {
+    let questions = (0..shard.shards).map(|to| {
+        let order = order.clone();
+        async move {
+            if to == shard.index {
+                return follow(shard, order).await;
+            }
+            match shard.ask_within(to, Question::Boot(order), BOOT_WAIT).await {
+                Some(Answer::Booted(outcome)) => outcome,
+                _ => Err("it does not answer".into()),
+            }
+        }
+    });
+    let outcomes = join_all(questions).await.into_iter().enumerate();
+    outcomes
+        .map(|(shard, outcome)| outcome.map_err(|problem| StartError::Shard { shard, problem }))
+        .collect()
+}
+
+/// What others are told about where the shards listen.
+fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> Listening {
+    let told = |own: &mut dyn Iterator<Item = SocketAddr>, host: Option<&String>| {
+        let host = host.cloned().unwrap_or_default();
+        let told = own.enumerate().map(|(index, address)| ShardAddress {
+            shard: shard_number(index),
+            port: address.port(),
+            host: host.clone(),
+        });
+        told.collect()
+    };
+    let cluster = &shard.config.cluster;
+    let own_for_nodes = &mut booted.iter().filter_map(|booted| booted.address_for_nodes);
+    let node_address = addresses.nodes.map(|address| match &cluster.advertised {
+        Some(host) => format!("{host}:{}", address.port()),
+        None => address.to_string(),
+    });
+    Listening {
+        for_clients: told(&mut addresses.shards.iter().copied(), shard.config.advertised.as_ref()),
+        for_nodes: told(own_for_nodes, cluster.advertised.as_ref()),
+        for_kafka: booted.iter().filter_map(|booted| booted.port_for_kafka).collect(),
+        for_redis: booted.iter().filter_map(|booted| booted.port_for_redis).collect(),
+        node_address: node_address.unwrap_or_default(),
+        ..Listening::default()
+    }
+}
+
+/// Listens and opens what this shard owns.
+pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, String> {
+    let listen_on = |port, shared, configured| {
+        if shard.index != CATALOG_SHARD {
+            listen(shard, port, shared, true)?;
+        }
+        listen(shard, port, own_address(configured, shard.index), false)
+    };
+    let told = |error: StartError| error.to_string();
+    let address = listen_on(Port::Clients, order.listen, shard.config.listen).map_err(told)?;
+    let for_nodes = order.listen_for_nodes;
+    let for_nodes =
+        for_nodes.map(|shared| listen_on(Port::Nodes, shared, shard.config.cluster.listen));
+    let address_for_nodes = for_nodes.transpose().map_err(told)?;
+    // The port of this shard alone, if each is to have one.
+    let listen_too = |port, all: Option<SocketAddr>, own: Option<SocketAddr>| {
+        let all = all.filter(|_| shard.index != CATALOG_SHARD);
+        all.map(|all| listen(shard, port, all, true)).transpose()?;
+        own.map(|own| Ok(listen(shard, port, own_address(own, shard.index), false)?.port()))
+            .transpose()
+    };
+    let kafka = shard.config.kafka.as_ref().filter(|it| it.has_core_ports).map(|it| it.listen);
+    let port_for_kafka = listen_too(Port::Kafka, order.listen_for_kafka, kafka).map_err(told)?;
+    let redis = shard.config.redis.filter(|it| it.has_core_ports).map(|it| it.listen);
+    let port_for_redis = listen_too(Port::Redis, order.listen_for_redis, redis).map_err(told)?;
+    make_folders(shard).await?;
+    shard.take_key(*order.key);
+    shard.open_ids().await;
+    shard.list_counters().await?;
+    let logs: Vec<_> = order.catalog.iter().cloned().collect();
+    *shard.catalog.borrow_mut() = order.catalog;
+    if let (Some(directory), Some(members)) = (&shard.directory, order.members) {
+        directory.replace_members(members);
+    }
+    let recovery = shard.open_logs(&logs).await;
+    tracing::info!(shard = shard.index, %address, partitions = shard.partitions.len(), "ready");
+    Ok(Booted {
+        address: Some(address),
+        address_for_nodes,
+        port_for_kafka,
+        port_for_redis,
+        recovery,
+    })
+}
+
+/// Makes the folder that partitions recycle files in.
+async fn make_folders(shard: &Shard) -> Result<(), String> {
+    let DataConfig::Dir(data) = &shard.config.data else { return Ok(()) };
+    let folder = recycle_folder(data);
+    file::create_dir_all(&folder).await.map_err(|error| error.to_string())
+}
+
+/// Begins to accept.
+pub(crate) fn serve(shard: &Rc<Shard>, listening: Listening) {
+    *shard.listening.borrow_mut() = listening;
+    shard.advance(Phase::Serving);
+    for (port, listener) in shard.listeners.borrow_mut().drain(..) {
+        spawn(accept::run(Rc::clone(shard), listener, port)).detach(); // ends when the core is quiet
+    }
+    spawn(watchdog::run(Rc::clone(shard))).detach(); // ends with the core
+    spawn(disk_space::watch(Rc::clone(shard))).detach(); // ends when the core is quiet
+    spaces::tick(shard);
+    housekeeping::start(shard);
+    scrubber::start(shard);
+    tiering::start(shard);
+}
+
+/// The address of a shard's own port, above the shared one.
+fn own_address(mut address: SocketAddr, index: usize) -> SocketAddr {
+    let port = match address.port() {
+        0 => 0,
+        base => base + 1 + shard_number(index),
+    };
+    address.set_port(port);
+    address
+}
+
+/// Listens on an address, on a port shared with the other shards or not, and returns it with its real port.
+fn listen(
+    shard: &Shard,
+    port: Port,
+    address: SocketAddr,
+    is_shared: bool,
+) -> Result<SocketAddr, StartError> {
+    let options = ListenOptions { reuse_port: is_shared, ..ListenOptions::default() };
+    let listener = Listener::bind(address, options)
+        .map_err(|error| StartError::Listen { address, problem: error.to_string() })?;
+    let address = local(&listener)?;
+    shard.listeners.borrow_mut().push((port, listener));
+    Ok(address)
+}
+
+fn local(listener: &Listener) -> Result<SocketAddr, StartError> {
+    listener.local_addr().map_err(|error| StartError::Shard {
+        shard: 0,
+        problem: format!("its address is unknown: {error}"),
+    })
+}

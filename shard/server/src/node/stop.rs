@@ -1,0 +1,171 @@
+//! From serving to nothing, in an order that loses nothing.
+//!
+//! 0. The leader of a cluster has another node follow it, so that no request has to wait for an election.
+//! 1. *Quiesce*, all shards: accept nothing, refuse new requests with an error that says so, answer readers at the tail.
+//! 2. Changes of the catalog that were in line are carried out or refused.
+//! 3. *Drain*, all shards: close all partitions, which brings every acknowledged and every pending record to stable
+//!    storage whatever its level was, and answers all appends.
+//! 4. *Close*: every shard has sent its answers to the others by now; let clients take theirs for a bounded time, close
+//!    the sockets, end.
+
+use std::pin::pin;
+use std::rc::Rc;
+
+use futures_util::future::{join, join_all};
+use pyralog_runtime::{Task, time};
+
+use crate::limits::{CALL_WAIT, LINGER, STOP_WAIT};
+use crate::shard::message::{Answer, Question};
+use crate::shard::{Phase, Shard};
+
+/// Stops the node from shard 0; `changes` is the task that takes changes of the catalog, if the boot got that far.
+pub(crate) async fn lead(shard: &Rc<Shard>, changes: Option<Task<()>>) {
+    tracing::info!("stopping: draining connections and syncing partitions");
+    if let Some(cluster) = shard.cluster() {
+        cluster.resign().await;
+    }
+    quiesce(shard);
+    ask_all(shard, || Question::Quiesce).await;
+    shard.changes.borrow_mut().take();
+    // Elapsed: another core does not answer. What is in the command log will be applied at the next start.
+    if let Some(changes) = changes
+        && time::timeout(CALL_WAIT, changes).await.is_err()
+    {
+        tracing::warn!("a change of the catalog is still under way");
+    }
+    join(drain(shard), drain_others(shard)).await;
+    if let Some(cluster) = shard.cluster() {
+        cluster.stop().await;
+    }
+    join(finish_connections(shard), ask_all(shard, || Question::Close)).await;
+    shard.advance(Phase::Closed);
+}
+
+/// Asks all other shards, and waits for all of them or for [`STOP_WAIT`].
+async fn ask_all(shard: &Rc<Shard>, question: impl Fn() -> Question) {
+    let questions = (0..shard.shards).filter(|to| *to != shard.index).map(|to| {
+        let question = question();
+        async move { (to, shard.ask_within(to, question, STOP_WAIT).await) }
+    });
+    for (to, answer) in join_all(questions).await {
+        if answer.is_none() {
+            tracing::error!(shard = to, "a shard does not answer while stopping");
+        }
+    }
+}
+
+/// Has all other shards bring everything to stable storage, and waits for them.
+async fn drain_others(shard: &Rc<Shard>) {
+    let draining = (0..shard.shards).filter(|to| *to != shard.index).map(|to| async move {
+        let left = async || match shard.ask_within(to, Question::Snapshot, CALL_WAIT).await {
+            Some(Answer::Snapshot(snapshot)) => Some(snapshot.unwritten_bytes),
+            _ => None,
+        };
+        if !until_drained(shard.tell(to, Question::Drain), left).await {
+            tracing::error!(shard = to, "a shard does not get on with writing while stopping");
+        }
+    });
+    join_all(draining).await;
+}
+
+/// Waits for a shard that writes what was acknowledged from memory. That may be gigabytes for a slow disk, so the shard gets
+/// another [`STOP_WAIT`] as long as fewer bytes are `left` than before. False if it does not get on, or does not say.
+async fn until_drained(drained: impl Future, left: impl AsyncFn() -> Option<u64>) -> bool {
+    let (mut drained, mut before) = (pin!(drained), u64::MAX);
+    while time::timeout(STOP_WAIT, drained.as_mut()).await.is_err() {
+        match left().await {
+            Some(now) if now < before => before = now,
+            _ => return false,
+        }
+    }
+    true
+}
+
+/// Accepts and takes nothing more.
+pub(crate) fn quiesce(shard: &Shard) {
+    shard.advance(Phase::Quiet);
+    for connection in shard.connections.borrow().iter() {
+        connection.drain();
+    }
+}
+
+/// Brings everything to stable storage and answers every append.
+pub(crate) async fn drain(shard: &Rc<Shard>) {
+    shard.advance(Phase::Draining);
+    shard.close_partitions().await;
+    shard.close_counters().await;
+    shard.close_ids().await;
+}
+
+/// Ends this shard.
+pub(crate) async fn close(shard: &Rc<Shard>) {
+    finish_connections(shard).await;
+    shard.advance(Phase::Closed);
+}
+
+/// Lets clients take their last answers, for a bounded time.
+async fn finish_connections(shard: &Shard) {
+    let finish_all = || {
+        for connection in shard.connections.borrow().iter() {
+            connection.finish();
+        }
+    };
+    let emptied = || async {
+        loop {
+            let relief = shard.relief();
+            if shard.connections.borrow().len() == 0 {
+                return;
+            }
+            relief.await;
+        }
+    };
+    finish_all();
+    if time::timeout(shard.config.limits.shutdown_grace, emptied()).await.is_ok() {
+        return;
+    }
+    let left = shard.connections.borrow().len();
+    tracing::warn!(shard = shard.index, left, "connections did not take their answers in time");
+    for connection in shard.connections.borrow().iter() {
+        connection.cut();
+    }
+    // Elapsed: the core's end cancels them.
+    time::timeout(LINGER * 2, emptied()).await.ok();
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::time::Duration;
+
+    use pyralog_runtime::MachineConfig;
+    use pyralog_runtime::sim::Simulation;
+
+    use super::*;
+
+    /// Waits for a shard that writes a byte per second of `bytes` until it writes no more after `stuck`.
+    fn drains(bytes: u64, stuck: u64) -> bool {
+        let world = Simulation::new(1);
+        let node = world.add_node("node");
+        let outcome = Rc::new(Cell::new(None));
+        let told = Rc::clone(&outcome);
+        world.boot(node, &MachineConfig::default(), move |_core| {
+            let told = Rc::clone(&told);
+            async move {
+                let began = time::now();
+                let left = async || Some(bytes - time::now().since(began).as_secs().min(stuck));
+                let most = if stuck < bytes { u64::MAX >> 32 } else { bytes };
+                told.set(Some(until_drained(time::sleep(Duration::from_secs(most)), left).await));
+            }
+        });
+        world.run_until(Duration::from_hours(1), || outcome.get().is_some());
+        outcome.get().expect("it waits for ever")
+    }
+
+    #[test]
+    fn a_stop_waits_for_a_slow_disk_and_not_for_one_that_hangs() {
+        assert!(drains(10, 10));
+        assert!(drains(600, 600), "ten times as long as a shard may be silent");
+        assert!(!drains(600, 100));
+        assert!(!drains(600, 0));
+    }
+}

@@ -1,0 +1,5 @@
+//! The Kafka, Redis and HTTP listeners. Each connects a codec of `wire/` to the Service.
+
+pub(crate) mod http;
+pub(crate) mod kafka;
+pub(crate) mod redis;

@@ -1,0 +1,431 @@
+//! Connections of Kafka's clients, each on the core that accepted it.
+//!
+//! One task receives requests and begins them, in order; the other waits for their answers and sends them, in the same order, as
+//! Kafka's clients expect.
+
+pub(crate) mod bodies;
+mod brokers;
+pub(crate) mod complaints;
+pub(crate) mod coordinator;
+mod shares;
+mod term;
+pub(crate) mod transactions;
+
+use std::collections::VecDeque;
+use std::io::IoSlice;
+use std::mem;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::FutureExt;
+use futures_util::future::{Either, LocalBoxFuture, select};
+use pyralog_kafka::limits::{
+    IDLE_MAX, REQUEST_BYTES_MAX, REQUESTS_AT_ONCE_MAX, STRANGER_REQUEST_BYTES_MAX, THROTTLE_MAX,
+};
+use pyralog_kafka::{
+    Answer, Broker, BrokerInfo, Core, LeaderLocation, PartitionLeader, Pending, Pieces, Reply,
+    Settings,
+};
+use pyralog_log::ids::{LogId, PartitionId, Timestamp};
+use pyralog_runtime::channel::{Receiver, Sender, bounded};
+use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
+use pyralog_runtime::{IoError, IoErrorKind, rng, time};
+use pyralog_wire::rights::{Permission, Rights, Scope};
+use pyralog_wire::{ErrorReply, LogOptions, LogStorage, Request};
+
+use self::brokers::BrokerView;
+use self::term::Term;
+use crate::access::quota::{self, Cost};
+use crate::access::{self, Visitor};
+use crate::config::DataConfig;
+use crate::connection::outbox::SEND_PIECES;
+use crate::connection::{Port, unless};
+use crate::data_dir::membership::FEATURE_LEVEL;
+use crate::limits::APPEND_WAIT;
+use crate::metrics::Counter;
+use crate::service::asking::ask_for;
+use crate::shard::{Phase, Shard};
+
+/// What is received at once of small requests.
+const RECEIVE_BYTES: usize = 16 << 10;
+/// A connection that is silent for so long gives back the memory of its large requests.
+const SPARE_TIME: Duration = Duration::from_secs(1);
+/// For so long an answer is sent from the buffers of logs. Java's client does not read while its program works.
+const LENDING_TIME: Duration = Duration::from_millis(250);
+/// Between the requests of a client that asks faster than it is answered. Nothing else would wait, and other connections would be
+/// looked at every 10 ms only. Yielding does not help, because the two halves of a connection wake each other.
+const FLOOD_PAUSE: Duration = Duration::from_millis(1);
+/// What a request with records begins with.
+const PRODUCE: [u8; 2] = [0, 0];
+/// The length in front of each request.
+const LENGTH_BYTES: usize = 4;
+
+/// The [`FEATURE_LEVEL`] from which on nodes know bound producer ids and stored group membership.
+const LEVEL_OF_STORED_GROUPS: u32 = 6;
+
+/// Whether all nodes know bound producer ids and stored group membership.
+fn is_upgraded(shard: &Shard) -> bool {
+    shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level())
+        >= LEVEL_OF_STORED_GROUPS
+}
+
+/// This core, for the client of a connection or for the server itself.
+struct Here {
+    shard: Rc<Shard>,
+    visitor: Option<Rc<Visitor>>,
+    /// The brokers as the client sees them. The server's own requests are always forwarded.
+    view: Option<BrokerView>,
+    /// For a coordinator: it uses the log of positions only during this term.
+    term: Option<Term>,
+}
+
+impl Here {
+    fn server(shard: &Rc<Shard>) -> Self {
+        Self { shard: Rc::clone(shard), visitor: None, view: None, term: None }
+    }
+
+    /// Returns a broker for requests of the server itself.
+    fn into_broker(self) -> Broker {
+        let settings = settings(&self.shard, -1, "the server");
+        Broker::new(Rc::new(self), settings)
+    }
+}
+
+impl Core for Here {
+    #[expect(clippy::async_yields_async, reason = "the answer comes after the request was taken")]
+    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
+        let (shard, visitor, term) = (Rc::clone(&self.shard), self.visitor.clone(), self.term);
+        Box::pin(async move {
+            let asked = match term {
+                Some(term) => term.ask(&shard, request, payload).await,
+                None => Ok(ask_for(&shard, visitor, request, payload).await),
+            };
+            let answer: Answer = Box::pin(async move {
+                let (response, records) = asked?.await?.leave(&shard);
+                Ok((response, Pieces(records)))
+            });
+            answer
+        })
+    }
+
+    fn as_server(&self) -> Option<Rc<dyn Core>> {
+        Some(Rc::new(Self::server(&self.shard)))
+    }
+
+    fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
+        let visitor = self.visitor.as_ref();
+        visitor.map_or_else(|| Ok(Rights::of_everybody().into()), |it| it.rights(&self.shard))
+    }
+
+    fn require(&self, permission: Permission, scope: Scope, name: &str) -> Result<(), ErrorReply> {
+        let visitor = self.visitor.as_ref();
+        visitor.map_or(Ok(()), |it| access::require(&self.shard, it, (permission, scope, name)))
+    }
+
+    fn name_of(&self, log: LogId) -> Option<String> {
+        self.shard.catalog.borrow().get(log).map(|entry| entry.name.clone())
+    }
+
+    fn random(&self) -> u64 {
+        rng::entropy_u64()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.shard.wall()
+    }
+
+    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
+        Box::pin(time::sleep(duration))
+    }
+
+    fn brokers(&self) -> Vec<BrokerInfo> {
+        self.view.as_ref().map(BrokerView::brokers).unwrap_or_default()
+    }
+
+    fn leaders(&self, log: LogId, partitions: u32) -> LocalBoxFuture<'_, Vec<PartitionLeader>> {
+        Box::pin(async move {
+            let Some(view) = &self.view else { return Vec::new() };
+            view.leaders(log, partitions).await
+        })
+    }
+
+    fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {
+        self.view.as_ref().map_or(LeaderLocation::ThisBroker, |view| view.locate(log, partition))
+    }
+
+    fn binds_producer_ids(&self) -> bool {
+        is_upgraded(&self.shard) && !self.shard.catalog.borrow().accounts().are_open()
+    }
+
+    fn complain(&self, client: &str, problem: &str) {
+        if self.shard.coordinator.complaints.is_due(client, time::now()) {
+            tracing::info!(client, "a client of Kafka sends what cannot be taken: {problem}");
+        }
+    }
+}
+
+/// Counts a connection for as long as it lives.
+struct Counted(Rc<Shard>);
+
+impl Counted {
+    fn new(shard: &Rc<Shard>) -> Self {
+        let open = &shard.coordinator.connections;
+        open.set(open.get() + 1);
+        shard.metrics.add(Counter::Connections, 1);
+        Self(Rc::clone(shard))
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let open = &self.0.coordinator.connections;
+        open.set(open.get() - 1);
+    }
+}
+
+/// Serves one connection to its end.
+pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
+    let _counted = Counted::new(&shard);
+    let Some(stream) = crate::connection::tls::accept(&shard, stream, Port::Kafka).await else {
+        return;
+    };
+    let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |peer| peer.to_string());
+    let Ok(reached) = stream.local_addr() else { return }; // it has gone
+    let visitor = Visitor::new("kafka", stream.peer_addr().ok());
+    crate::connection::tls::identify(&stream, &visitor);
+    let view = BrokerView::new(&shard, reached);
+    let settings = settings(&shard, view.own_id(), &peer);
+    let here =
+        Here { visitor: Some(Rc::clone(&visitor)), view: Some(view), ..Here::server(&shard) };
+    let broker = Broker::new(Rc::new(here), settings);
+    let (read, write) = stream.split();
+    let (sender, receiver) = bounded(REQUESTS_AT_ONCE_MAX);
+    let reading = Box::pin(receive(&shard, &visitor, &broker, Requests::new(read), sender));
+    let late = Box::pin(until_late_for_login(&shard, &visitor));
+    // Requests in flight would wait for a quorum until the client times out.
+    let isolated = shard.coordinator.isolated.listen().map(|()| Ok(End::Left));
+    let late = select(late, isolated).map(|first| first.factor_first().0);
+    let reading = select(reading, late).map(|first| first.factor_first().0);
+    let sending = Box::pin(send(write, receiver));
+    match select(reading, sending).await {
+        Either::Left((Ok(End::Quiet), sending)) => sending.await,
+        Either::Left((Ok(End::Left), _)) | Either::Right(_) => {}
+        Either::Left((Err(problem), _)) => {
+            shard.metrics.add(Counter::ConnectionsFailed, 1);
+            if shard.coordinator.complaints.is_due(&peer, time::now()) {
+                tracing::info!(peer, "closed a connection to the port for Kafka: {problem}");
+            }
+        }
+    }
+}
+
+fn settings(shard: &Shard, broker: i32, peer: &str) -> Settings {
+    let config = shard.config.kafka.as_ref();
+    let is_in_memory = matches!(shard.config.data, DataConfig::MemoryOnly { .. });
+    let storage = is_in_memory.then_some(LogStorage::Memory);
+    Settings {
+        cluster: shard.identity.cluster_id,
+        broker,
+        client: peer.to_owned(),
+        creates_topics: config.is_some_and(|kafka| kafka.creates_topics),
+        log_defaults: LogOptions { storage, ..LogOptions::default() }
+            .over(shard.config.log_defaults),
+    }
+}
+
+/// Why no more requests are received.
+enum End {
+    /// The core stops. What is under way is answered.
+    Quiet,
+    /// The client has gone, or has to move to another node.
+    Left,
+}
+
+/// Ends a connection that has not logged in in time, or whose login has ended, also if it sends or reads nothing.
+async fn until_late_for_login(shard: &Shard, visitor: &Visitor) -> Result<End, String> {
+    loop {
+        time::sleep(shard.config.limits.handshake_timeout).await;
+        visitor.rights(shard).map_err(|refused| refused.message)?;
+    }
+}
+
+/// Holds a request back while its user is over a rate of the quota. Kafka's clients expect to be slowed down, and take most error codes
+/// for failures. Heartbeats do not wait for bytes, so a member keeps its partitions.
+async fn throttle(shard: &Shard, visitor: &Visitor, request: &[u8]) -> Result<(), String> {
+    // Produce, Fetch, ShareFetch
+    let cost = if matches!(request, [0, 0 | 1 | 78, ..]) { Cost::Records } else { Cost::Request };
+    let mut left = THROTTLE_MAX;
+    while let Some(debt) =
+        quota::pace(shard, visitor, cost).filter(|_| shard.phase() < Phase::Quiet)
+    {
+        if left.is_zero() {
+            return Err(format!(
+                "its user has been over the rate of its quota for {THROTTLE_MAX:?}"
+            ));
+        }
+        unless(shard.phase_changed(), time::sleep(debt.min(left))).await;
+        left = left.saturating_sub(debt);
+    }
+    Ok(())
+}
+
+/// Receives requests until the core is quiet. An error ends the connection at once.
+async fn receive(
+    shard: &Rc<Shard>,
+    visitor: &Visitor,
+    broker: &Broker,
+    mut requests: Requests,
+    answers: Sender<Pending>,
+) -> Result<End, String> {
+    // Requests without records that had the next one waiting behind them.
+    let mut in_a_row = 0;
+    loop {
+        let changed = shard.phase_changed();
+        if shard.phase() >= Phase::Quiet {
+            return Ok(End::Quiet);
+        }
+        let is_stranger = || visitor.rights(shard).is_err();
+        let Some(next) = unless(changed, requests.next(is_stranger)).await else { continue };
+        let Some(request) = next? else { return Ok(End::Left) };
+        throttle(shard, visitor, &request).await?;
+        // So that requests under way have room.
+        let held = loop {
+            let take = || shard.in_flight.try_take(request.len() as u64);
+            match shard.wait_for(APPEND_WAIT, take).await {
+                Some(held) => break held,
+                None if shard.phase() >= Phase::Quiet => return Ok(End::Quiet),
+                None => {}
+            }
+        };
+        let has_records = request.starts_with(&PRODUCE);
+        let answer = broker.begin(request).await.map_err(|malformed| malformed.to_string())?;
+        drop(held);
+        shard.relieve();
+        if answers.send(answer).await.is_err() {
+            return Ok(End::Left); // the socket takes nothing
+        }
+        in_a_row = if requests.filled > 0 && !has_records { in_a_row + 1 } else { 0 };
+        if in_a_row > REQUESTS_AT_ONCE_MAX {
+            time::sleep(FLOOD_PAUSE).await;
+        }
+    }
+}
+
+/// Sends answers in the order of their requests, until there will be none.
+async fn send(mut socket: WriteHalf, mut answers: Receiver<Pending>) {
+    while let Some(answer) = answers.recv().await {
+        match answer.await {
+            Reply::Frame(pieces) => {
+                if write(&mut socket, pieces.into()).await.is_err() {
+                    return;
+                }
+            }
+            Reply::Nothing => {}
+            Reply::Close => return,
+        }
+    }
+}
+
+/// Sends an answer. Its records lie in buffers that other readers need: a slow client gets a copy of the rest.
+async fn write(socket: &mut WriteHalf, mut pieces: VecDeque<Bytes>) -> Result<(), IoError> {
+    let deadline = time::now() + LENDING_TIME;
+    while !pieces.is_empty() {
+        let parts: Vec<_> = pieces.iter().take(SEND_PIECES).map(|it| IoSlice::new(it)).collect();
+        let Ok(sent) = time::timeout_at(deadline, socket.write_some(&parts)).await else {
+            let rest = Vec::from(pieces).concat();
+            return socket.write_all(&rest).await;
+        };
+        let mut sent = sent?;
+        while let Some(piece) = pieces.pop_front_if(|piece| piece.len() <= sent) {
+            sent -= piece.len();
+        }
+        if let Some(piece) = pieces.front_mut() {
+            piece.advance(sent);
+        }
+    }
+    Ok(())
+}
+
+/// What a client sends, cut into requests. `buffer[..filled]` was received.
+///
+/// A large request has memory of its own, which is used again once its records are appended: to take fresh pages from the kernel and to
+/// fill them with zeros takes a sixth of the processor time of large records.
+struct Requests {
+    socket: ReadHalf,
+    buffer: BytesMut,
+    filled: usize,
+    /// Large requests: those under way, and those whose memory is free.
+    large: Vec<Bytes>,
+}
+
+impl Requests {
+    fn new(socket: ReadHalf) -> Self {
+        Self { socket, buffer: BytesMut::new(), filled: 0, large: Vec::new() }
+    }
+
+    /// The next request, without its length; `None` if the client has gone. Dropping it midway loses nothing.
+    async fn next(&mut self, is_stranger: impl Fn() -> bool) -> Result<Option<Bytes>, String> {
+        loop {
+            let mut needed = LENGTH_BYTES;
+            if let Some(len) = self.buffer[..self.filled].first_chunk() {
+                let len = usize::try_from(i32::from_be_bytes(*len)).unwrap_or(usize::MAX);
+                if len > REQUEST_BYTES_MAX {
+                    return Err(format!(
+                        "it sends no request of Kafka's protocol, or one of more than {REQUEST_BYTES_MAX} bytes"
+                    ));
+                }
+                if len > STRANGER_REQUEST_BYTES_MAX && is_stranger() {
+                    return Err(format!(
+                        "it sends a request of {len} bytes, and has not logged in"
+                    ));
+                }
+                needed += len;
+                if self.filled >= needed {
+                    return Ok(Some(self.cut(needed)));
+                }
+            }
+            // Nothing behind a large request is received with it.
+            let room = needed.max(RECEIVE_BYTES);
+            self.lengthen(room);
+            let patience = if self.large.is_empty() { IDLE_MAX } else { SPARE_TIME };
+            let receiving = self.socket.read(&mut self.buffer[self.filled..room]);
+            match time::timeout(patience, receiving).await {
+                Err(_elapsed) if !self.large.is_empty() => self.large.clear(),
+                Err(_elapsed) => return Err(format!("nothing came for {IDLE_MAX:?}")),
+                Ok(Err(error)) if error.kind() == IoErrorKind::ConnectionReset => return Ok(None),
+                Ok(Err(error)) => return Err(error.to_string()),
+                Ok(Ok(0)) => return Ok(None),
+                Ok(Ok(count)) => self.filled += count,
+            }
+        }
+    }
+
+    /// Takes the first request, which is whole and has `len` bytes with its length.
+    fn cut(&mut self, len: usize) -> Bytes {
+        self.filled -= len;
+        if len <= RECEIVE_BYTES {
+            return self.buffer.split_to(len).freeze().slice(LENGTH_BYTES..);
+        }
+        let memory = mem::take(&mut self.buffer).freeze();
+        self.large.push(memory.clone());
+        memory.slice(LENGTH_BYTES..len)
+    }
+
+    /// Makes the buffer at least `len` bytes long.
+    fn lengthen(&mut self, len: usize) {
+        if self.buffer.len() >= len {
+            return;
+        }
+        if len <= RECEIVE_BYTES {
+            return self.buffer.resize(len, 0);
+        }
+        let free = self.large.iter().position(Bytes::is_unique);
+        let free = free.and_then(|free| self.large.swap_remove(free).try_into_mut().ok());
+        let free = free.filter(|free| free.len() >= len);
+        // With room for the next request, which may be a little longer.
+        let mut memory = free.unwrap_or_else(|| BytesMut::zeroed(len + len / 8));
+        memory[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
+        self.buffer = memory;
+    }
+}

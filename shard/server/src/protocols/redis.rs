@@ -1,0 +1,246 @@
+//! Connections of Redis' clients, each one task on the core that accepted it: receive, have the [`Session`] answer, send.
+
+mod topology;
+
+use std::cell::RefCell;
+use std::io::IoSlice;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::{Either, LocalBoxFuture, select};
+use pyralog_log::durability::Durability;
+use pyralog_resp::limits::BACKLOG_BYTES_MAX;
+use pyralog_resp::{Answered, Core, Session, Topology};
+use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
+use pyralog_runtime::{rng, spawn, time, yield_if_needed};
+use pyralog_wire::message::{CreateSpace, SpaceConfig, SpaceInfo};
+use pyralog_wire::rights::{Permission, Rights, Scope};
+use pyralog_wire::{ErrorReply, Request};
+
+use crate::access::{self, Visitor};
+use crate::config::DataConfig;
+use crate::connection::Port;
+use crate::metrics::Counter;
+use crate::service::Payload;
+use crate::service::asking::ask_for;
+use crate::shard::{Phase, Shard};
+
+/// What is received at once, at least; and what a connection keeps of its buffers.
+const RECEIVE_BYTES: usize = 16 << 10;
+
+/// This core, for the client of a connection.
+struct Here {
+    shard: Rc<Shard>,
+    visitor: Rc<Visitor>,
+    reached: SocketAddr,
+    /// The last space that was asked for, as of this version of the catalog.
+    known: RefCell<Option<(u64, String, Rc<SpaceInfo>)>>,
+}
+
+fn ask(
+    shard: &Rc<Shard>,
+    visitor: Option<Rc<Visitor>>,
+    request: Request,
+    payload: Rc<Vec<u8>>,
+) -> Answered {
+    let shard = Rc::clone(shard);
+    Box::pin(async move {
+        let reply = ask_for(&shard, visitor, request, &*payload).await.await?;
+        Ok(match reply.payload {
+            Payload::Bytes(mut pieces) if pieces.len() == 1 => {
+                (reply.response, pieces.remove(0).into())
+            }
+            payload => (reply.response, payload.pieces().collect::<Vec<_>>().concat()),
+        })
+    })
+}
+
+impl Core for Here {
+    fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> Answered {
+        ask(&self.shard, Some(Rc::clone(&self.visitor)), request, payload)
+    }
+
+    fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
+        self.visitor.rights(&self.shard)
+    }
+
+    fn log_out(&self) {
+        self.visitor.log_out();
+    }
+
+    fn require(&self, permission: Permission, space: &str) -> Result<(), ErrorReply> {
+        access::require(&self.shard, &self.visitor, (permission, Scope::Log, space))
+    }
+
+    fn space(&self, selected: &str) -> Option<Rc<SpaceInfo>> {
+        let (catalog, mut known) = (self.shard.catalog.borrow(), self.known.borrow_mut());
+        if known
+            .as_ref()
+            .is_none_or(|(version, name, _)| (*version, &**name) != (catalog.version(), selected))
+        {
+            let database = selected.parse().ok();
+            let is_it = |it: &SpaceInfo| {
+                if database.is_some() {
+                    it.config.database == database
+                } else {
+                    it.name == selected
+                }
+            };
+            *known = catalog
+                .spaces()
+                .find(is_it)
+                .map(|it| (catalog.version(), selected.to_owned(), Rc::new(it)));
+        }
+        known.as_ref().map(|(.., space)| Rc::clone(space))
+    }
+
+    /// With one partition, so that any keys may meet in a command, unless the clients are those of a cluster.
+    fn create(&self, name: &str, database: u16) -> Answered {
+        let mut config = SpaceConfig { database: Some(database), ..SpaceConfig::default() };
+        if let DataConfig::MemoryOnly { max_memory } = self.shard.config.data {
+            config.memory_bytes = max_memory;
+        }
+        let create = CreateSpace {
+            partitions: u32::from(!self.is_cluster()),
+            durability: Durability::Written,
+            ..CreateSpace::new(name, config)
+        };
+        ask(&self.shard, None, create.into(), Rc::default())
+    }
+
+    fn topology(&self, space: &SpaceInfo) -> Topology {
+        topology::of(&self.shard, space, self.reached)
+    }
+
+    fn is_cluster(&self) -> bool {
+        self.shard.config.redis.is_some_and(|redis| redis.has_core_ports)
+    }
+
+    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
+        Box::pin(time::sleep(duration))
+    }
+}
+
+impl Drop for Here {
+    fn drop(&mut self) {
+        self.shard.spaces.connections.update(|open| open - 1);
+    }
+}
+
+/// Serves one connection to its end.
+pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
+    let Ok(reached) = stream.local_addr() else { return }; // it has gone
+    let visitor = Visitor::new("redis", stream.peer_addr().ok());
+    shard.spaces.connections.update(|open| open + 1);
+    shard.metrics.add(Counter::Connections, 1);
+    let here = Here {
+        shard: Rc::clone(&shard),
+        visitor: Rc::clone(&visitor),
+        reached,
+        known: RefCell::default(),
+    };
+    let mut session = Session::new(Rc::new(here), rng::entropy_u64());
+    let Some(stream) = crate::connection::tls::accept(&shard, stream, Port::Redis).await else {
+        return;
+    };
+    crate::connection::tls::identify(&stream, &visitor);
+    // Also one that sends nothing has to log in, and ends with its login.
+    // In a task of its own, because a timer is set anew each time that its task runs.
+    let watching = Rc::clone(&shard);
+    let late = spawn(async move {
+        while {
+            time::sleep(watching.config.limits.handshake_timeout).await;
+            visitor.rights(&watching).is_ok()
+        } {}
+    });
+    let (socket, write) = stream.split();
+    let input = Input { socket, buffer: Vec::new(), start: 0, end: 0, is_closed: false };
+    Box::pin(talk(&shard, &mut session, (input, write), late)).await;
+    Box::pin(session.leave()).await;
+}
+
+/// What was received and not taken yet: `buffer[start..end]`.
+struct Input {
+    socket: ReadHalf,
+    buffer: Vec<u8>,
+    start: usize,
+    end: usize,
+    is_closed: bool,
+}
+
+impl Input {
+    /// Receives more; never, once it has as much as it may or the client sends no more. Dropping it loses nothing.
+    async fn receive(&mut self) {
+        if self.is_closed || self.end - self.start >= BACKLOG_BYTES_MAX {
+            return std::future::pending().await;
+        }
+        if self.start == self.end || self.end == self.buffer.len() {
+            self.buffer.copy_within(self.start..self.end, 0);
+            (self.start, self.end) = (0, self.end - self.start);
+            self.buffer.resize((2 * self.end).max(RECEIVE_BYTES), 0);
+            self.buffer.shrink_to_fit();
+        }
+        let count = self.socket.read(&mut self.buffer[self.end..]).await.unwrap_or(0);
+        (self.end, self.is_closed) = (self.end + count, count == 0);
+    }
+}
+
+/// Serves commands until the connection ends, the node stops or `logged_out` resolves. Neither of the last two interrupts a command: its
+/// reply may hold the only copy of a popped value.
+async fn talk(
+    shard: &Shard,
+    session: &mut Session,
+    (mut input, mut socket): (Input, WriteHalf),
+    logged_out: impl Future,
+) {
+    let (mut quiet, mut logged_out) = (pin!(shard.reached(Phase::Quiet)), pin!(logged_out));
+    loop {
+        let (taken, mut needed) = session.take(&input.buffer[input.start..input.end]).await;
+        input.start += taken;
+        // Libraries send a whole pipeline before they read.
+        let (output, mut sent) = (session.output(), 0);
+        while sent < output.len() {
+            let rest = [IoSlice::new(&output[sent..])];
+            let mut sending = pin!(socket.write_some(&rest));
+            sent += loop {
+                match select(sending.as_mut(), select(pin!(input.receive()), logged_out.as_mut()))
+                    .await
+                {
+                    Either::Left((Ok(count), _)) => break count,
+                    Either::Left((Err(_), _)) | Either::Right((Either::Right(_), _)) => return,
+                    Either::Right(_) => {}
+                }
+            };
+        }
+        output.clear();
+        output.shrink_to(RECEIVE_BYTES);
+        yield_if_needed().await;
+        while !session.is_over() && input.end - input.start < needed {
+            if input.is_closed {
+                return;
+            }
+            let is_blocked = session.is_blocked();
+            let ended = async {
+                if is_blocked {
+                    // The same events cancel the command, which then gets its reply.
+                    std::future::pending::<()>().await;
+                }
+                select(quiet.as_mut(), logged_out.as_mut()).await;
+            };
+            match select(pin!(ended), select(pin!(session.wait()), pin!(input.receive()))).await {
+                Either::Left(_) => return,
+                Either::Right((Either::Left(_), _)) => needed = 0,
+                Either::Right(_) => {}
+            }
+            // Clients reconnect after a closed connection, but pass an error on to the program.
+            if shard.phase() >= Phase::Quiet && session.output().starts_with(b"-") {
+                return;
+            }
+        }
+        if session.is_over() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! What can be asked, one module for each kind of operation: functions of a core or a partition that return an answer or an
+//! error. Which core that is, who asked, and how it is told is the business of the [door](crate::service).
+
+use std::rc::Rc;
+
+use pyralog_kafka::members;
+use pyralog_wire::message::SpaceList;
+use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
+
+use crate::catalog::changes;
+use crate::encryption::for_reader;
+use crate::partitions::Owned;
+use crate::protocols::kafka::transactions::broker;
+use crate::service::{CoreReply, Outcome, PendingRequest};
+use crate::shard::Shard;
+
+pub(crate) mod append;
+pub(crate) mod errors;
+mod export;
+mod fetch;
+mod keys;
+mod logs;
+pub(crate) mod newness;
+mod node;
+mod proofs;
+pub(crate) mod replicas;
+mod scrub;
+mod sequence;
+mod truncate;
+
+pub(crate) use logs::{available_description, describe_local, measure_local};
+pub(crate) use node::{IDS_MARK, stats_local};
+
+/// Carries out a request about a partition of this core.
+pub(crate) async fn of_partition(
+    pending: &PendingRequest,
+    owned: &Owned,
+    request: Request,
+) -> Outcome {
+    let answer = match request {
+        Request::Fetch(fetch) => {
+            return for_reader(owned, fetch::read(pending, owned, fetch).await?).await;
+        }
+        Request::FetchKey(fetch) => {
+            return for_reader(owned, keys::look_up(pending, owned, fetch).await?).await;
+        }
+        Request::FetchEncrypted(fetch) => {
+            return fetch::read_encrypted(pending, owned, fetch).await;
+        }
+        Request::ReadTree(read) => return proofs::read_tree(pending, owned, read).await,
+        Request::CopyTree(copy) => return proofs::copy_tree(pending, owned, copy).await,
+        Request::FindOffset(find) => fetch::find_offset(pending, owned, find).await,
+        Request::FindFile(find) => fetch::find_file(owned, find).await,
+        Request::TruncateLog(truncate) => {
+            truncate::truncate(pending.shard(), owned, truncate.before).await
+        }
+        Request::GetCheckpoint(_) => proofs::checkpoint(pending, owned).await,
+        Request::ProveRecord(prove) => proofs::prove_record(pending, owned, prove).await,
+        Request::ProveConsistency(prove) => proofs::prove_consistency(pending, owned, prove).await,
+        Request::Scrub(_) => scrub::scrub(pending.shard(), owned).await,
+        Request::ReadReplica(read) => return replicas::read(pending, owned, read).await,
+        Request::FollowLeader(leader) => replicas::follow(pending.shard(), owned, leader).await,
+        Request::CommitRecords(commit) => replicas::commit(owned, commit).await,
+        Request::KeepCheckpoint(keep) => {
+            proofs::keep_checkpoint(pending.shard(), owned, keep).await
+        }
+        _ => Err(ErrorCode::Internal.into()),
+    };
+    answer.map(CoreReply::from)
+}
+
+/// Answers what this core knows without waiting; `None` if it has to wait.
+pub(crate) fn at_once(
+    shard: &Rc<Shard>,
+    request: &Request,
+) -> Option<Result<Response, ErrorReply>> {
+    match request {
+        Request::Hello(_) => Some(Err(ErrorCode::HandshakeRepeated.into())),
+        Request::Ping(ping) => Some(Ok(shard.pong(ping.token))),
+        Request::Beat(_) => shard.links.as_ref().map(|links| Ok(Response::Beat(links.beat()))),
+        Request::HandOverKey(_) => Some(Ok(proofs::hand_over_key(shard))),
+        Request::DescribeEndpoints(_) => {
+            Some(Ok(Response::DescribeEndpoints(shard.listening.borrow().endpoints.clone())))
+        }
+        Request::Metadata(metadata) => Some(Ok(logs::metadata(shard, metadata))),
+        Request::ListLogs(list) => Some(Ok(logs::list(shard, list))),
+        Request::ListSpaces(_) => {
+            let spaces = shard.catalog.borrow().spaces().collect();
+            Some(Ok(Response::ListSpaces(SpaceList { spaces })))
+        }
+        Request::DescribeKey(describe) => Some(logs::describe_key(shard, &describe.name)),
+        Request::FindReplicas(find) => Some(Ok(logs::find_replicas(shard, *find))),
+        Request::DealIds(deal) => shard.deal_ids_now(*deal),
+        Request::TakeNumbers(take) => sequence::take_now(shard, take).map(Ok),
+        _ => None,
+    }
+}
+
+/// Carries out a request about the node, its logs, or a counter of this core.
+pub(crate) async fn of_node(
+    shard: &Rc<Shard>,
+    request: Request,
+    is_from_node: bool,
+) -> Result<Response, ErrorReply> {
+    match request {
+        Request::DescribeLog(describe) => logs::describe(shard, &describe.name, is_from_node).await,
+        Request::MeasureLogs(measure) => logs::measure(shard, &measure.names, is_from_node).await,
+        Request::SealPartitions(seal) => Ok(replicas::sealed(shard.seal(seal.partitions).await)),
+        Request::GroupHeartbeat(heartbeat) => {
+            let assigned = Box::pin(members::heartbeat(&broker(shard), heartbeat)).await;
+            assigned.map(Response::GroupHeartbeat)
+        }
+        Request::ExportCatalog(export) => export::page(shard, &export).await,
+        Request::Stats(_) => node::stats(shard).await,
+        Request::Health(_) => node::health(shard).await,
+        Request::DealIds(deal) => shard.deal_ids(deal).await,
+        Request::TakeNumbers(take) => sequence::take(shard, take).await,
+        Request::CreateCounter(create) => {
+            shard.create_counter(&create).await.map(Response::CreateCounter)
+        }
+        Request::DescribeCounter(describe) => {
+            shard.describe_counter(&describe.name).await.map(Response::DescribeCounter)
+        }
+        Request::RaiseCounter(raise) => {
+            shard.raise_counter(&raise.name, raise.value).await.map(Response::RaiseCounter)
+        }
+        Request::ListCounters(list) => sequence::page(shard, list).await,
+        request => changes::submit(shard, request).await,
+    }
+}

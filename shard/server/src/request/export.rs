@@ -1,0 +1,67 @@
+//! Exports the catalog for a backup, from the copy on core 0.
+
+use std::rc::Rc;
+
+use pyralog_wire::message::{
+    CatalogExport, CatalogSection, ChangeAccount, ExportCatalog, ExportedCounter, ExportedLog,
+    LogDescription,
+};
+use pyralog_wire::{ErrorCode, ErrorReply, Response};
+
+use crate::catalog::LogEntry;
+use crate::cluster::restored::{self, ReplicaCount};
+use crate::sequencers::counters::config_of;
+use crate::shard::Shard;
+
+/// Entries per page. The largest account, or a log with 1,024 unavailable partitions, fits a response this many times.
+const PAGE_ENTRIES: u32 = 16;
+
+/// Returns the page of a section that starts after a name.
+pub(super) async fn page(
+    shard: &Rc<Shard>,
+    export: &ExportCatalog,
+) -> Result<Response, ErrorReply> {
+    let pending = restored::pending(shard).await;
+    let pending = pending.map_err(|problem| ErrorReply::new(ErrorCode::StorageFailed, problem))?;
+    let (cluster, catalog, after) = (shard.cluster(), shard.catalog.borrow(), &export.after);
+    let is_isolated = cluster.as_ref().is_some_and(|cluster| cluster.is_isolated());
+    let (mut page, entries) =
+        (CatalogExport { is_isolated, ..Default::default() }, PAGE_ENTRIES as usize);
+    let last = match export.section {
+        CatalogSection::Logs => {
+            let (logs, _) = catalog.page("", after, PAGE_ENTRIES);
+            page.logs = logs.into_iter().map(|entry| log(shard, entry, &pending)).collect();
+            page.logs.get(entries - 1).map(|it| &*it.description.name)
+        }
+        CatalogSection::Accounts => {
+            page.accounts = catalog.accounts().export(after).take(entries).collect();
+            page.accounts.get(entries - 1).map(ChangeAccount::name)
+        }
+        CatalogSection::Counters => {
+            let counters = cluster.map(|it| it.counters_after(after, entries)).unwrap_or_default();
+            let exported = counters.into_iter().map(|(name, reserved)| ExportedCounter {
+                name,
+                config: config_of(reserved.mode),
+                value: reserved.value,
+            });
+            page.counters = exported.collect();
+            page.counters.get(entries - 1).map(|it| &*it.name)
+        }
+    };
+    page.next = last.unwrap_or_default().to_owned();
+    Ok(Response::ExportCatalog(page))
+}
+
+fn log(shard: &Shard, entry: &LogEntry, pending: &[ReplicaCount]) -> ExportedLog {
+    let LogEntry { id, name, config, created } = entry.clone();
+    let present = restored::present(shard, id);
+    let wanted = pending.iter().find(|it| it.log == id && it.applied == present.0);
+    let (replicas, quorum) = wanted.map_or(present, |it| (it.replicas, it.quorum));
+    ExportedLog {
+        description: LogDescription { id, name, created, config, partitions: Vec::new() },
+        space: shard.catalog.borrow().space(id).copied(),
+        replicas,
+        quorum,
+        unavailable: shard.cluster().map(|it| it.without_live_replica(entry)).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,269 @@
+//! Questions about logs, answered from this core's replica of the catalog; the state of partitions comes from their
+//! owners.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_runtime::time;
+use pyralog_wire::message::{
+    DescribeLog, FindReplicas, KeyDescription, ListLogs, LogDescription, LogPage, LogRoute,
+    LogsMeasured, MeasureLogs, Metadata, PartitionInfo, PartitionUsage, ReplicasFound, Routes,
+};
+use pyralog_wire::{ErrorCode, ErrorReply, Response};
+
+use crate::catalog::LogEntry;
+use crate::limits::{LEADER_LOOK, LEADER_WAIT, PARTITIONS_MEASURED_MAX};
+use crate::ownership;
+use crate::request::errors::unknown_log;
+use crate::service::busy;
+use crate::shard::message::{Answer, Question};
+use crate::shard::{Shard, shard_number};
+
+/// Where the partitions of logs live.
+pub(super) fn metadata(shard: &Shard, metadata: &Metadata) -> Response {
+    let (mut logs, mut unknown) = (Vec::new(), Vec::new());
+    let catalog = shard.catalog.borrow();
+    let directory = shard.directory.as_ref();
+    for name in &metadata.names {
+        match catalog.by_name(name) {
+            Some(entry) => logs.push(match directory {
+                Some(directory) => directory.route(entry),
+                None => route(entry, shard.shards),
+            }),
+            None => unknown.push(name.clone()),
+        }
+    }
+    let shards = shard.told_to_clients();
+    Response::Metadata(Routes { version: catalog.version(), shards, logs, unknown })
+}
+
+/// From where a partition can be read if any replica will do.
+pub(super) fn find_replicas(shard: &Shard, find: FindReplicas) -> Response {
+    let FindReplicas { log, partition } = find;
+    let shards = match &shard.directory {
+        Some(directory) => directory.replicas(log, partition),
+        None => vec![shard_number(ownership::owner(log, partition, shard.shards))],
+    };
+    Response::FindReplicas(ReplicasFound { shards })
+}
+
+fn route(entry: &LogEntry, shards: usize) -> LogRoute {
+    let partitions = (0..entry.config.partitions).map(PartitionId::new);
+    LogRoute {
+        id: entry.id,
+        name: entry.name.clone(),
+        config: entry.config,
+        shards: partitions
+            .map(|partition| shard_number(ownership::owner(entry.id, partition, shards)))
+            .collect(),
+    }
+}
+
+/// The wrapped key of a log.
+pub(super) fn describe_key(shard: &Shard, name: &str) -> Result<Response, ErrorReply> {
+    let catalog = shard.catalog.borrow();
+    let log = catalog.by_name(name).ok_or_else(|| unknown_log(name))?.id;
+    Ok(Response::DescribeKey(KeyDescription { log, key: catalog.key(log).cloned() }))
+}
+
+/// A page of the logs.
+pub(super) fn list(shard: &Shard, list: &ListLogs) -> Response {
+    let catalog = shard.catalog.borrow();
+    let (page, more) = catalog.page(&list.prefix, &list.after, list.limit);
+    let logs = page.into_iter().map(|entry| description(entry, Vec::new())).collect();
+    Response::ListLogs(LogPage { logs, more })
+}
+
+/// What a log is and how its partitions are.
+pub(super) async fn describe(
+    shard: &Rc<Shard>,
+    name: &str,
+    is_from_node: bool,
+) -> Result<Response, ErrorReply> {
+    let entry = shard.catalog.borrow().by_name(name).cloned();
+    let entry = entry.ok_or_else(|| unknown_log(name))?;
+    full_description(shard, &entry, is_from_node).await.map(Response::DescribeLog)
+}
+
+/// The description of a log with the state of all its partitions, also of those that could not be opened.
+///
+/// # Errors
+/// [`ErrorCode::DeadlineExceeded`] if a core does not reply, or if some of the partitions are not made yet or gone already. In a
+/// cluster, `Busy` if a partition has no leader that responds.
+async fn full_description(
+    shard: &Rc<Shard>,
+    entry: &LogEntry,
+    is_from_node: bool,
+) -> Result<LogDescription, ErrorReply> {
+    let description = available_description(shard, entry, is_from_node).await?;
+    if is_from_node || description.partitions.len() == entry.config.partitions as usize {
+        return Ok(description);
+    }
+    let name = &entry.name;
+    if shard.directory.is_some() {
+        return Err(busy(&format!(
+            "a partition of log {name} has no leader that responds (see `pyralog partition list {name}`)"
+        )));
+    }
+    // Cores make and remove the partitions of a log one after the other.
+    let text = format!("log {name} is just being made or deleted: try again");
+    Err(ErrorReply::new(ErrorCode::DeadlineExceeded, text))
+}
+
+/// Describes a log with the partitions that are available. In a cluster it waits for an election before it leaves one out.
+///
+/// # Errors
+/// [`ErrorCode::DeadlineExceeded`] if a core does not reply.
+pub(crate) async fn available_description(
+    shard: &Rc<Shard>,
+    entry: &LogEntry,
+    is_from_node: bool,
+) -> Result<LogDescription, ErrorReply> {
+    let give_up = time::now().after(LEADER_WAIT);
+    loop {
+        let partitions = newest_of_each(gather(shard, entry, is_from_node).await?);
+        let is_complete = is_from_node || partitions.len() == entry.config.partitions as usize;
+        let may_elect = shard.directory.as_ref().is_some_and(|it| it.view().has_quorum());
+        if is_complete || !may_elect || time::now() > give_up {
+            return Ok(description(entry, partitions));
+        }
+        time::sleep(LEADER_LOOK).await;
+    }
+}
+
+/// The state of the partitions of a log, as far as they answer now.
+async fn gather(
+    shard: &Rc<Shard>,
+    entry: &LogEntry,
+    is_from_node: bool,
+) -> Result<Vec<PartitionInfo>, ErrorReply> {
+    let partitions = shard.ask_all(Question::Describe(entry.id), |answer| match answer {
+        Answer::Described(partitions) => Some(partitions),
+        _ => None,
+    });
+    let mut partitions = partitions.await?.concat();
+    if !is_from_node {
+        let describe = DescribeLog { name: entry.name.clone() };
+        // Err: a leader has just died, and another takes over.
+        let others = shard.ask_leaders(std::slice::from_ref(entry), describe.into()).await;
+        for answer in others.into_iter().flatten() {
+            if let Response::DescribeLog(theirs) = answer {
+                partitions.extend(theirs.partitions);
+            }
+        }
+    }
+    Ok(partitions)
+}
+
+/// Orders the reports by partition, and keeps one for each. A leader that does not know of its successor yet reports too.
+fn newest_of_each(mut reports: Vec<PartitionInfo>) -> Vec<PartitionInfo> {
+    reports.sort_by_key(|it| (it.partition, Reverse(it.high)));
+    reports.dedup_by_key(|it| it.partition);
+    reports
+}
+
+fn description(entry: &LogEntry, partitions: Vec<PartitionInfo>) -> LogDescription {
+    LogDescription {
+        id: entry.id,
+        name: entry.name.clone(),
+        created: entry.created,
+        config: entry.config,
+        partitions,
+    }
+}
+
+/// The state of the partitions of a log that this core owns.
+pub(crate) fn describe_local(shard: &Shard, log: LogId) -> Vec<PartitionInfo> {
+    let owned = shard.partitions.of_log(log).into_iter().filter(|owned| shard.serves(owned));
+    let number = shard.number();
+    owned.map(|owned| PartitionInfo { shard: number, ..owned.info(shard.index) }).collect()
+}
+
+/// How much the first of the logs hold and how fast they grow: of as many as fit an answer.
+pub(super) async fn measure(
+    shard: &Rc<Shard>,
+    all: &[String],
+    is_from_node: bool,
+) -> Result<Response, ErrorReply> {
+    let (names, logs) = first_logs(shard, all);
+    let partitions = shard.ask_all(Question::Measure(logs.clone()), |answer| match answer {
+        Answer::Measured(partitions) => Some(partitions),
+        _ => None,
+    });
+    let mut partitions = partitions.await?.concat();
+    let measured: Vec<_> = all.iter().take(names as usize).cloned().collect();
+    let entries: Vec<LogEntry> = {
+        let catalog = shard.catalog.borrow();
+        let asked = logs.iter().filter(|_| !is_from_node);
+        asked.filter_map(|log| catalog.get(*log).cloned()).collect()
+    };
+    let measure = MeasureLogs { names: measured };
+    // Err: the partitions of that leader are unavailable, and are omitted.
+    for answer in shard.ask_leaders(&entries, measure.into()).await.into_iter().flatten() {
+        if let Response::MeasureLogs(theirs) = answer {
+            partitions.extend(theirs.partitions);
+        }
+    }
+    partitions.sort_by_key(|usage| (usage.log, usage.partition));
+    partitions.dedup_by_key(|usage| (usage.log, usage.partition));
+    Ok(Response::MeasureLogs(LogsMeasured { names, partitions }))
+}
+
+/// How many of the names can be answered at once, and the logs among them that exist.
+fn first_logs(shard: &Shard, names: &[String]) -> (u32, BTreeSet<LogId>) {
+    let catalog = shard.catalog.borrow();
+    let (mut logs, mut partitions) = (BTreeSet::new(), 0);
+    for (taken, name) in (0..).zip(names) {
+        let Some(entry) = catalog.by_name(name) else { continue };
+        partitions += entry.config.partitions;
+        if partitions > PARTITIONS_MEASURED_MAX && !logs.is_empty() {
+            return (taken, logs);
+        }
+        logs.insert(entry.id);
+    }
+    (u32::try_from(names.len()).unwrap_or(u32::MAX), logs)
+}
+
+/// How much the partitions of these logs hold that this core owns.
+pub(crate) async fn measure_local(shard: &Shard, logs: &BTreeSet<LogId>) -> Vec<PartitionUsage> {
+    let mut usages = Vec::new();
+    for owned in shard.partitions.all() {
+        if logs.contains(&owned.log()) && shard.serves(&owned) {
+            usages.push(owned.usage().await);
+        }
+    }
+    usages
+}
+
+#[cfg(test)]
+mod tests {
+    use pyralog_log::ids::Offset;
+    use pyralog_wire::message::{CompactionInfo, StoreInfo};
+
+    use super::*;
+
+    fn report(partition: u32, high: u64) -> PartitionInfo {
+        PartitionInfo {
+            partition: PartitionId::new(partition),
+            shard: 0,
+            failed: false,
+            segments: 1,
+            low: Offset::ZERO,
+            high: Offset::new(high),
+            end: Offset::new(high),
+            bytes: 0,
+            damaged_ranges: 0,
+            compaction: CompactionInfo::default(),
+            store: StoreInfo::default(),
+            tree: None,
+        }
+    }
+
+    #[test]
+    fn a_deposed_leader_does_not_stand_in_for_a_missing_partition() {
+        let reports = vec![report(1, 5), report(0, 7), report(1, 9)];
+        assert_eq!(newest_of_each(reports), [report(0, 7), report(1, 9)]);
+    }
+}

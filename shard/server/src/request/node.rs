@@ -1,0 +1,114 @@
+//! The node's numbers and its problems, for clients: the same as on the admin listener.
+
+use std::rc::Rc;
+
+use hdrhistogram::Histogram;
+use pyralog_runtime::{buffer, time};
+use pyralog_wire::message::{Gauge, NodeHealth, NodeStats, ShardStats};
+use pyralog_wire::name::is_internal;
+use pyralog_wire::{ErrorCode, ErrorReply, Response};
+
+use crate::limits::PROBLEMS_TOLD_MAX;
+use crate::metrics::{Counter, NodeSnapshot, ShardSnapshot};
+use crate::shard::message::{Answer, Question};
+use crate::shard::{Shard, shard_number};
+
+/// The counters of all cores.
+pub(super) async fn stats(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
+    let shards = shard.ask_all(Question::Stats, |answer| match answer {
+        Answer::Stats(stats) => Some(stats),
+        _ => None,
+    });
+    let shards = shards.await?;
+    let uptime = time::now().since(shard.started).as_millis();
+    let logs = shard.catalog.borrow().iter().filter(|log| !is_internal(&log.name)).count();
+    Ok(Response::Stats(NodeStats {
+        node: shard.identity.node_id,
+        server_time: shard.wall(),
+        uptime_ms: u64::try_from(uptime).unwrap_or(u64::MAX),
+        logs: u32::try_from(logs).unwrap_or(u32::MAX),
+        server_version: env!("CARGO_PKG_VERSION").into(),
+        shards,
+    }))
+}
+
+/// The counters of this core.
+pub(crate) fn stats_local(shard: &Shard) -> ShardStats {
+    let metrics = &shard.metrics;
+    let latency = metrics.histograms().write_latency_all();
+    let at = |latency: &Histogram<u64>, quantile| {
+        if latency.is_empty() { 0 } else { latency.value_at_quantile(quantile) }
+    };
+    ShardStats {
+        shard: shard_number(shard.index),
+        partitions: u32::try_from(shard.partitions.len()).unwrap_or(u32::MAX),
+        connections: u32::try_from(shard.connections.borrow().len()).unwrap_or(u32::MAX),
+        requests: metrics.get(Counter::Requests),
+        refusals: metrics.failures_all(),
+        busy_refusals: metrics.failures(ErrorCode::Busy),
+        forwarded: metrics.get(Counter::Forwarded),
+        appends: metrics.get(Counter::Writes),
+        appended_records: metrics.get(Counter::RecordsWritten),
+        appended_bytes: metrics.get(Counter::WriteBytes),
+        fetches: metrics.get(Counter::Reads),
+        fetched_bytes: metrics.get(Counter::ReadBytes),
+        in_flight_bytes: shard.in_flight.held(),
+        memory_bytes: buffer::in_use_bytes() as u64,
+        memory_bytes_max: shard.config.memory.io_bytes as u64,
+        append_p50_us: at(&latency, 0.5),
+        append_p99_us: at(&latency, 0.99),
+        append_p999_us: at(&latency, 0.999),
+        append_max_us: if latency.is_empty() { 0 } else { latency.max() },
+    }
+}
+
+/// What keeps the node from doing all that it should.
+pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
+    let shards = shard.ask_all(Question::Snapshot, |answer| match answer {
+        Answer::Snapshot(snapshot) => Some(*snapshot),
+        _ => None,
+    });
+    let snapshot = NodeSnapshot {
+        node: shard.config.node_name.clone(),
+        node_id: shard.identity.node_id,
+        cluster_id: shard.identity.cluster_id,
+        uptime_seconds: time::now().since(shard.started).as_secs(),
+        shards: shards.await?,
+        ..NodeSnapshot::default()
+    };
+    // Not among the problems of the snapshot: those make the node unready.
+    let has_accounts = !shard.catalog.borrow().accounts().are_open();
+    let exposure = shard.config.exposure(has_accounts, shard.certificates.current().is_some());
+    let mut problems = [
+        Vec::from_iter(exposure),
+        shard.certificates.warnings(),
+        snapshot.problems(),
+        snapshot.warnings(),
+    ]
+    .concat();
+    let untold = problems.len().saturating_sub(PROBLEMS_TOLD_MAX);
+    if untold > 0 {
+        problems.truncate(PROBLEMS_TOLD_MAX);
+        problems.push(format!("and {untold} more: see /status of the admin port"));
+    }
+    Ok(Response::Health(NodeHealth { problems, gauges: gauges(&snapshot.shards) }))
+}
+
+/// The gauge that no id of the node has reached, in milliseconds since 1970.
+pub(crate) const IDS_MARK: &str = "ids_high_water_unix_ms";
+
+/// Numbers about the node that `NodeStats` has no place for. A name, once released, keeps its meaning.
+fn gauges(shards: &[ShardSnapshot]) -> Vec<Gauge> {
+    let sum = |name: &str, of: fn(&ShardSnapshot) -> u64| Gauge {
+        name: name.to_owned(),
+        value: shards.iter().map(of).sum(),
+    };
+    let ids_mark = shards.iter().map(|shard| shard.ids.high_water_unix_ms).max();
+    vec![
+        Gauge { name: IDS_MARK.to_owned(), value: ids_mark.unwrap_or_default() },
+        sum("io_buffers_used_bytes", |shard| shard.memory_used_bytes),
+        sum("io_buffers_bytes", |shard| shard.memory_limit_bytes),
+        sum("unwritten_bytes", |shard| shard.unwritten_bytes),
+        sum("unwritten_bytes_max", |shard| shard.unwritten_bytes_max),
+    ]
+}

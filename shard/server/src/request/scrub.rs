@@ -1,0 +1,32 @@
+//! Reading the closed segments of a partition again, because somebody asks for it.
+
+use std::rc::Rc;
+
+use pyralog_wire::limits::SCRUB_RANGES_MAX;
+use pyralog_wire::message::{DamagedRange, Scrubbed};
+use pyralog_wire::{ErrorReply, Response};
+
+use super::errors::read_error;
+use crate::partitions::Owned;
+use crate::partitions::scrubber;
+use crate::shard::Shard;
+
+/// Reads all of them, at the pace of the background, compares them with other replicas, and has these give what is damaged. Names as
+/// many damaged ranges as an answer may.
+pub(super) async fn scrub(shard: &Rc<Shard>, owned: &Owned) -> Result<Response, ErrorReply> {
+    let partition = owned.partition()?;
+    let found = partition.scrub(&shard.pace).await.map_err(|error| read_error(&error))?;
+    scrubber::count(shard, &found);
+    scrubber::compare_and_heal(shard, owned, &shard.pace, &found).await;
+    let ranges = found.damaged.iter().map(|damage| DamagedRange {
+        segment: damage.segment,
+        first: damage.offsets.start,
+        next: damage.offsets.end,
+    });
+    Ok(Response::Scrub(Scrubbed {
+        segments: found.segments,
+        bytes: found.bytes,
+        damaged_ranges: found.damaged.len() as u64,
+        damaged: ranges.take(SCRUB_RANGES_MAX).collect(),
+    }))
+}

@@ -1,0 +1,542 @@
+//! The door: the one way in to everything that a core can be asked.
+//!
+//! A [`Caller`] hands over a request and takes the answer. The door decides which core carries it out and who may ask for it,
+//! waits for room, counts, and sees to it that there is one answer. It knows no protocol; an operation ([`request`]) knows
+//! neither callers nor other cores.
+//!
+//! ```text
+//! connection (reader) ----+                      +-> request::* -> PendingRequest::answer -> Caller
+//! another core (inbox) ---+------> enter ------>-+
+//! thread (threads) -------+                      +-> the core that owns the partition
+//! ```
+//!
+//! An append happens in the caller's turn, from its bytes into the partition's buffer, without a task or an allocation.
+//! Whatever else has to wait gets a task of its own, so that a reader at the tail never holds up the next request of its
+//! connection. The callers bound the number of such tasks.
+
+pub(crate) mod asking;
+mod nodes;
+mod pending;
+pub(crate) mod relay;
+pub(crate) mod threads;
+pub(crate) mod waiting;
+
+use std::rc::Rc;
+
+use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_log::limits::BATCH_BYTES_MAX;
+use pyralog_log::merkle::NODE_BYTES;
+use pyralog_replication::ids::NodeId;
+use pyralog_runtime::buffer::Slice;
+use pyralog_runtime::{Class, spawn, spawn_into, time};
+use pyralog_seq::pharaoh::Role;
+use pyralog_wire::message::{
+    Append, AskCoordinator, AskSpace, CommitRecords, CopyTree, CreateCounter, DescribeCounter,
+    Fetch, FetchEncrypted, FetchKey, FindFile, FindOffset, FollowLeader, GetCheckpoint,
+    KeepCheckpoint, ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate,
+    Scrub, TakeNumbers, TruncateLog,
+};
+use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request, Response};
+
+use crate::access::{self, Visitor};
+use crate::cluster;
+use crate::limits::{APPEND_WAIT, BUSY_RETRY, FORWARDED_FETCH_BYTES_MAX, LEADER_LOOK, LEADER_WAIT};
+use crate::ownership::{self, CATALOG_SHARD};
+use crate::partitions::Owned;
+use crate::protocols::kafka::coordinator;
+use crate::request::errors::{unknown_id, unknown_partition};
+use crate::request::{self, append::NoRoom};
+use crate::sequencers::counters;
+use crate::shard::message::{Forward, Message, Replied};
+use crate::shard::{Phase, Shard};
+use crate::spaces;
+
+pub(crate) use pending::{Caller, CoreReply, Outcome, Payload, PendingRequest, Room};
+
+/// What a request is about, which says who carries it out.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Subject<'r> {
+    /// A partition: its owner.
+    Partition(LogId, PartitionId),
+    /// The counter of this name: its owner.
+    Counter(&'r str),
+    /// A change of the logs: shard 0; in a cluster that of the node that leads it.
+    Catalog,
+    /// The cluster: shard 0.
+    Cluster,
+    /// The node: any core.
+    Node,
+}
+
+/// Who carries a request out.
+enum Location {
+    /// This core, which owns the partition.
+    Partition(Rc<Owned>),
+    /// This core.
+    Here,
+    /// That core.
+    There(usize),
+    /// That node.
+    Node(NodeId),
+    /// The node that this one finds: this node is on standby, and its view of the cluster may be old.
+    Proxy(NodeId),
+    /// None just now, for this reason.
+    Later(&'static str),
+    /// None, for this reason.
+    Nowhere(ErrorReply),
+}
+
+impl<'r> Subject<'r> {
+    pub(crate) fn of(request: &'r Request) -> Self {
+        match request {
+            Request::Append(Append { log, partition, .. })
+            | Request::Fetch(Fetch { log, partition, .. })
+            | Request::FindOffset(FindOffset { log, partition, .. })
+            | Request::FindFile(FindFile { log, partition, .. })
+            | Request::AskCoordinator(AskCoordinator { log, partition })
+            | Request::AskSpace(AskSpace { log, partition, .. })
+            | Request::FetchEncrypted(FetchEncrypted { log, partition, .. })
+            | Request::FetchKey(FetchKey { log, partition, .. })
+            | Request::TruncateLog(TruncateLog { log, partition, .. })
+            | Request::GetCheckpoint(GetCheckpoint { log, partition })
+            | Request::ProveRecord(ProveRecord { log, partition, .. })
+            | Request::ProveConsistency(ProveConsistency { log, partition, .. })
+            | Request::ReadTree(ReadTree { log, partition, .. })
+            | Request::FollowLeader(FollowLeader { log, partition, .. })
+            | Request::Replicate(Replicate { log, partition, .. })
+            | Request::CommitRecords(CommitRecords { log, partition, .. })
+            | Request::KeepCheckpoint(KeepCheckpoint { log, partition, .. })
+            | Request::CopyTree(CopyTree { log, partition, .. })
+            | Request::ReadReplica(ReadReplica { log, partition, .. })
+            | Request::Scrub(Scrub { log, partition }) => Self::Partition(*log, *partition),
+            Request::CreateCounter(CreateCounter { name, .. })
+            | Request::TakeNumbers(TakeNumbers { name, .. })
+            | Request::DescribeCounter(DescribeCounter { name })
+            | Request::RaiseCounter(RaiseCounter { name, .. }) => Self::Counter(name),
+            Request::CreateLog(_)
+            | Request::CreateLogWith(_)
+            | Request::CreateEncryptedLog(_)
+            | Request::RewrapKey(_)
+            | Request::CreateSpace(_)
+            | Request::AlterSpace(_)
+            | Request::AlterLog(_)
+            | Request::AddPartitions(_)
+            | Request::DeleteLog(_)
+            | Request::ExportCatalog(_)
+            | Request::ChangeAccount(_) => Self::Catalog,
+            Request::Consensus(_)
+            | Request::ReportEpochs(_)
+            | Request::DescribeCluster(_)
+            | Request::DescribeHealth(_)
+            | Request::ListReplicas(_)
+            | Request::DescribePartition(_)
+            | Request::SetReplicas(_)
+            | Request::MoveLeader(_)
+            | Request::JoinCluster(_)
+            | Request::ChangeMember(_)
+            | Request::RenewToken(_) => Self::Cluster,
+            Request::Hello(_)
+            | Request::Ping(_)
+            | Request::Stats(_)
+            | Request::Health(_)
+            | Request::Login(_)
+            | Request::WhoAmI(_)
+            | Request::ListAccounts(_)
+            | Request::Metadata(_)
+            | Request::DescribeLog(_)
+            | Request::DescribeKey(_)
+            | Request::ListLogs(_)
+            | Request::ListSpaces(_)
+            | Request::MeasureLogs(_)
+            | Request::FindReplicas(_)
+            | Request::GroupHeartbeat(_)
+            | Request::DealIds(_)
+            | Request::ListCounters(_)
+            | Request::Beat(_)
+            | Request::Relay(_)
+            | Request::HandOverKey(_)
+            | Request::DescribeEndpoints(_)
+            | Request::SealPartitions(_) => Self::Node,
+        }
+    }
+
+    /// Which of so many cores carries it out, if not all can.
+    pub(crate) fn owner(self, shards: usize) -> Option<usize> {
+        match self {
+            Self::Partition(log, partition) => Some(ownership::owner(log, partition, shards)),
+            Self::Counter(name) => Some(ownership::counter_owner(name, shards)),
+            Self::Catalog | Self::Cluster => Some(CATALOG_SHARD),
+            Self::Node => None,
+        }
+    }
+}
+
+/// Bytes that the answer of another core may bring beside the message.
+fn payload_bytes_max(request: &Request) -> u32 {
+    let bytes = |bytes: usize| u32::try_from(bytes).expect("a payload has a length of 32 bits");
+    match request {
+        Request::Fetch(Fetch { bytes_max, .. })
+        | Request::FetchEncrypted(FetchEncrypted { bytes_max, .. }) => {
+            (*bytes_max).min(FORWARDED_FETCH_BYTES_MAX)
+        }
+        Request::FetchKey(_) => bytes(BATCH_BYTES_MAX),
+        Request::ReadTree(ReadTree { count, .. }) | Request::CopyTree(CopyTree { count, .. }) => {
+            count.saturating_mul(bytes(NODE_BYTES))
+        }
+        _ => 0,
+    }
+}
+
+fn is_about_counters(request: &Request) -> bool {
+    let is_list = matches!(request, Request::ListCounters(_));
+    is_list || matches!(Subject::of(request), Subject::Counter(_))
+}
+
+/// Whether the node serves requests of this kind.
+fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
+    let text = match kind {
+        Kind::CreateLog
+        | Kind::CreateLogWith
+        | Kind::CreateEncryptedLog
+        | Kind::CreateSpace
+        | Kind::AlterLog
+        | Kind::AddPartitions
+        | Kind::DeleteLog
+            if !role.stores_records() =>
+        {
+            format!("a node of the role {role} stores no records: ask a pyramid node")
+        }
+        Kind::DealIds
+        | Kind::CreateCounter
+        | Kind::TakeNumbers
+        | Kind::DescribeCounter
+        | Kind::ListCounters
+        | Kind::RaiseCounter
+            if !role.serves_ids() =>
+        {
+            format!("a node of the role {role} serves no ids and no counters: ask an obelisk node")
+        }
+        _ => return Ok(()),
+    };
+    Err(ErrorReply::new(ErrorCode::WrongRole, text))
+}
+
+/// Whether the node belongs to a cluster if the request is about that, and the caller if only nodes may ask.
+fn permit_in_cluster(kind: Kind, is_member: bool, is_from_node: bool) -> Result<(), ErrorReply> {
+    if kind.is_about_cluster() && !is_member {
+        return Err(ErrorCode::NotClustered.into());
+    }
+    if kind.is_for_nodes() && !is_from_node {
+        return Err(ErrorCode::NodesOnly.into());
+    }
+    Ok(())
+}
+
+/// `Busy`, with a hint when to try again.
+pub(crate) fn busy(reason: &str) -> ErrorReply {
+    let ms = u64::try_from(BUSY_RETRY.as_millis()).unwrap_or(u64::MAX);
+    ErrorReply::new(ErrorCode::Busy, format!("{reason}: try again in {ms} ms"))
+        .with_detail(ErrorDetail::RetryAfter { ms })
+}
+
+/// The way in for a request of a caller: it is [judged](access), and begun. Resolves when the caller may hand over its next one.
+pub(crate) async fn enter(pending: PendingRequest, request: Request, payload: &[u8]) {
+    let Some(pending) = access::admit(pending, &request, payload).await else { return };
+    match request {
+        Request::Append(batches) => append(pending, batches, payload).await,
+        Request::AskSpace(asked) if asked.client != 0 && pending.visitor().is_some() => {
+            spawn(spaces::blocking::relay(pending, asked, payload.to_vec())).detach(); // holds its request
+        }
+        request => start(pending, request, payload),
+    }
+}
+
+/// Takes the batches of an append, here or on the core that owns the partition. While there is no room for them it waits, and
+/// the caller with it, who feels that as backpressure; after [`APPEND_WAIT`] the answer is `Busy`.
+async fn append(mut pending: PendingRequest, append: Append, payload: &[u8]) {
+    let shard = Rc::clone(pending.shard());
+    let deadline = pending.started() + APPEND_WAIT;
+    loop {
+        let relief = shard.relief();
+        let Err(refused) = try_append(pending, append, payload) else { return };
+        if time::now() >= deadline {
+            return refused.pending.refuse(busy(refused.reason));
+        }
+        pending = refused.pending;
+        // Elapsed or not, the loop looks again.
+        time::timeout_at(deadline, relief).await.ok();
+    }
+}
+
+/// Takes the batches of an append if there is room for them now. Those of a partition without a leader wait for one, in order.
+fn try_append(pending: PendingRequest, append: Append, payload: &[u8]) -> Result<(), NoRoom> {
+    let location = pending.shard().leader(append.log, append.partition);
+    match waiting::queue(pending.shard(), &append, &location) {
+        Some(owned) => waiting::wait(pending, &owned, append, payload),
+        None => carry_out(pending, location, append, payload),
+    }
+}
+
+/// Has a partition take an append, here or elsewhere.
+fn carry_out(
+    mut pending: PendingRequest,
+    location: Location,
+    append: Append,
+    payload: &[u8],
+) -> Result<(), NoRoom> {
+    match location {
+        Location::Nowhere(error) => {
+            pending.refuse(error);
+            return Ok(());
+        }
+        Location::Later(reason) => return Err(NoRoom { pending, reason }),
+        _ => {}
+    }
+    if !pending.hold(payload.len()) {
+        return Err(NoRoom { pending, reason: "the core holds as many bytes in flight as it may" });
+    }
+    match location {
+        Location::Partition(owned) => {
+            return request::append::take(pending, &owned, append, payload);
+        }
+        Location::There(owner) => forward(pending, owner, append.into(), payload.to_vec()),
+        Location::Node(_) | Location::Proxy(_) => {
+            forward_to_node(pending, location, append.into(), payload.to_vec());
+        }
+        Location::Here | Location::Later(_) | Location::Nowhere(_) => {
+            unreachable!("a partition is somewhere")
+        }
+    }
+    Ok(())
+}
+
+/// Starts to carry out any request but an append; the answer comes by itself.
+fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
+    let shard = Rc::clone(pending.shard());
+    match shard.locate(&pending, &request) {
+        Location::Nowhere(error) => pending.refuse(error),
+        Location::Later(_) => {
+            let waiting = start_later(pending, request, payload.to_vec());
+            spawn(waiting).detach(); // holds its request
+        }
+        Location::There(owner) => forward(pending, owner, request, payload.to_vec()),
+        to @ (Location::Node(_) | Location::Proxy(_)) => {
+            forward_to_node(pending, to, request, payload.to_vec());
+        }
+        Location::Partition(owned) => {
+            if let Request::Replicate(replicate) = request {
+                return request::replicas::replicate(pending, &owned, replicate, payload);
+            }
+            if let Request::AskCoordinator(asked) = request {
+                return coordinator::answer(pending, asked, payload.to_vec());
+            }
+            match request {
+                Request::AskSpace(asked) => return spaces::answer(pending, &owned, asked, payload),
+                Request::Fetch(_) | Request::FindOffset(_) => spaces::be_watched(&shard, &owned),
+                _ => {}
+            }
+            let is_long = matches!(request, Request::Scrub(_));
+            let class = if is_long { Class::Background } else { Class::Foreground };
+            let task = async move {
+                let outcome = request::of_partition(&pending, &owned, request).await;
+                pending.answer(outcome);
+            };
+            spawn_into(class, task).detach(); // holds its request
+        }
+        Location::Here => {
+            if let Some(answer) = request::at_once(&shard, &request) {
+                return pending.answer(answer.map(CoreReply::from));
+            }
+            if is_about_counters(&request) && shard.directory.is_some() {
+                return spawn(counters::ask_issuer(pending, request)).detach(); // holds its request
+            }
+            let (payload, is_from_node) = (payload.to_vec(), pending.is_from_node());
+            let task = async move {
+                let answer = if matches!(Subject::of(&request), Subject::Cluster) {
+                    cluster::answer(&shard, request, &payload, is_from_node).await
+                } else {
+                    let answer = request::of_node(&shard, request, is_from_node).await;
+                    answer.map(CoreReply::from)
+                };
+                pending.answer(answer);
+            };
+            spawn(task).detach(); // holds its request
+        }
+    }
+}
+
+/// Starts a request as soon as there is a leader to carry it out: people and programs need not know of elections.
+async fn start_later(pending: PendingRequest, request: Request, payload: Vec<u8>) {
+    let shard = Rc::clone(pending.shard());
+    let deadline = time::now() + LEADER_WAIT;
+    while let Location::Later(reason) = shard.locate(&pending, &request) {
+        if time::now() >= deadline || shard.phase() >= Phase::Draining {
+            return pending.refuse(busy(reason));
+        }
+        time::sleep(LEADER_LOOK).await;
+    }
+    start(pending, request, &payload);
+}
+
+/// Has another core carry a request out.
+fn forward(mut pending: PendingRequest, owner: usize, mut request: Request, payload: Vec<u8>) {
+    if pending.was_forwarded() {
+        return pending.refuse(ErrorCode::NotOwner);
+    }
+    let shard = Rc::clone(pending.shard());
+    if payload_bytes_max(&request) == 0 {
+        return shard.forward(owner, pending, request, payload);
+    }
+    let task = async move {
+        match make_room(&mut pending, &mut request).await {
+            Ok(()) => shard.forward(owner, pending, request, payload),
+            Err(error) => pending.refuse(error),
+        }
+    };
+    spawn(task).detach(); // holds its request
+}
+
+/// Has another node carry a request out. Requests about one partition arrive there in the order of these calls.
+fn forward_to_node(
+    mut pending: PendingRequest,
+    to: Location,
+    mut request: Request,
+    payload: Vec<u8>,
+) {
+    let links = pending.shard().links.clone();
+    // A node that says where it is may know no way to the leader, nor the leader one to it.
+    let may_go_on = !pending.is_from_node() || matches!(request, Request::JoinCluster(_));
+    let Some(links) = links.filter(|_links| may_go_on) else {
+        return pending.refuse(ErrorCode::NotOwner);
+    };
+    let task = async move {
+        if let Err(error) = make_room(&mut pending, &mut request).await {
+            return pending.refuse(error);
+        }
+        let outcome = match to {
+            Location::Node(node) => links.call(node, request, slices(payload)).await,
+            Location::Proxy(node) => links.call_proxy(node, request, slices(payload)).await,
+            _ => unreachable!("only requests for other nodes are forwarded"),
+        };
+        pending.relay(outcome.map_err(ErrorReply::from).and_then(|reply| match &reply.response {
+            // To another node, a node describes only the partitions that it leads.
+            Response::DescribeLog(log) if log.partitions.len() < log.config.partitions as usize => {
+                Err(busy("the node has not heard of the log yet"))
+            }
+            _ => Ok((reply.response, vec![reply.payload])),
+        }));
+    };
+    spawn(task).detach(); // holds its request
+}
+
+fn slices(payload: Vec<u8>) -> Vec<Slice> {
+    let range = 0..payload.len();
+    vec![Slice::of_shared(Rc::new(payload), range)]
+}
+
+/// Makes room for the records that another core or node will answer with.
+async fn make_room(pending: &mut PendingRequest, request: &mut Request) -> Result<(), ErrorReply> {
+    let bytes = payload_bytes_max(request);
+    if bytes == 0 {
+        return Ok(());
+    }
+    let granted = pending.make_room(bytes).await?;
+    if let Request::Fetch(fetch) = request {
+        (fetch.bytes_min, fetch.bytes_max) = (fetch.bytes_min.min(granted), granted);
+    } else if let Request::FetchEncrypted(fetch) = request {
+        fetch.bytes_max = granted;
+    }
+    Ok(())
+}
+
+/// Carries out a request that another core forwarded. It is the one that waits for room, so an append is taken or refused at
+/// once; and in the order of the lane.
+pub(crate) fn take_forwarded(shard: &Rc<Shard>, from: usize, forward: Forward) {
+    let pending = PendingRequest::forwarded(shard, from, &forward);
+    let Forward { request, payload, .. } = forward;
+    let Request::Append(append) = request else { return start(pending, request, &payload) };
+    if let Err(refused) = try_append(pending, append, &payload) {
+        refused.pending.refuse(busy(refused.reason));
+    }
+}
+
+/// Another core, whose requests are carried out here.
+#[derive(Debug)]
+pub(crate) struct OtherCore(pub(crate) usize);
+
+impl Caller for OtherCore {
+    fn answer(&self, shard: &Shard, number: u64, outcome: Outcome) {
+        let outcome = outcome.map(|reply| reply.leave(shard));
+        shard.post(self.0, Message::Replied(Replied { number, outcome }));
+    }
+
+    fn visitor(&self) -> Option<&Rc<Visitor>> {
+        None
+    }
+}
+
+impl Shard {
+    /// Who carries out a request. A log that this core has not heard of may be new: shard 0 knows.
+    fn locate(&self, pending: &PendingRequest, request: &Request) -> Location {
+        let (kind, subject) = (request.kind(), Subject::of(request));
+        // Whichever node leads the cluster issues the numbers, for those whose role it is to serve them.
+        let is_for_others = pending.is_from_node() && is_about_counters(request);
+        let permitted = if is_for_others { Ok(()) } else { permit(kind, self.config.role) };
+        let is_member = self.links.is_some();
+        let permitted =
+            permitted.and_then(|()| permit_in_cluster(kind, is_member, pending.is_from_node()));
+        if let Err(error) = permitted {
+            return Location::Nowhere(error);
+        }
+        let Subject::Partition(log, partition) = subject else {
+            if !pending.is_from_node()
+                && let Some(location) = self.instead_of_this_node(request)
+            {
+                return location;
+            }
+            let is_for_leader = is_member && self.may_be_behind(request);
+            let owner = subject.owner(self.shards);
+            return match owner.or(is_for_leader.then_some(CATALOG_SHARD)) {
+                Some(owner) if owner != self.index => Location::There(owner),
+                _ => self.node_for(request, pending.is_from_node()).unwrap_or(Location::Here),
+            };
+        };
+        let is_for_this_replica = (request.level().is_for_replicas()
+            || matches!(request, Request::FetchEncrypted(_))
+                && self.is_cut_off_from(log, partition))
+            && self.directory.as_ref().is_some_and(|directory| directory.keeps(log, partition));
+        if kind.is_for_nodes() || is_for_this_replica {
+            self.owner(log, partition)
+        } else {
+            self.leader(log, partition)
+        }
+    }
+
+    /// Who takes appends to a partition, and answers clients who want its newest records.
+    fn leader(&self, log: LogId, partition: PartitionId) -> Location {
+        self.elsewhere(log, partition).unwrap_or_else(|| self.owner(log, partition))
+    }
+
+    /// Which core of this node has a partition.
+    fn owner(&self, log: LogId, partition: PartitionId) -> Location {
+        if let Some(owned) = self.partitions.get(log, partition) {
+            return Location::Partition(owned);
+        }
+        let catalog = self.catalog.borrow();
+        let Some(entry) = catalog.get(log) else {
+            if self.links.is_some() && !catalog.has_dealt(log) {
+                return Location::Later("the node has not heard of the log yet");
+            }
+            return Location::Nowhere(unknown_id(log));
+        };
+        if partition.get() >= entry.config.partitions {
+            return Location::Nowhere(unknown_partition(entry, partition));
+        }
+        match ownership::owner(log, partition, self.shards) {
+            owner if owner == self.index => {
+                Location::Nowhere(busy("the partition is being opened"))
+            }
+            owner => Location::There(owner),
+        }
+    }
+}

@@ -1,0 +1,546 @@
+//! Everything that one core owns, and how its tasks reach it.
+//!
+//! There is one [`Shard`] per core, shared by the core's tasks and by nobody else. Its parts have interior mutability,
+//! are borrowed for a moment, and never across an `await`.
+
+pub(crate) mod in_flight;
+pub(crate) mod inbox;
+pub(crate) mod message;
+pub(crate) mod slab;
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use hashbrown::HashMap;
+use pyralog_http::tls::Certificates;
+use pyralog_log::ids::Timestamp;
+use pyralog_log::pace::Pace;
+use pyralog_log::partition_file::ReadAhead;
+use pyralog_log::proof::NodeKey;
+use pyralog_log::tier::Tier;
+use pyralog_replication::ids::NodeId;
+use pyralog_runtime::buffer;
+use pyralog_runtime::channel::{Event, Listener, OnceReceiver, OnceSender, Sender, oneshot};
+use pyralog_runtime::mesh::{Lanes, Refused};
+use pyralog_runtime::net;
+use pyralog_runtime::time::{self, Monotonic};
+use pyralog_wire::limits::CREDIT_REQUESTS_MAX;
+use pyralog_wire::message::{ConnectionLimits, Welcome};
+use pyralog_wire::server::ServerConfig as ProtocolConfig;
+use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
+
+use crate::access::Access;
+use crate::admission::{Budget, Hold};
+use crate::catalog::Catalog;
+use crate::catalog::changes::Change;
+use crate::cluster::{Cluster, Directory};
+use crate::config::ServerConfig;
+use crate::connection::{Connection, Port};
+use crate::data_dir::Identity;
+use crate::encryption::Masters;
+use crate::limits::{CALL_WAIT, CALLS_IN_FLIGHT_MAX, LEADER_LOOK};
+use crate::links::{Links, LocalNode, Member};
+use crate::metrics::{Counter, Metrics, PartitionSnapshot, ShardSnapshot};
+use crate::partitions::{Owned, Partitions};
+use crate::protocols::kafka::coordinator::Coordinator;
+use crate::sequencers::counters::Counters;
+use crate::sequencers::ids::Ids;
+use crate::service::threads::Thread;
+use crate::service::{Caller, OtherCore, PendingRequest, busy};
+use crate::shard::in_flight::PendingOperation;
+use crate::shard::message::{Answer, Forward, Listening, Message, Question};
+use crate::shard::slab::Slab;
+use crate::spaces::Spaces;
+
+/// Where a core is in its life. Only ever moves forward.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    /// Opening partitions; nothing is accepted yet.
+    Booting,
+    /// Serving.
+    Serving,
+    /// Nothing new is accepted or read.
+    Quiet,
+    /// Partitions are synced and closed, connections finish.
+    Draining,
+    /// Over.
+    Closed,
+}
+
+/// What all cores of a node are told at its start.
+#[derive(Debug, Clone)]
+pub(crate) struct NodeSettings {
+    pub(crate) config: ServerConfig,
+    pub(crate) identity: Identity,
+    /// What it signs checkpoints with; a node that has just joined a cluster gets it from there.
+    pub(crate) key: Option<NodeKey>,
+    /// If the node belongs to a cluster.
+    pub(crate) member: Option<Member>,
+    pub(crate) certificates: Certificates,
+}
+
+/// The state of a core.
+#[derive(Debug)]
+pub(crate) struct Shard {
+    pub(crate) index: usize,
+    pub(crate) shards: usize,
+    pub(crate) config: Rc<ServerConfig>,
+    pub(crate) identity: Identity,
+    key: OnceCell<NodeKey>,
+    /// What the node shows to clients that use TLS.
+    pub(crate) certificates: Certificates,
+    pub(crate) started: Monotonic,
+    pub(crate) metrics: Metrics,
+    /// Bytes of requests in flight.
+    pub(crate) in_flight: Budget,
+    /// Bytes that were acknowledged from memory and are not written yet, of all partitions.
+    pub(crate) unwritten: Budget,
+    /// Bytes of records on their way to sockets.
+    pub(crate) fetched: Budget,
+    /// Part of these, for readers that go on.
+    pub(crate) ahead: Rc<ReadAhead>,
+    pub(crate) catalog: RefCell<Catalog>,
+    pub(crate) access: Access,
+    pub(crate) masters: Masters,
+    pub(crate) partitions: Partitions,
+    pub(crate) ids: Ids,
+    pub(crate) counters: Counters,
+    /// Consumer groups whose positions this core has.
+    pub(crate) coordinator: Coordinator,
+    pub(crate) spaces: Spaces,
+    /// A log was altered: housekeeping need not wait for its time.
+    pub(crate) housekeeping_due: Event,
+    pub(crate) connections: RefCell<Slab<Rc<Connection>>>,
+    pub(crate) flights: RefCell<Slab<PendingOperation>>,
+    /// Where the cores of the node listen.
+    pub(crate) listening: RefCell<Listening>,
+    /// Bound at boot, until they accept.
+    pub(crate) listeners: RefCell<Vec<(Port, net::Listener)>>,
+    /// The connections of this core to other nodes, if the node belongs to a cluster.
+    pub(crate) links: Option<Links>,
+    /// What this core knows of the cluster, if the node belongs to one.
+    pub(crate) directory: Option<Directory>,
+    /// Shard 0 only: the Raft groups of the node.
+    cluster: RefCell<Option<Rc<Cluster>>>,
+    /// Of all that the background reads and writes.
+    pub(crate) pace: Rc<Pace>,
+    /// The object store, if the server has one.
+    pub(crate) tier: Option<Tier>,
+    /// Shard 0 only: objects of a deleted log are to go.
+    pub(crate) objects_left: Event,
+    /// Shard 0 only: where changes of the catalog wait.
+    pub(crate) changes: RefCell<Option<Sender<Change>>>,
+    /// Those whose requests are carried out here: all cores, by number, and threads.
+    pub(crate) cores: Vec<Rc<dyn Caller>>,
+    pub(crate) threads: RefCell<HashMap<u64, Rc<Thread>>>,
+    lanes: Lanes<Message>,
+    calls: RefCell<Slab<OnceSender<Answer>>>,
+    /// Replies that found their lane full. Bounded by the requests that other cores may forward.
+    late: RefCell<VecDeque<(usize, Message)>>,
+    late_added: Event,
+    /// Something was finished that may have made room.
+    pub(crate) relief: Event,
+    phase: Cell<Phase>,
+    phase_changed: Event,
+}
+
+impl Shard {
+    pub(crate) fn new(lanes: Lanes<Message>, node: NodeSettings, tier: Option<Tier>) -> Self {
+        let NodeSettings { config, identity, key, member, certificates } = node;
+        let life = member.as_ref().map(|member| member.life);
+        let links = member.map(|member| {
+            let (node, cluster) = (NodeId::new(identity.node_id), identity.cluster_id);
+            let me = LocalNode { node, cluster, member, shard: lanes.shard() };
+            Links::new(me, config.cluster.beat, config.cluster.silence)
+        });
+        let directory = life.map(|life| Directory::new(NodeId::new(identity.node_id), life));
+        let memory = config.memory;
+        let fetched = Budget::new(memory.fetched_bytes_max);
+        let pace = Rc::new(Pace::new(config.housekeeping.io_bytes_per_second));
+        Self {
+            index: lanes.shard(),
+            shards: lanes.shards(),
+            config: Rc::new(config),
+            identity,
+            key: key.map(OnceCell::from).unwrap_or_default(),
+            certificates,
+            started: time::now(),
+            metrics: Metrics::default(),
+            in_flight: Budget::new(memory.in_flight_bytes_max),
+            unwritten: Budget::new(memory.unwritten_bytes_max),
+            fetched: fetched.clone(),
+            ahead: Rc::new(ReadAhead::new(fetched)),
+            catalog: RefCell::default(),
+            access: Access::default(),
+            masters: Masters::default(),
+            partitions: Partitions::default(),
+            ids: Ids::default(),
+            counters: Counters::default(),
+            coordinator: Coordinator::default(),
+            spaces: Spaces::default(),
+            housekeeping_due: Event::new(),
+            connections: RefCell::default(),
+            flights: RefCell::default(),
+            listening: RefCell::default(),
+            listeners: RefCell::default(),
+            links,
+            directory,
+            cluster: RefCell::default(),
+            pace,
+            tier,
+            objects_left: Event::new(),
+            changes: RefCell::default(),
+            cores: (0..lanes.shards()).map(|core| Rc::new(OtherCore(core)) as Rc<_>).collect(),
+            threads: RefCell::default(),
+            lanes,
+            calls: RefCell::default(),
+            late: RefCell::default(),
+            late_added: Event::new(),
+            relief: Event::new(),
+            phase: Cell::new(Phase::Booting),
+            phase_changed: Event::new(),
+        }
+    }
+
+    /// What the node signs checkpoints with.
+    ///
+    /// # Panics
+    /// Before the core has booted.
+    pub(crate) fn key(&self) -> &NodeKey {
+        self.key.get().expect("a core has the key before it opens partitions")
+    }
+
+    /// The node signs with this key. Not if it has one.
+    pub(crate) fn take_key(&self, key: NodeKey) {
+        self.key.get_or_init(|| key);
+    }
+
+    /// The key of the node, if it had one when it was started.
+    pub(crate) fn own_key(&self) -> Option<&NodeKey> {
+        self.key.get()
+    }
+
+    /// What this core knows of the cluster.
+    ///
+    /// # Panics
+    /// If the node belongs to none: what calls this is for members.
+    pub(crate) fn directory(&self) -> &Directory {
+        self.directory.as_ref().expect("the node belongs to a cluster")
+    }
+
+    /// Whether this is a new member that has not applied its own admission yet. Its catalog may still lack the accounts, so it must not
+    /// take the cluster for open.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.directory.as_ref().is_some_and(|directory| {
+            let members = directory.members();
+            members.get(directory.me).is_none() && !members.removed().contains(&directory.me)
+        })
+    }
+
+    /// Resolves when the node is no longer [catching up](Self::is_catching_up), or stops.
+    pub(crate) async fn until_caught_up(&self) {
+        while self.is_catching_up() && self.phase() < Phase::Quiet {
+            time::sleep(LEADER_LOOK).await;
+        }
+    }
+
+    /// The Raft groups of the node, on shard 0 of a member that has opened them.
+    pub(crate) fn cluster(&self) -> Option<Rc<Cluster>> {
+        self.cluster.borrow().clone()
+    }
+
+    pub(crate) fn set_cluster(&self, cluster: Option<Rc<Cluster>>) {
+        self.cluster.replace(cluster);
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        self.phase.get()
+    }
+
+    /// Moves on to `phase`, never back.
+    pub(crate) fn advance(&self, phase: Phase) {
+        if phase > self.phase.get() {
+            self.phase.set(phase);
+            self.phase_changed.notify_all();
+        }
+    }
+
+    pub(crate) fn phase_changed(&self) -> Listener {
+        self.phase_changed.listen()
+    }
+
+    /// Resolves once the core has reached `phase`.
+    pub(crate) async fn reached(&self, phase: Phase) {
+        loop {
+            let changed = self.phase_changed();
+            if self.phase() >= phase {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Resolves after something was finished that may have made room.
+    pub(crate) fn relief(&self) -> Listener {
+        self.relief.listen()
+    }
+
+    /// Something was finished that may have made room.
+    pub(crate) fn relieve(&self) {
+        self.relief.notify_all();
+    }
+
+    /// Tries `take` now and after each relief, for at most `most`.
+    pub(crate) async fn wait_for(
+        &self,
+        most: Duration,
+        take: impl Fn() -> Option<Hold>,
+    ) -> Option<Hold> {
+        let deadline = time::now() + most;
+        loop {
+            let relief = self.relief();
+            if let Some(hold) = take() {
+                return Some(hold);
+            }
+            if time::timeout_at(deadline, relief).await.is_err() {
+                return None;
+            }
+        }
+    }
+
+    /// Sends to another core. If its lane is full the message waits its turn in a queue of this core, so only what is
+    /// bounded elsewhere goes this way: answers, and changes of the catalog.
+    pub(crate) fn post(&self, to: usize, message: Message) {
+        if !self.late.borrow().is_empty() {
+            self.late.borrow_mut().push_back((to, message));
+            return;
+        }
+        match self.lanes.try_send(to, message) {
+            Ok(()) => {}
+            Err(Refused::Full(message)) => {
+                self.late.borrow_mut().push_back((to, message));
+                self.late_added.notify_all();
+            }
+            Err(Refused::Closed(_)) => tracing::debug!(to, "a core that has ended gets no answer"),
+        }
+    }
+
+    /// Sends what [`Shard::post`] could not, for as long as the core lives.
+    pub(crate) async fn post_late(&self) {
+        loop {
+            let added = self.late_added.listen();
+            let next = self.late.borrow_mut().pop_front();
+            let Some((to, message)) = next else {
+                added.await;
+                continue;
+            };
+            if self.lanes.send(to, message).await.is_err() {
+                tracing::debug!(to, "a core that has ended gets no answer");
+            }
+        }
+    }
+
+    /// Hands a request to the core that carries it out; its answer will come by itself. Answers `Busy` if the lane is full.
+    pub(crate) fn forward(
+        &self,
+        to: usize,
+        pending: PendingRequest,
+        request: Request,
+        payload: Vec<u8>,
+    ) {
+        let is_from_node = pending.is_from_node();
+        let number = self.flights.borrow_mut().insert(PendingOperation::Forwarded(pending));
+        let message = Message::Forward(Forward { number, request, payload, is_from_node });
+        let Err(refused) = self.lanes.try_send(to, message) else {
+            return self.metrics.add(Counter::Forwarded, 1);
+        };
+        let operation = self.flights.borrow_mut().remove(number);
+        if let Some(PendingOperation::Forwarded(pending)) = operation {
+            pending.refuse(if refused.is_full() {
+                busy("the core that owns the partition is behind")
+            } else {
+                ErrorCode::ShuttingDown.into()
+            });
+        }
+    }
+
+    /// Asks every core the same, this one included, and takes `wanted` from each answer. In order of the cores.
+    ///
+    /// # Errors
+    /// If one has ended or does not answer within [`CALL_WAIT`].
+    pub(crate) async fn ask_all<T>(
+        self: &Rc<Self>,
+        question: Question,
+        wanted: fn(Answer) -> Option<T>,
+    ) -> Result<Vec<T>, ErrorReply> {
+        let question = &question;
+        let answers = (0..self.shards).map(|to| async move {
+            let question = question.clone();
+            let answer = if to == self.index {
+                Some(Box::pin(inbox::answer(self, question)).await)
+            } else {
+                self.ask(to, question).await
+            };
+            answer.and_then(wanted).ok_or_else(|| {
+                let text = format!("shard {to} did not answer: try again");
+                ErrorReply::new(ErrorCode::DeadlineExceeded, text)
+            })
+        });
+        join_all(answers).await.into_iter().collect()
+    }
+
+    /// Asks another core. `None` if it has ended or does not answer within [`CALL_WAIT`].
+    pub(crate) async fn ask(&self, to: usize, question: Question) -> Option<Answer> {
+        self.ask_within(to, question, CALL_WAIT).await
+    }
+
+    /// As [`Shard::ask`], with another deadline.
+    pub(crate) async fn ask_within(
+        &self,
+        to: usize,
+        question: Question,
+        most: Duration,
+    ) -> Option<Answer> {
+        let (sender, receiver) = oneshot();
+        if self.calls.borrow().len() >= CALLS_IN_FLIGHT_MAX {
+            return None;
+        }
+        let call = self.calls.borrow_mut().insert(sender);
+        let question = Box::new(question);
+        let exchange = async {
+            self.lanes.send(to, Message::Ask { call, question }).await.ok()?; // Err: it has ended
+            receiver.await.ok()
+        };
+        let answer = time::timeout(most, exchange).await;
+        drop(self.calls.borrow_mut().remove(call));
+        answer.ok().flatten()
+    }
+
+    /// Tells another core something that it must not miss, after everything it was told before. The answer may take as
+    /// long as it takes; `Err` when the core has ended. Only for what is bounded elsewhere, as [`Shard::post`].
+    pub(crate) fn tell(&self, to: usize, question: Question) -> OnceReceiver<Answer> {
+        let (sender, receiver) = oneshot();
+        let call = self.calls.borrow_mut().insert(sender);
+        self.post(to, Message::Ask { call, question: Box::new(question) });
+        receiver
+    }
+
+    /// An answer came.
+    pub(crate) fn answered(&self, call: u64, answer: Answer) {
+        let waiting = self.calls.borrow_mut().remove(call);
+        if let Some(sender) = waiting {
+            // Err: nobody waits any more.
+            sender.send(answer).ok();
+        }
+    }
+
+    /// What a connection to a port is granted.
+    pub(crate) fn protocol_config(&self, port: Port) -> ProtocolConfig {
+        let limits = &self.config.limits;
+        let mut granted = ProtocolConfig::default();
+        if port == Port::Nodes {
+            // One connection has the requests of many clients, some of which wait for new records.
+            granted.limits.credit_requests = CREDIT_REQUESTS_MAX;
+            return granted;
+        }
+        let idle_ms_max = u32::try_from(limits.idle_timeout.as_millis()).unwrap_or(u32::MAX);
+        ProtocolConfig {
+            limits: ConnectionLimits {
+                credit_requests: limits.credit_requests,
+                credit_bytes: limits.credit_bytes,
+                idle_ms_max,
+                ..granted.limits
+            },
+            outbox_bytes_max: limits.outbox_bytes_max,
+        }
+    }
+
+    fn partition_snapshot(&self, owned: &Owned) -> PartitionSnapshot {
+        let is_shared = self.directory.as_ref().is_some_and(|it| it.is_replicated(owned.log()));
+        let is_led = !is_shared || owned.reign().is_some();
+        PartitionSnapshot { is_led, ..owned.snapshot(self.index) }
+    }
+
+    /// The numbers of this core.
+    pub(crate) fn snapshot(&self) -> ShardSnapshot {
+        let catalog = self.catalog.borrow();
+        let partitions = self.partitions.all();
+        ShardSnapshot {
+            shard: self.index,
+            connections: self.connections.borrow().len() as u64,
+            in_flight_bytes: self.in_flight.held(),
+            unwritten_bytes: self.unwritten.held(),
+            unwritten_bytes_max: self.unwritten.most(),
+            fetched_bytes: self.fetched.held(),
+            memory_used_bytes: buffer::in_use_bytes() as u64,
+            memory_limit_bytes: self.config.memory.io_bytes as u64,
+            logs: catalog.len() as u64,
+            catalog_version: catalog.version(),
+            partitions: partitions.iter().map(|owned| self.partition_snapshot(owned)).collect(),
+            spaces: self.spaces.stats(),
+            ids: self.ids.snapshot(),
+            sequencers: self.counters_snapshot(),
+            tier: self.tier.as_ref().map(Tier::stats).unwrap_or_default(),
+            cluster: self.cluster_snapshot(),
+            cluster_problems: self.cluster().map(|it| it.problems()).unwrap_or_default(),
+            cluster_warnings: self.cluster().map(|it| it.warnings()).unwrap_or_default(),
+            draining: self.phase() >= Phase::Quiet,
+            ..self.metrics.snapshot()
+        }
+    }
+
+    /// The answer to a Hello; the machine fills in what it has agreed on.
+    pub(crate) fn welcome(&self, port: Port) -> Welcome {
+        let (shard, shards) = match port {
+            Port::Clients | Port::Kafka | Port::Redis => (self.number(), self.told_to_clients()),
+            Port::Nodes => (shard_number(self.index), self.listening.borrow().for_nodes.clone()),
+        };
+        Welcome {
+            protocol: 0,
+            shard,
+            limits_fingerprint: 0,
+            node: self.identity.node_id,
+            cluster: self.identity.cluster_id,
+            server_time: self.wall(),
+            limits: self.protocol_config(port).limits,
+            server_version: env!("CARGO_PKG_VERSION").into(),
+            shards,
+        }
+    }
+
+    /// The wall clock.
+    #[expect(clippy::unused_self, reason = "a core's clock, also when it is simulated")]
+    pub(crate) fn wall(&self) -> Timestamp {
+        Timestamp::new(time::unix_us())
+    }
+
+    /// An answer of one kind, made now: keeps the callers of [`Response`] short.
+    pub(crate) fn pong(&self, token: u64) -> Response {
+        Response::Ping(pyralog_wire::message::Pong { token, server_time: self.wall() })
+    }
+}
+
+#[cfg(test)]
+impl Shard {
+    /// A core of a node that a test runs in a simulated world.
+    pub(crate) fn simulated(lanes: Lanes<Message>, data: crate::config::DataConfig) -> Rc<Self> {
+        let config = ServerConfig { shards: lanes.shards(), data, ..ServerConfig::default() };
+        let identity = Identity { node_id: 1, cluster_id: 1, created_us: 0 };
+        let node = NodeSettings {
+            config,
+            identity,
+            key: Some(crate::data_dir::node_key::draw()),
+            member: None,
+            certificates: Certificates::default(),
+        };
+        Rc::new(Self::new(lanes, node, None))
+    }
+}
+
+/// The number of a shard on the wire.
+pub(crate) fn shard_number(index: usize) -> u16 {
+    u16::try_from(index).expect("SHARDS_MAX is far below 65536")
+}
