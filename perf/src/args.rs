@@ -88,7 +88,7 @@ Examples:
   pyralog bench run --arrivals search:10k,1.5,5ms --per-arrival 100 --producers 8
   pyralog bench run single-synced --address 10.0.0.7:7400 --repetitions 3
 
-Without a name, a scenario of defaults is changed by the flags. docs/BENCH.md explains every key.")]
+Without a name, a scenario of defaults is changed by the flags. docs/operate/benchmarks.md explains every key.")]
 pub struct RunArgs {
     /// A scenario of `bench list`, or a TOML file
     #[arg(value_name = "NAME|FILE")]
@@ -124,7 +124,7 @@ Examples:
   pyralog bench seq --rounds 11 --data-dir /var/lib/pyralog-bench --json
 
 Dealing from memory, mode always against ftruncate + fdatasync, mode group against always, opening
-10,000 counters; then requests to a server of its own against pings. docs/SEQUENCERS.md explains them.")]
+10,000 counters; then requests to a server of its own against pings. docs/concepts/sequencers.md explains them.")]
 pub struct SeqArgs {
     /// Rounds; each figure is a median over them
     #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u32).range(1..=99))]
@@ -149,7 +149,7 @@ foreground  ingest beside a compaction and without one in turn
 tier        segments in an object store (a directory), read by the log and directly in turn
 
 Without a part all of them run, some ten minutes at five rounds. Every round measures each subject
-right after what it is compared with. It takes 4 GiB of disk. docs/BENCH.md explains them.")]
+right after what it is compared with. It takes 4 GiB of disk. docs/operate/benchmarks.md explains them.")]
 pub struct LifeArgs {
     /// What to measure [default: everything]
     #[arg(value_name = "PART", value_enum, hide_possible_values = true)]

@@ -1,6 +1,6 @@
 //! Load generator, ceilings, comparison and report: what `pyralog bench` is made of.
 //!
-//! `docs/BENCH.md` is the manual. How it is made:
+//! `docs/operate/benchmarks.md` is the manual. How it is made:
 //!
 //! ```text
 //! args -> bench -> suite ----> server (a child process)

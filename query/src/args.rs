@@ -24,7 +24,7 @@ Examples:
   pyralog sql --serve
 
 Every log is a table with the columns _partition, _offset, _time, _key, _headers and value, and
-with a column for each field of its JSON values. docs/SQL.md is the manual.";
+with a column for each field of its JSON values. docs/clients/sql.md is the manual.";
 
 /// Ask logs and files in SQL
 #[derive(Debug, Parser)]

@@ -10,7 +10,7 @@
 //!    +------------- Misfit: the shape widens, and it runs again
 //! ```
 //!
-//! `docs/SQL.md` is the manual, and `docs/decisions/0018-queries.md` says why it is made like this.
+//! `docs/clients/sql.md` is the manual, and `docs/internals/decisions/0018-queries.md` says why it is made like this.
 #![forbid(unsafe_code)]
 
 pub mod limits;

@@ -215,7 +215,7 @@ impl Audit {
             return Ok(());
         }
         Err(Failure::new(Status::VerificationFailed, said).hint(
-            "docs/PROOFS.md says what each of them means; keep the state directory, it is evidence",
+            "docs/concepts/proofs.md says what each of them means; keep the state directory, it is evidence",
         ))
     }
 }

@@ -337,7 +337,7 @@ fn stated(
             "the tree of {} partition {partition} stands still on the server: {fault}",
             log.name
         ))
-        .hint("a backup now would hold what was not proven: see docs/PROOFS.md; `--log` takes the other logs")),
+        .hint("a backup now would hold what was not proven: see docs/concepts/proofs.md; `--log` takes the other logs")),
     }
 }
 

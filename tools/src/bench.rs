@@ -19,7 +19,7 @@ fn failure(failure: &pyralog_perf::Failure) -> Failure {
     let message = failure.to_string();
     match failure {
         pyralog_perf::Failure::Usage(_) => Failure::usage(message)
-            .hint("`pyralog bench list` shows scenarios, docs/BENCH.md explains every key"),
+            .hint("`pyralog bench list` shows scenarios, docs/operate/benchmarks.md explains every key"),
         pyralog_perf::Failure::Unavailable(_) => Failure::new(Status::Unavailable, message)
             .hint("start the server with `pyralog serve`, or leave --address out to measure one of its own"),
         pyralog_perf::Failure::Interrupted => Failure::new(Status::Interrupted, message),

@@ -194,7 +194,7 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
             failure.hint("--from earliest starts at the oldest record")
         }
         ClientError::Unverified { .. } => failure.hint(
-            "nothing of these records was written if every batch is verified; docs/PROOFS.md says what it means, \
+            "nothing of these records was written if every batch is verified; docs/concepts/proofs.md says what it means, \
              `pyralog audit` finds out more, and the server's data is evidence: keep a copy",
         ),
         ClientError::Timeout { .. } => failure.hint("--timeout 30s waits longer"),

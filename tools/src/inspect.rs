@@ -110,7 +110,7 @@ fn verdict(found: &[&PartitionReport]) -> Result<(), Failure> {
     } else if ranges > 0 {
         "`pyralog inspect DATA-DIR --repair`, with the server stopped, quarantines what is damaged; a backup has what is lost"
     } else {
-        "`--repair` makes neither a manifest nor a tree again: docs/PROOFS.md and docs/OPERATIONS.md say what to do"
+        "`--repair` makes neither a manifest nor a tree again: docs/concepts/proofs.md and docs/operate/running.md say what to do"
     }))
 }
 

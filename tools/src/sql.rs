@@ -1,6 +1,6 @@
 //! `pyralog sql`: finds the program that answers queries and becomes it.
 //!
-//! It is a program of its own, so that this one stays small: `docs/decisions/0018-queries.md`. It gets the settings in the variables
+//! It is a program of its own, so that this one stays small: `docs/internals/decisions/0018-queries.md`. It gets the settings in the variables
 //! that set them here, and reads its own arguments.
 
 use std::env;

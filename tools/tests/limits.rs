@@ -1,4 +1,4 @@
-//! `docs/LIMITS.md` shows the limits that users meet, `golden/limits.txt` all that the crates export, with their reasons:
+//! `docs/reference/limits.md` shows the limits that users meet, `golden/limits.txt` all that the crates export, with their reasons:
 //! `UPDATE_GOLDEN=1 cargo test -p pyralog --test limits`.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -204,7 +204,7 @@ fn golden(path: &str, now: &str) {
 
 #[test]
 fn the_page_of_limits_has_the_values_of_the_code() {
-    golden("../docs/LIMITS.md", &page());
+    golden("../docs/reference/limits.md", &page());
 }
 
 #[test]

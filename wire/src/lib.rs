@@ -3,7 +3,7 @@
 //! A connection carries *frames*: a 32-byte header, a small rkyv body and a payload of batches. The
 //! batches have checksums of their own and are never copied into a message: a decoder hands out the
 //! slice of the receive buffer, an encoder writes header and body and leaves the payload to the
-//! shell. Nothing here reads a socket or a clock; `docs/PROTOCOL.md` is the specification for
+//! shell. Nothing here reads a socket or a clock; `docs/reference/protocol.md` is the specification for
 //! people who write a client in another language.
 //!
 //! Cost of an append, server side: one CRC over about 60 bytes, one `bytecheck` over 13, no

@@ -8,7 +8,7 @@
 //! [`notary`] (receipts) and [`auditor`], which names what has changed by what [`audit`] remembers.
 //!
 //! All of it is pure: bytes in, a value or an error out. Whoever verifies needs no server, no clock and no file. What is
-//! proven, and what is not, stands in `docs/PROOFS.md`.
+//! proven, and what is not, stands in `docs/concepts/proofs.md`.
 
 pub mod audit;
 pub mod auditor;

@@ -39,8 +39,9 @@ impl Session {
             let name = name.trim_end_matches('\'').to_owned();
             let near = nearest(&name, &names).map(|near| format!("did you mean `{near}`?"));
             let failure = failure.renamed(format!("there is no function `{name}`"));
-            return failure
-                .hint(near.unwrap_or_else(|| "docs/SQL.md says where they are listed".into()));
+            return failure.hint(
+                near.unwrap_or_else(|| "docs/clients/sql.md says where they are listed".into()),
+            );
         }
         let missing =
             failure.message().strip_prefix("table '").and_then(|rest| rest.split_once('\''));

@@ -1,4 +1,4 @@
-//! What partitions have in the object store. A new leader has to know it: see `docs/decisions/0017-tiered-replicas.md`.
+//! What partitions have in the object store. A new leader has to know it: see `docs/internals/decisions/0017-tiered-replicas.md`.
 //!
 //! The group agrees on it, and not the manifests of the replicas, because the next leader is the one with the most records and not the one
 //! with the newest manifest. As the beginning of an epoch comes through the same log, a leader knows all objects of earlier epochs when it

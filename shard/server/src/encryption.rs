@@ -2,7 +2,7 @@
 //!
 //! The core that owns a partition encrypts what it appends and decrypts what it answers. Everything behind it has only encrypted
 //! bodies: files, replicas, the object store, backups. An append costs one more copy and one more checksum beside the cipher, and so
-//! does a fetch. `docs/decisions/0022-encryption-at-rest.md` says why it is done here.
+//! does a fetch. `docs/internals/decisions/0022-encryption-at-rest.md` says why it is done here.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

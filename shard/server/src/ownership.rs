@@ -6,7 +6,7 @@
 //! only, so a restart with another number of cores moves ownership and nothing else. The catalog partition (log 0)
 //! belongs to shard 0 for every number of cores.
 //!
-//! Decision 6 (`docs/decisions`) says what moves then, and what this costs beside a remainder.
+//! Decision 6 (`docs/internals/decisions`) says what moves then, and what this costs beside a remainder.
 
 use std::cell::RefCell;
 

@@ -330,7 +330,7 @@ impl Nemesis {
     }
 
     /// Bits of some file rot. Of a node of a cluster it is one of its replicas, and nothing that a torn write might have left behind:
-    /// that is lost if the only other replica that has it is away (docs/REPLICATION.md).
+    /// that is lost if the only other replica that has it is away (docs/internals/replication.md).
     fn rot(&self, server: &mut Server) {
         server.look_at_manifests();
         let newest = self.rotten.map(|_| self.sim.on_node(server.id(), stored::newest_segments));

@@ -75,7 +75,7 @@ Examples:
   pyralog consume access --template '{partition}/{offset} {value}\\n'
   pyralog consume ledger --verify every --key febf32c7eaac0bd70a0c5b67e1362e38c1409f8a03ea18c9473bfc73d1a0c7bf --trust ledger.trust
 
-It ends with 4 if what the server sends is not what it has stated in its checkpoints: docs/PROOFS.md.")]
+It ends with 4 if what the server sends is not what it has stated in its checkpoints: docs/concepts/proofs.md.")]
 pub(crate) struct ConsumeArgs {
     /// Name of the log
     pub(crate) log: String,

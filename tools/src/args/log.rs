@@ -145,7 +145,7 @@ Examples:
 
 Prints the value and a newline, byte for byte. Ends with exit code 5 if no record has the key, or
 if the newest one has no value, which marks it as deleted. It takes the server's word for both, also
-of a log with proofs: docs/PROOFS.md.")]
+of a log with proofs: docs/concepts/proofs.md.")]
 pub(crate) struct GetArgs {
     /// Name of the log; it must index its keys
     pub(crate) log: String,

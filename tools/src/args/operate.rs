@@ -146,7 +146,7 @@ Examples:
 /// Arguments of `config print-default`.
 #[derive(Args, Debug)]
 pub(crate) struct PrintDefaultArgs {
-    /// Print the reference table of docs/CONFIG.md instead
+    /// Print the reference table of docs/reference/settings.md instead
     #[arg(long, hide = true)]
     pub(crate) markdown: bool,
 }

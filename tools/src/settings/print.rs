@@ -27,7 +27,7 @@ pub(crate) fn print_default() -> String {
     out
 }
 
-/// The table of keys in Markdown, as it stands in `docs/CONFIG.md`.
+/// The table of keys in Markdown, as it stands in `docs/reference/settings.md`.
 pub(crate) fn print_reference() -> String {
     let mut out = String::new();
     for (section, about) in SECTIONS {

@@ -80,7 +80,8 @@ fn the_commands_in_the_manual_work_as_they_stand() {
     if !is_there("curl") {
         return pyralog_skip::skip("curl");
     }
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/HTTP.md"));
+    let manual =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/clients/http.md"));
     let manual = manual.unwrap();
     let blocks = manual.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     let text: Vec<&str> = blocks.collect();

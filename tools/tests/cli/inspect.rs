@@ -220,7 +220,10 @@ fn the_root_of_a_tree_is_shown_and_a_log_that_ends_before_it_is_damaged() {
     let said = inspect(&partition, &[]);
     assert!(String::from_utf8(said.stdout.clone()).unwrap().contains("it grows no more"));
     let message = said.failed(1);
-    assert!(message.contains("1 wrong file") && message.contains("PROOFS.md"), "{message}");
+    assert!(
+        message.contains("1 wrong file") && message.contains("docs/concepts/proofs.md"),
+        "{message}"
+    );
 }
 
 #[test]

@@ -184,7 +184,7 @@ impl Audited {
     fn alarm(&self, flags: &[&str]) -> (String, std::ops::Range<u64>, Value) {
         let done = self.audit(&[flags, &["--json"]].concat());
         assert_eq!(done.code, 4, "{}{}", String::from_utf8_lossy(&done.stdout), done.stderr);
-        assert!(done.stderr.contains("docs/PROOFS.md"), "{}", done.stderr);
+        assert!(done.stderr.contains("docs/concepts/proofs.md"), "{}", done.stderr);
         let said = String::from_utf8(done.stdout).unwrap();
         let alarm: Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
         assert_eq!((&alarm["log"], &alarm["partition"]), (&"ledger".into(), &0.into()));

@@ -58,7 +58,7 @@ fn names(file: &File) -> Vec<String> {
     found
 }
 
-/// `shard/runtime/src/a/b.rs` as `runtime::a::b`, and a test by its path: how `docs/UNSAFE.md` calls
+/// `shard/runtime/src/a/b.rs` as `runtime::a::b`, and a test by its path: how `docs/internals/unsafe.md` calls
 /// it.
 fn module(path: &str) -> String {
     let Some((package, inside)) = path.split_once("/src/") else { return path.to_owned() };
@@ -83,12 +83,16 @@ fn unlisted_unsafe(file: &File, listed: &[String]) -> Vec<String> {
     });
     found
         .map(|(index, _)| {
-            format!("{}:{}: unsafe code, not listed in docs/UNSAFE.md", file.path, index + 1)
+            format!(
+                "{}:{}: unsafe code, not listed in docs/internals/unsafe.md",
+                file.path,
+                index + 1
+            )
         })
         .collect()
 }
 
-/// Modules in the first column of the table of `docs/UNSAFE.md`.
+/// Modules in the first column of the table of `docs/internals/unsafe.md`.
 fn listed_modules(text: &str) -> Vec<String> {
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `"));
     rows.filter_map(|row| Some(row.split_once('`')?.0.to_owned())).collect()
@@ -167,7 +171,7 @@ fn an_empty_name_is_noticed() {
 
 #[test]
 fn unsafe_code_is_listed() {
-    let text = std::fs::read_to_string(root().join("docs/UNSAFE.md")).unwrap();
+    let text = std::fs::read_to_string(root().join("docs/internals/unsafe.md")).unwrap();
     let listed = listed_modules(&text);
     let complaints = sources().iter().flat_map(|file| unlisted_unsafe(file, &listed)).collect();
     let ours = |complaint: &String| !complaint.starts_with("tools/tests/tidy/");
@@ -188,7 +192,7 @@ fn unlisted_unsafe_code_is_noticed() {
 
 #[test]
 fn every_crate_forbids_unsafe_code() {
-    let listed = std::fs::read_to_string(root().join("docs/UNSAFE.md")).unwrap();
+    let listed = std::fs::read_to_string(root().join("docs/internals/unsafe.md")).unwrap();
     let packages = listed_modules(&listed);
     let roots = sources()
         .into_iter()

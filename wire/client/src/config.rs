@@ -214,7 +214,7 @@ pub enum Stop {
     AtEnd,
 }
 
-/// What a consumer verifies against the checkpoints of the server: `docs/PROOFS.md`. The log has to have them
+/// What a consumer verifies against the checkpoints of the server: `docs/concepts/proofs.md`. The log has to have them
 /// ([`crate::Integrity`]).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Verify {

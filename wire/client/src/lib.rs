@@ -1,6 +1,6 @@
 //! The native client: router, batcher, retry and sessions, with a Tokio and a blocking shell.
 //!
-//! `docs/CLIENT.md` is the guide. How it is made:
+//! `docs/clients/rust.md` is the guide. How it is made:
 //!
 //! ```text
 //! Producer --(open batch)--> slot <--(takes it)-- driver --(batches)--> link --> socket

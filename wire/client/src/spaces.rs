@@ -1,4 +1,4 @@
-//! Key-value spaces: making them, and commands on their keys. `docs/KV.md` is the guide.
+//! Key-value spaces: making them, and commands on their keys. `docs/clients/redis.md` is the guide.
 //!
 //! Commands for one partition go in one request to the shard that owns it, and all partitions are asked at once. A command that changes
 //! something is never sent twice: if its answer is lost, the error says that the outcome is unknown.

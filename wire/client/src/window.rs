@@ -249,7 +249,7 @@ impl Window {
         self.resolve(cx, index, Outcome::Appended(appended));
     }
 
-    /// The server said no. See the table in `docs/CLIENT.md`.
+    /// The server said no. See the table in `docs/clients/rust.md`.
     fn refused(&mut self, cx: &mut Context<'_>, index: usize, led: bool, refusal: Refusal) -> bool {
         let mut stale = false;
         match &refusal {

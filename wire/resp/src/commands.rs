@@ -126,7 +126,7 @@ const MISSING: [(&str, &str); 6] = [
         "bitfield bitfield_ro bitop bitpos pfadd pfcount pfmerge geoadd geodist geohash geopos georadius georadiusbymember geosearch \
          geosearchstore hexpire hpexpire hexpireat hpexpireat httl hpttl hpersist hgetex hsetex hgetdel \
          object sort_ro",
-        "docs/KV.md lists what it has",
+        "docs/clients/redis.md lists what it has",
     ),
 ];
 

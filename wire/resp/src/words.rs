@@ -66,7 +66,7 @@ impl Refusal {
     pub(crate) fn subcommand(words: Words<'_>) -> Self {
         let (name, sub) = (shown(words[0]).to_uppercase(), shown(words[1]));
         Self::because(format_args!(
-            "unknown subcommand or wrong number of arguments for '{sub}'. docs/KV.md lists what Pyralog has of {name}"
+            "unknown subcommand or wrong number of arguments for '{sub}'. docs/clients/redis.md lists what Pyralog has of {name}"
         ))
     }
 }

@@ -12,7 +12,7 @@ pub struct DealIds {
 
 /// The answer to a [`DealIds`]: `count` consecutive ticks of one slot.
 ///
-/// Tick `t` of slot `s` is the id `(t >> 13) << 23 | s << 13 | t & 8191` (`docs/SEQUENCERS.md`).
+/// Tick `t` of slot `s` is the id `(t >> 13) << 23 | s << 13 | t & 8191` (`docs/concepts/sequencers.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct IdsDealt {
     /// The slot, 0 to 1023.

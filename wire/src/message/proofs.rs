@@ -17,7 +17,7 @@ pub struct GetCheckpoint {
 /// The answer to a [`GetCheckpoint`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CheckpointGot {
-    /// The checkpoint as `FORMATS.md` has it: 224 bytes if it is signed, the 128 bytes of its statement if the log signs
+    /// The checkpoint as `docs/reference/formats.md` has it: 224 bytes if it is signed, the 128 bytes of its statement if the log signs
     /// none, empty if there is none yet.
     pub checkpoint: Vec<u8>,
     /// Offset after the last record that was hashed.
@@ -57,7 +57,7 @@ pub struct ProveConsistency {
 /// The answer to a [`ProveRecord`] or a [`ProveConsistency`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Proven {
-    /// The proof as `FORMATS.md` has it.
+    /// The proof as `docs/reference/formats.md` has it.
     pub proof: Vec<u8>,
 }
 
@@ -90,7 +90,7 @@ pub struct HandOverKey {}
 /// The answer to a [`HandOverKey`]. Prints without the key.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct KeyHandedOver {
-    /// The file `keys/node.ed25519` as `FORMATS.md` has it.
+    /// The file `keys/node.ed25519` as `docs/reference/formats.md` has it.
     pub file: Vec<u8>,
 }
 

@@ -1,4 +1,4 @@
-//! A client written from `docs/PROTOCOL.md` alone, without rkyv and without our structs: if it
+//! A client written from `docs/reference/protocol.md` alone, without rkyv and without our structs: if it
 //! agrees with us byte for byte, the page is complete.
 
 use std::mem::size_of;
@@ -251,6 +251,6 @@ fn structs_have_the_documented_sizes() {
         ("**ShardStats**", size_of::<ArchivedShardStats>()),
     ] {
         let text = format!("{name} ({bytes} bytes");
-        assert!(page.contains(&text), "docs/PROTOCOL.md lacks {text}");
+        assert!(page.contains(&text), "docs/reference/protocol.md lacks {text}");
     }
 }

@@ -85,7 +85,7 @@ struct Part {
 
 #[expect(
     unsafe_code,
-    reason = "buffers are counted by Rc, their frozen bytes may be read anywhere; docs/UNSAFE.md"
+    reason = "buffers are counted by Rc, their frozen bytes may be read anywhere; docs/internals/unsafe.md"
 )]
 // SAFETY: the place is of a slice that `Loans` holds, or has leaked, until the `Loan` of this part was dropped. Its bytes are
 // frozen: there is no `&mut` to them and no write by the kernel, so reading them from any number of threads races with

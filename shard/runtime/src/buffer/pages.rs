@@ -6,7 +6,7 @@
 //! pages for that, so it has to begin at one. glommio takes that memory from the process's allocator and registers it at
 //! once, which leaves no other moment to ask for such pages.
 //!
-//! `docs/PERFORMANCE.md` has what it gives.
+//! `docs/reference/performance.md` has what it gives.
 
 use rustix::mm::{Advice, madvise};
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -33,7 +33,7 @@ fn widened(layout: Layout) -> Option<Layout> {
 
 #[expect(
     unsafe_code,
-    reason = "glommio registers what it has allocated at once, so only an allocator comes between; docs/UNSAFE.md"
+    reason = "glommio registers what it has allocated at once, so only an allocator comes between; docs/internals/unsafe.md"
 )]
 // SAFETY: every call is one of the system's allocator with the caller's arguments, or, for layouts that `widened` changes,
 // with the same size and a larger alignment, which is what was asked for and more. `widened` is a pure function of the
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     /// Where memory of `layout` begins, and the first and last byte that it keeps when it is made `size` bytes long.
-    #[expect(unsafe_code, reason = "an allocator is called; docs/UNSAFE.md")]
+    #[expect(unsafe_code, reason = "an allocator is called; docs/internals/unsafe.md")]
     fn moved(layout: Layout, size: usize) -> (usize, [u8; 2]) {
         let kept = layout.size().min(size);
         // SAFETY: no size is zero; only bytes below both sizes are touched, and they were written; the memory goes back with

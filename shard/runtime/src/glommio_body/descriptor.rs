@@ -11,7 +11,10 @@ impl OwnsDescriptor for glommio::io::DmaFile {}
 impl OwnsDescriptor for glommio::net::TcpStream {}
 
 /// The descriptor of `owner`, for as long as `owner` is borrowed.
-#[expect(unsafe_code, reason = "glommio 0.9 implements AsRawFd but not AsFd; docs/UNSAFE.md")]
+#[expect(
+    unsafe_code,
+    reason = "glommio 0.9 implements AsRawFd but not AsFd; docs/internals/unsafe.md"
+)]
 pub(super) fn lend<T: OwnsDescriptor>(owner: &T) -> BorrowedFd<'_> {
     // SAFETY: the trait is private and implemented only for types that hold an open descriptor from
     // their making until their drop or a `close` that takes them by value (DmaFile: `GlommioFile`
@@ -22,7 +25,10 @@ pub(super) fn lend<T: OwnsDescriptor>(owner: &T) -> BorrowedFd<'_> {
 }
 
 /// Gives a listening socket to glommio: its own `bind` fixes the options.
-#[expect(unsafe_code, reason = "the only way into glommio's listener is FromRawFd; docs/UNSAFE.md")]
+#[expect(
+    unsafe_code,
+    reason = "the only way into glommio's listener is FromRawFd; docs/internals/unsafe.md"
+)]
 pub(super) fn adopt_listener(socket: socket2::Socket) -> glommio::net::TcpListener {
     // SAFETY: `into_raw_fd` gives up ownership of an open descriptor, and `from_raw_fd` takes it
     // over: there is exactly one owner before and after. It is a bound, listening stream socket, as

@@ -78,7 +78,7 @@ fn page() -> String {
     let text = text::render(node());
     let mut page = String::from(
         "# Metrics\n\nEverything that `/metrics` serves, made from that by a test \
-         (`UPDATE_GOLDEN=1 cargo test -p pyralog-shard every_metric`).\n[OPERATIONS.md](OPERATIONS.md) says which of them to \
+         (`UPDATE_GOLDEN=1 cargo test -p pyralog-shard every_metric`).\n[docs/operate/running.md](docs/operate/running.md) says which of them to \
          watch. A counter starts at zero with the server; a histogram has the series\n`_bucket`, `_sum` and `_count`. Series \
          of single partitions are left out beyond 1000 partitions of a node.\n\n| metric | kind | what |\n|---|---|---|\n",
     );
@@ -99,12 +99,12 @@ fn page() -> String {
 #[test]
 fn every_metric_is_on_the_page_of_metrics() {
     assert_eq!(LABELLED_PARTITIONS_MAX, 1000, "as the page says");
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/METRICS.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(path, page()).unwrap();
     }
     let kept = std::fs::read_to_string(path).unwrap();
-    assert!(kept == page(), "docs/METRICS.md does not say what is served: make it again");
+    assert!(kept == page(), "docs/reference/metrics.md does not say what is served: make it again");
 }
 
 #[test]

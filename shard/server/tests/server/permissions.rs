@@ -1,4 +1,4 @@
-//! Every request and every path, tried with each single grant. The table in `docs/ACCOUNTS.md` is what comes of it.
+//! Every request and every path, tried with each single grant. The table in `docs/operate/accounts.md` is what comes of it.
 //!
 //! `UPDATE_GOLDEN=1 cargo test -p pyralog-shard --test server permissions` writes it again.
 
@@ -226,7 +226,7 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
             writeln!(table, "| {takes} | {} | {} |", cell(false), cell(true)).unwrap();
         }
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/ACCOUNTS.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/accounts.md");
     let manual = std::fs::read_to_string(path).unwrap();
     let start = manual.find("| it takes |").unwrap();
     let written = &manual[start..=start + manual[start..].find("\n\n").unwrap()];

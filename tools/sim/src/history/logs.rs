@@ -52,7 +52,7 @@ pub struct LogChanges {
     pub life: LifeChanges,
 }
 
-/// A refusal by the server: its code and detail as PROTOCOL.md numbers them.
+/// A refusal by the server: its code and detail as docs/reference/protocol.md numbers them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Refusal {
     /// The code; 0 if the client gave up by itself without the server having taken it.

@@ -1,6 +1,6 @@
 //! The records of an append are in the log all or not at all, next to each other, in order.
 //!
-//! All batches of an append are taken or none (docs/PROTOCOL.md), at once, so nothing comes between them. They are
+//! All batches of an append are taken or none (docs/reference/protocol.md), at once, so nothing comes between them. They are
 //! written in one group, and a recovery keeps a group or cuts it; eviction and visibility go by groups as well. Only
 //! damage takes single batches out of a group.
 //!

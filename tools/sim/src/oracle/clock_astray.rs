@@ -1,7 +1,7 @@
 //! The id service says that the clock is astray only if it was.
 //!
 //! A clock is followed within five seconds backwards (of what was reserved, at a start) and an hour forwards, and while it is not, the id service refuses, so that
-//! its clients ask another node (`docs/SEQUENCERS.md`). That is an honest answer of a node whose clock was set wrong; of any
+//! its clients ask another node (`docs/concepts/sequencers.md`). That is an honest answer of a node whose clock was set wrong; of any
 //! other it would be an outage.
 //!
 //! Lenient: any two moments between which clocks were moved by nearly that excuse it from then on, for a clock that was put right

@@ -1,7 +1,7 @@
 //! Counters as a history has them, gathered for the oracles about their numbers: no oracle itself.
 //!
 //! A counter is a name in one life of the disk. How it works was said when it was created, and stays. What its numbers survive
-//! follows from that (`docs/SEQUENCERS.md`): in the strict modes everything, with `unsafe-interval` an end in order
+//! follows from that (`docs/concepts/sequencers.md`): in the strict modes everything, with `unsafe-interval` an end in order
 //! (decision 9), with `memory` nothing. A failed call on the files of counters excuses `unsafe-interval` as well: what it was to make durable
 //! in the background is not.
 

@@ -6,7 +6,7 @@
 //! | `written` | stays | stays | may go |
 //! | `synced` | stays | stays | stays |
 //!
-//! This is the meaning of an acknowledgement (docs/PROTOCOL.md, Append), of a stop (docs/OPERATIONS.md: accepted work is
+//! This is the meaning of an acknowledgement (docs/reference/protocol.md, Append), of a stop (docs/operate/running.md: accepted work is
 //! finished and synced), and for readers of decision 5: what is visible has reached the level *of the log*. If calls on
 //! the partition's files failed before a stop, memory is all that `memory` had. A log in memory loses all at every end.
 //!

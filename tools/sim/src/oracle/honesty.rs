@@ -1,6 +1,6 @@
 //! An error is true: what was refused is not there, and what is called a repetition was sent before.
 //!
-//! - A refusal that promises that nothing was done (every retry class but `UnknownOutcome`, docs/PROTOCOL.md section 7)
+//! - A refusal that promises that nothing was done (every retry class but `UnknownOutcome`, docs/reference/protocol.md section 7)
 //!   invites the client to send its records again, under another session or by another way. If they were taken all the
 //!   same, silently, that makes a second copy that no session prevents. So a record whose append was refused in all its
 //!   attempts is never seen, at any time. But a log of level `memory` shows what it has taken; if its files fail before the

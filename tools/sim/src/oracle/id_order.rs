@@ -1,7 +1,7 @@
 //! Ids of one slot rise in the order in which they were dealt.
 //!
 //! A slot belongs to one core, and its ticks never go back, whatever the clock does; every life begins above all the
-//! former ones (`docs/SEQUENCERS.md`). What can be seen of the order of dealing:
+//! former ones (`docs/concepts/sequencers.md`). What can be seen of the order of dealing:
 //!
 //! - within an answer of a reader, the records of one slot have rising ids, because they were appended in that order;
 //! - ids that a client asks for after others of the slot were answered, or seen on records, are above those.

@@ -1,6 +1,6 @@
 //! Scarab ids as a history has them, gathered for the oracles about ids: no oracle itself.
 //!
-//! An id is 41 bits of milliseconds, 10 of a slot, 13 of a sequence (`docs/SEQUENCERS.md`). Time and sequence together are the
+//! An id is 41 bits of milliseconds, 10 of a slot, 13 of a sequence (`docs/concepts/sequencers.md`). Time and sequence together are the
 //! *tick* of the slot. Readers get ids batch by batch, so what is compared are runs of ticks.
 //!
 //! Ids are of a cluster. A replaced disk is a new cluster, unless the slots of the lost one were given to the node: then the

@@ -5,7 +5,7 @@
 //! - A durable log keeps its beginning, but for records that are reported as damaged, that somebody asked to truncate, or that
 //!   retention may have taken: everything that went is older than its age, or there were more bytes than it keeps.
 //! - A log in memory drops records when it is over its budget, or when they are older than its time to live, and the
-//!   oldest first (docs/PROTOCOL.md, `LogConfig`). Nothing is over its budget that holds less than
+//!   oldest first (docs/reference/protocol.md, `LogConfig`). Nothing is over its budget that holds less than
 //!   [a sixteenth](OVERHEAD_MAX) of it, so as long as no more was sent, nothing may go. No record goes before its time to
 //!   live has passed by the clock that counts, which is the wall clock: when that jumped, nothing is said.
 //!

@@ -2,7 +2,7 @@
 //!
 //! `always` and `group` skip only numbers whose answer was lost: those of a question without an answer, or one that the server was
 //! too late to answer before it went down. `reserve` skips in addition what is left of a reservation at each end of the process:
-//! a block at most (`docs/SEQUENCERS.md`). `unsafe-interval` and `memory` skip as much as their repeats leave, so nothing is asked
+//! a block at most (`docs/concepts/sequencers.md`). `unsafe-interval` and `memory` skip as much as their repeats leave, so nothing is asked
 //! of them. Numbers that somebody raised the counter above are skipped on purpose. Where a file of a counter ends and the next
 //! begins, a request that was refused for want of space may have skipped what it asked for.
 //!

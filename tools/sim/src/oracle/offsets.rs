@@ -8,7 +8,7 @@
 //! - **Order of time.** What was certainly there before an append was first sent lies before it. "Certainly there" is
 //!   all below an acknowledged or visible append: the log is dense.
 //! - **Order of a session.** Of two appends of one session the one with the lower sequence lies before the other
-//!   (docs/PROTOCOL.md: appends to one partition on one connection keep their order; a session refuses gaps).
+//!   (docs/reference/protocol.md: appends to one partition on one connection keep their order; a session refuses gaps).
 //!
 //! Exact for the first two: an append is taken at one moment, at the offset that comes next then. If moments can be
 //! chosen that explain the observations, nothing is said. The third only looks at acknowledgements, because only these

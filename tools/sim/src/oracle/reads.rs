@@ -4,7 +4,7 @@
 //! - It has every offset from `from` to `next`, once, in order, so `next` skips nothing. Only where compaction may have been on,
 //!   offsets may be missing; which of them, is asked by `compaction`.
 //! - It stays below `high`: what is not committed is not shown.
-//! - Below `high` it makes progress: at least one batch (docs/PROTOCOL.md, Fetch).
+//! - Below `high` it makes progress: at least one batch (docs/reference/protocol.md, Fetch).
 //! - A refusal because of the range names one that the offset really lies outside of.
 //! - A final read has every offset from `low` to `high` that is not in a range that was refused as damaged.
 //!

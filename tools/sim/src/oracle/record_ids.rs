@@ -1,6 +1,6 @@
 //! Every record has a Scarab id, and keeps it.
 //!
-//! The core that appends a batch gives it a run of ids, stored in its header (`docs/FORMATS.md`). Every server of the simulation
+//! The core that appends a batch gives it a run of ids, stored in its header (`docs/reference/formats.md`). Every server of the simulation
 //! deals ids, so no record is without. A record is appended once, so whoever reads it, whenever, gets the same id, through every
 //! end of the process: recovery that writes a batch again does not deal it again.
 //!

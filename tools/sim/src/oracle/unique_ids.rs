@@ -1,7 +1,7 @@
 //! No Scarab id is dealt twice: not to two clients, not to two records, not to a client and a record, in the whole life of a
 //! cluster, whatever node, core or life of a process dealt it.
 //!
-//! Between lives only a high-water mark is remembered, which is durable ahead of every id (`docs/SEQUENCERS.md`, requirement 1.2).
+//! Between lives only a high-water mark is remembered, which is durable ahead of every id (`docs/concepts/sequencers.md`, requirement 1.2).
 //! So neither a crash nor a loss of power, another number of cores, a clock that goes back, nor another machine that goes on
 //! with the slots may repeat one. Nothing excuses it, silent damage neither: a mark that cannot be trusted is refused.
 //!

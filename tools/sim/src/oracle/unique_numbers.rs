@@ -1,7 +1,7 @@
 //! No number of a counter is dealt twice, as long as its mode promises that.
 //!
 //! In the modes `reserve`, `always` and `group` a number is dealt only if a length above it was synced in the same life of the
-//! process (`docs/SEQUENCERS.md`, requirement 1.1), so nothing may repeat one: no crash, no loss of power, no failed sync, no
+//! process (`docs/concepts/sequencers.md`, requirement 1.1), so nothing may repeat one: no crash, no loss of power, no failed sync, no
 //! file that came back shorter, which has to be refused. `unsafe-interval` repeats after a crash only, never after a stop in
 //! order, which makes durable what was dealt. `memory` repeats after the process has ended.
 //!

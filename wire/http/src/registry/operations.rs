@@ -570,5 +570,5 @@ fn no_version(subject: &str, version: u32) -> Failure {
 }
 
 fn no_path() -> Failure {
-    missing(404, "the registry has no such path: see docs/KAFKA.md")
+    missing(404, "the registry has no such path: see docs/clients/kafka.md")
 }

@@ -1,4 +1,4 @@
-//! Finds out what every kind of request takes by sending it with different grants, and compares that with the table in `docs/KAFKA.md`.
+//! Finds out what every kind of request takes by sending it with different grants, and compares that with the table in `docs/clients/kafka.md`.
 //! `UPDATE_GOLDEN=1 cargo test -p pyralog-shard --test server kafka::permissions` rewrites the table.
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use pyralog_wire::rights::{Grant, Rights};
 use super::accounts::Guarded;
 use super::{Client, name, records, text};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/KAFKA.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/clients/kafka.md");
 const HEAD: &str = "| request | needs |\n|---|---|\n";
 
 /// Grants on the topic `T`, the group `G`, the transactional id `ID` and the server. None includes one behind it.
@@ -491,5 +491,5 @@ fn compare(table: &str) {
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         return std::fs::write(PAGE, [&page[..start], table, &page[end..]].concat()).unwrap();
     }
-    assert!(page[start..end] == *table, "docs/KAFKA.md should have:\n{table}");
+    assert!(page[start..end] == *table, "docs/clients/kafka.md should have:\n{table}");
 }
