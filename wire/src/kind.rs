@@ -59,6 +59,8 @@ kinds! {
     GroupHeartbeat = 21,
     /// Reads batches of an encrypted log as they are stored.
     FetchEncrypted = 22,
+    /// Reads one committed batch, even if its transaction is open or was aborted.
+    FetchBatch = 23,
     /// Where the partitions of some logs live.
     Metadata = 32,
     /// Creates a log.
@@ -195,6 +197,7 @@ impl Kind {
             Self::Fetch
                 | Self::FetchKey
                 | Self::FetchEncrypted
+                | Self::FetchBatch
                 | Self::AskCoordinator
                 | Self::AskSpace
                 | Self::ReadTree

@@ -44,8 +44,8 @@ pub use counters::{
     ListCounters, NumbersTaken, RaiseCounter, TakeNumbers,
 };
 pub use data::{
-    Append, Appended, AskCoordinator, CoordinatorAnswered, Fetch, FetchFrom, Fetched, FindOffset,
-    OffsetFound, ReadLevel,
+    Append, Appended, AskCoordinator, CoordinatorAnswered, Fetch, FetchBatch, FetchFrom, Fetched,
+    FindOffset, OffsetFound, ReadLevel,
 };
 pub use encryption::{
     CreateEncryptedLog, DescribeKey, FetchEncrypted, KeyDescription, RewrapKey, WrappedKey,
@@ -184,6 +184,7 @@ messages! {
     AskCoordinator => AskCoordinator, CoordinatorAnswered;
     GroupHeartbeat => GroupHeartbeat, GroupAssignment;
     FetchEncrypted => FetchEncrypted, Fetched;
+    FetchBatch => FetchBatch, Fetched;
     Metadata => Metadata, Routes;
     CreateLog => CreateLog, LogDescription;
     DescribeLog => DescribeLog, LogDescription;

@@ -565,6 +565,7 @@ const fn reply_bytes_max(kind: u16) -> u64 {
                 | Kind::Append
                 | Kind::Fetch
                 | Kind::FetchEncrypted
+                | Kind::FetchBatch
                 | Kind::FindOffset
                 | Kind::DeleteLog
                 | Kind::TruncateLog

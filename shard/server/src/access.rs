@@ -136,6 +136,7 @@ async fn judge(
         (Request::FetchEncrypted(fetch), _) => {
             Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log)))
         }
+        (Request::FetchBatch(fetch), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log))),
         (Request::FetchKey(fetch), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log))),
         (Request::AskSpace(asked), _) if asked.may_write => {
             Ok(Verdict::CarryOut(Afterwards::Charge))

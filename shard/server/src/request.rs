@@ -44,6 +44,9 @@ pub(crate) async fn of_partition(
         Request::FetchKey(fetch) => {
             return for_reader(owned, keys::look_up(pending, owned, fetch).await?).await;
         }
+        Request::FetchBatch(fetch) => {
+            return for_reader(owned, fetch::read_batch(pending, owned, fetch.offset).await?).await;
+        }
         Request::FetchEncrypted(fetch) => {
             return fetch::read_encrypted(pending, owned, fetch).await;
         }

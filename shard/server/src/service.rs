@@ -32,7 +32,7 @@ use pyralog_runtime::{Class, spawn, spawn_into, time};
 use pyralog_seq::pharaoh::Role;
 use pyralog_wire::message::{
     Append, AskCoordinator, AskSpace, CommitRecords, CopyTree, CreateCounter, DescribeCounter,
-    Fetch, FetchEncrypted, FetchKey, FindFile, FindOffset, FollowLeader, GetCheckpoint,
+    Fetch, FetchBatch, FetchEncrypted, FetchKey, FindFile, FindOffset, FollowLeader, GetCheckpoint,
     KeepCheckpoint, ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate,
     Scrub, TakeNumbers, TruncateLog,
 };
@@ -96,6 +96,7 @@ impl<'r> Subject<'r> {
             | Request::AskCoordinator(AskCoordinator { log, partition })
             | Request::AskSpace(AskSpace { log, partition, .. })
             | Request::FetchEncrypted(FetchEncrypted { log, partition, .. })
+            | Request::FetchBatch(FetchBatch { log, partition, .. })
             | Request::FetchKey(FetchKey { log, partition, .. })
             | Request::TruncateLog(TruncateLog { log, partition, .. })
             | Request::GetCheckpoint(GetCheckpoint { log, partition })
@@ -179,7 +180,7 @@ fn payload_bytes_max(request: &Request) -> u32 {
         | Request::FetchEncrypted(FetchEncrypted { bytes_max, .. }) => {
             (*bytes_max).min(FORWARDED_FETCH_BYTES_MAX)
         }
-        Request::FetchKey(_) => bytes(BATCH_BYTES_MAX),
+        Request::FetchKey(_) | Request::FetchBatch(_) => bytes(BATCH_BYTES_MAX),
         Request::ReadTree(ReadTree { count, .. }) | Request::CopyTree(CopyTree { count, .. }) => {
             count.saturating_mul(bytes(NODE_BYTES))
         }

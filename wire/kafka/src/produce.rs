@@ -232,8 +232,7 @@ impl Begun {
         };
         let session =
             producer.map(|it| Session { first_sequence, ..owner.session(it.id, it.epoch) });
-        // The partition itself compares transactional batches.
-        let is_compared = may_be_kafkajs && producer.is_some() && !is_transactional;
+        let is_compared = may_be_kafkajs && producer.is_some();
         let checksums =
             is_compared.then(|| RecordChecksums::of(&batch)).transpose().map_err(bad)?;
         // The records of other producers are forwarded to the leader.
@@ -256,7 +255,13 @@ impl Begun {
         let refused = match self.answer.map_err(|code| (code, String::new()))?.await {
             Ok((Response::Append(appended), _)) => {
                 if let Some(checksums) = self.checksums.filter(|_| appended.duplicate) {
-                    Box::pin(checksums.verify(broker, self.append, appended.base_offset)).await?;
+                    let verifying = checksums.verify(broker, self.append, appended.base_offset);
+                    match Box::pin(verifying).await {
+                        Err((error::OUT_OF_ORDER_SEQUENCE, _)) if self.is_transactional => {
+                            return Err(reused_in_transaction());
+                        }
+                        verified => verified?,
+                    }
                 }
                 return Ok(appended);
             }
@@ -280,13 +285,16 @@ impl Begun {
             }
         }
         if self.is_transactional && refused.is(ErrorCode::DuplicateTooOld) {
-            // With this code clients abort and take a new epoch. OUT_OF_ORDER_SEQUENCE_NUMBER is fatal for librdkafka.
-            let text =
-                "other records have these sequence numbers: abort the transaction and retry it";
-            return Err((error::UNKNOWN_PRODUCER, text.to_owned()));
+            return Err(reused_in_transaction());
         }
         Err((error::of_append(&refused), refused.message))
     }
+}
+
+/// Returns the error that makes clients abort and take a new epoch. `OUT_OF_ORDER_SEQUENCE_NUMBER` would be fatal for librdkafka.
+fn reused_in_transaction() -> Refused {
+    let text = "other records have these sequence numbers: abort the transaction and retry it";
+    (error::UNKNOWN_PRODUCER, text.to_owned())
 }
 
 /// Returns the sequence number that a partition now expects of a session, if it has refused a batch for having another one.

@@ -122,6 +122,7 @@ impl Request {
                 master_name(&rewrap.master)
             }
             Self::DescribeKey(describe) => Ok(name::check_existing(&describe.name)?),
+            Self::FetchBatch(_) => Ok(()),
             Self::FetchEncrypted(fetch) => {
                 in_range("bytes_max", fetch.bytes_max.into(), 1, FETCH_BYTES_MAX.into())
             }

@@ -148,3 +148,16 @@ pub struct AskCoordinator {
 /// The answer to an [`AskCoordinator`]: the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CoordinatorAnswered {}
+
+/// Reads the batch that contains an offset, even if its transaction is open or was aborted.
+///
+/// The response has no batch if the offset is not committed yet, or if retention has deleted it. Then `low` shows which.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct FetchBatch {
+    /// The log.
+    pub log: LogId,
+    /// The partition within the log.
+    pub partition: PartitionId,
+    /// An offset in the batch.
+    pub offset: Offset,
+}

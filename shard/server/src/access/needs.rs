@@ -9,9 +9,9 @@ use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
     AccountKind, AddPartitions, AlterLog, AlterSpace, Append, CatalogSection, ChangeAccount,
     CreateEncryptedLog, CreateLog, CreateLogWith, CreateSpace, DeleteLog, DescribeKey, DescribeLog,
-    DescribePartition, FetchEncrypted, FindFile, FindOffset, FindReplicas, GetCheckpoint,
-    ListReplicas, MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree, Scrub,
-    SetReplicas, TruncateLog,
+    DescribePartition, FetchBatch, FetchEncrypted, FindFile, FindOffset, FindReplicas,
+    GetCheckpoint, ListReplicas, MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree,
+    Scrub, SetReplicas, TruncateLog,
 };
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
 use pyralog_wire::positions::PositionKey;
@@ -135,6 +135,7 @@ impl Limited<'_> {
                 name => on_log(Read)(name),
             }),
             Request::FetchEncrypted(FetchEncrypted { log, .. })
+            | Request::FetchBatch(FetchBatch { log, .. })
             | Request::FindFile(FindFile { log, .. })
             | Request::ReadTree(ReadTree { log, .. }) => self.by_id(*log, on_log(Read)),
             // A command that writes tells what it finds.

@@ -93,6 +93,23 @@ pub(super) async fn read_encrypted(
     Ok(reply)
 }
 
+/// Reads the committed batch that contains `offset`, whatever the outcome of its transaction.
+pub(super) async fn read_batch(pending: &PendingRequest, owned: &Owned, offset: Offset) -> Outcome {
+    let partition = owned.partition()?;
+    let mut hold = pending.room(1).await?;
+    let (low, high) = (partition.watermarks().low, partition.watermarks().high);
+    let mut fetched = Fetched { first_offset: offset, next_offset: offset, low, high };
+    let mut slices = Vec::new();
+    if (low..partition.committed()).contains(&offset) {
+        let read = partition.read_appended(offset, 1).await.map_err(|error| read_error(&error))?;
+        (fetched.first_offset, fetched.next_offset) = (read.first_offset, read.next_offset);
+        slices = read.slices;
+    }
+    let payload = Payload::Slices(slices);
+    hold.resize(payload.len() as u64);
+    Ok(CoreReply { response: Response::FetchBatch(fetched), payload, held: Some(hold) })
+}
+
 /// The offset of a position, if the partition has it.
 pub(super) async fn find_offset(
     pending: &PendingRequest,

@@ -268,6 +268,8 @@ fn a_batch_that_reuses_sequence_numbers_of_an_aborted_one_is_refused() {
     assert_eq!(send(&mut client, &["a", "b"], 0), (0, 0));
     let retry = stamped(records((*producer, true), &["a", "b"], 0), 1);
     assert_eq!(produce_batch(&mut client, retry, 7), (0, 0));
+    let same_length = records((*producer, true), &["a", "x"], 0);
+    assert_eq!(produce_batch(&mut client, same_length, 7), (UNKNOWN_PRODUCER, -1));
     assert_eq!(client.ask(&abort, 3).error_code, 0);
 
     client.ask(&add, 3);

@@ -101,6 +101,7 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         }
         .into(),
         FetchEncrypted { log, partition, from: offset, bytes_max: 1 }.into(),
+        FetchBatch { log, partition, offset }.into(),
         Metadata { names: names() }.into(),
         CreateLog { name: name(), config }.into(),
         DescribeLog { name: name() }.into(),

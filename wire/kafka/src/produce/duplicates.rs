@@ -5,20 +5,17 @@
 //! back and compares the records. That works for every codec and storage format, and after a failover. Timestamps are not compared,
 //! because `KafkaJS` sets new ones in a retry.
 
-use bytes::Bytes;
 use pyralog_formats::batch::Record;
 use pyralog_formats::batch::kafka::{BadRecords, KafkaBatch, PREFIX_BYTES};
 use pyralog_formats::ids::Offset;
 use pyralog_formats::limits::BATCH_BYTES_MAX;
-use pyralog_wire::message::Append;
+use pyralog_wire::message::{Append, FetchBatch};
+use pyralog_wire::{ErrorCode, Response};
 
 use super::Refused;
 use crate::broker::Broker;
 use crate::error;
-use crate::fetch::read_from;
-
-/// How long to wait for an original that is not readable yet, for example behind an open transaction. The producer then retries.
-const READ_WAIT_MS: u32 = 1_000;
+use crate::records::for_readers;
 
 /// A checksum for each record of a batch, in order.
 #[derive(Debug)]
@@ -45,41 +42,39 @@ impl RecordChecksums {
         // The producer may lack the permission to read.
         let core = broker.core.as_server().unwrap_or_else(|| broker.core.clone());
         let server = Broker { core, ..broker.clone() };
-        let partition = (append.log, append.partition.get().cast_signed());
-        let base = base.get().cast_signed();
-        let end = base.saturating_add_unsigned(self.0.len() as u64);
-        let mut next = base;
-        while next < end {
-            let read = read_from(&server, partition, next, 1, READ_WAIT_MS).await;
-            let reached = if read.error_code == error::OFFSET_OUT_OF_RANGE {
-                read.log_start_offset
-            } else {
-                self.compare(base, &read.records.joined())?.ok_or_else(unreadable)?
+        let (log, partition) = (append.log, append.partition);
+        let (mut offset, end) = (base, base.get().saturating_add(self.0.len() as u64));
+        while offset.get() < end {
+            let fetch = FetchBatch { log, partition, offset };
+            let (fetched, stored) = match server.ask(fetch.into(), Vec::new()).await.await {
+                Ok((Response::FetchBatch(fetched), stored)) => (fetched, stored),
+                // The leader runs an older release.
+                Err(error) if error.is(ErrorCode::UnknownKind) => return Ok(()),
+                _ => return Err(unreadable()),
             };
-            if reached <= next {
-                return Err(unreadable());
+            let next = fetched.next_offset.max(fetched.low);
+            let stored = for_readers(&stored).ok().filter(|_| next > offset);
+            if !self.matches(base, &stored.ok_or_else(unreadable)?.joined()) {
+                let text = "other records have these sequence numbers: use a new producer";
+                return Err((error::OUT_OF_ORDER_SEQUENCE, text.to_owned()));
             }
-            next = reached;
+            offset = next;
         }
         Ok(())
     }
 
-    /// Compares the first of the fetched batches. Returns the offset after it, or `None` if there is no valid batch.
-    fn compare(&self, base: i64, fetched: &Bytes) -> Result<Option<i64>, Refused> {
-        let Some(batch) = first_batch(fetched) else { return Ok(None) };
+    /// Returns whether the first of the fetched batches has the records that were sent for its offsets.
+    fn matches(&self, base: Offset, fetched: &[u8]) -> bool {
+        let Some(batch) = first_batch(fetched).filter(|it| !it.is_control()) else { return true };
         let mut is_equal = true;
         let read = batch.each(BATCH_BYTES_MAX, |delta, record| {
-            let index = usize::try_from(batch.base_offset() + delta - base).ok();
-            if let Some(sent) = index.and_then(|index| self.0.get(index)) {
-                is_equal &= batch.is_control() || *sent == checksum(record?);
+            let index = usize::try_from(batch.base_offset() + delta - base.get().cast_signed());
+            if let Some(sent) = index.ok().and_then(|index| self.0.get(index)) {
+                is_equal &= *sent == checksum(record?);
             }
             Ok::<_, BadRecords>(())
         });
-        if !is_equal {
-            let text = "other records have these sequence numbers: use a new producer";
-            return Err((error::OUT_OF_ORDER_SEQUENCE, text.to_owned()));
-        }
-        Ok(read.ok().map(|()| batch.base_offset() + i64::from(batch.last_delta()) + 1))
+        is_equal && read.is_ok()
     }
 }
 

@@ -33,6 +33,11 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
     let create =
         CreateEncryptedLog { name: name(), options: LogOptions::default(), master: master() };
     vec![
+        (
+            "fetch-batch",
+            FetchBatch { log: LOG, partition: PARTITION, offset: Offset::new(9) }.into(),
+            0,
+        ),
         ("login", Login::plain("bob", "pencil").into(), 0),
         ("who-am-i", WhoAmI {}.into(), 0),
         ("list-accounts", ListAccounts { after: "ann".to_owned() }.into(), 0),
@@ -77,6 +82,11 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         (
             "fetched-encrypted",
             Response::FetchEncrypted(Fetched { first_offset, next_offset, low, high }),
+            192,
+        ),
+        (
+            "batch-fetched",
+            Response::FetchBatch(Fetched { first_offset, next_offset, low, high }),
             192,
         ),
         ("encrypted-log-created", Response::CreateEncryptedLog(description(Vec::new())), 0),
