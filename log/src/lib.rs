@@ -32,11 +32,9 @@ mod testing;
 mod transactions;
 
 pub use pyralog_formats::layout::FormatError;
-pub use pyralog_formats::{batch, durability, ids, mark, proof, segment};
+pub use pyralog_formats::{batch, durability, ids, layout, mark, proof, segment};
 
 use std::pin::Pin;
-
-use pyralog_formats::layout;
 
 /// A future without its type. The body of an `async fn` is compiled in every package that awaits it; what returns this is
 /// compiled here, once. Not for what runs for each append or read.

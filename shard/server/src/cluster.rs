@@ -25,6 +25,7 @@ mod machine;
 mod members;
 mod objects;
 pub(crate) mod restored;
+mod rollback;
 mod seeds;
 mod view;
 
@@ -57,6 +58,7 @@ pub(crate) use global_state::GlobalState;
 pub(crate) use leading::Reign;
 use machine::Copyset;
 pub(crate) use objects::key_of;
+use rollback::DiskClocks;
 pub(crate) use view::HealthView;
 
 /// The Raft groups of a node. Core 0 has it.
@@ -78,8 +80,9 @@ pub(crate) struct Cluster {
     placing: Turns,
     /// Something has changed that decisions rest on.
     changed: Event,
-    /// The others have removed this node.
-    was_removed: Cell<bool>,
+    clocks: RefCell<DiskClocks>,
+    /// The others have removed this node, or its data directory is an old copy.
+    must_stop: Cell<bool>,
 }
 
 impl fmt::Debug for Cluster {
@@ -99,11 +102,13 @@ impl Transport for Carrier {
         message: Vec<u8>,
     ) -> LocalBoxFuture<'static, Result<Vec<u8>, Unreachable>> {
         let links = self.0.clone();
-        let is_muted =
-            self.1.upgrade().is_some_and(|it| it.directory().view().muted.contains(&group));
+        let is_muted = self.1.upgrade().is_some_and(|shard| {
+            let view = shard.directory().view();
+            !view.is_confirmed || view.muted.contains(&group)
+        });
         Box::pin(async move {
             if is_muted {
-                return Err(Unreachable("this node is on standby".to_owned()));
+                return Err(Unreachable("this node is starting, or on standby".to_owned()));
             }
             let range = 0..message.len();
             let payload = vec![Slice::of_shared(Rc::new(message), range)];
@@ -125,6 +130,8 @@ impl Cluster {
             return Err("a node of a cluster keeps its records in files".to_owned());
         };
         let first = membership::read(data).map_err(|error| error.to_string())?;
+        let clocks = DiskClocks::load(&membership::folder(data).join(rollback::FILE)).await;
+        let clocks = clocks.map_err(|error| error.to_string())?;
         let folder = membership::agreed(data);
         let store = RaftStore::open(&folder, &recycle_folder(data)).await;
         let config = &shard.config.cluster;
@@ -137,7 +144,7 @@ impl Cluster {
         let changed = Event::new();
         let machine = Rc::new(machine::Global::new(shard, &changed));
         let global = Group::open(GroupId::GLOBAL, &host, Rc::clone(&machine)).await;
-        Ok(Rc::new(Self {
+        let cluster = Rc::new(Self {
             shard: Rc::clone(shard),
             links: links.clone(),
             host,
@@ -151,8 +158,10 @@ impl Cluster {
             assessment: RefCell::default(),
             placing: Turns::default(),
             changed,
-            was_removed: Cell::new(false),
-        }))
+            clocks: RefCell::new(clocks),
+            must_stop: Cell::new(false),
+        });
+        if cluster.is_outdated() { Err(rollback::OUTDATED.to_owned()) } else { Ok(cluster) }
     }
 
     /// The node that leads group 0, if one is known that can take changes.

@@ -402,7 +402,7 @@ async fn lead(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Sender<Outcome>) {
     }
     let removed = async {
         match shard.cluster() {
-            Some(cluster) => cluster.until_removed().await,
+            Some(cluster) => cluster.until_excluded().await,
             None => pending().await,
         }
     };

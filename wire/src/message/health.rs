@@ -32,6 +32,8 @@ pub struct MemberCondition {
     pub problem: String,
     /// Whether it has handed over what it leads because of that problem.
     pub is_standby: bool,
+    /// The highest value of its disk clock that the responding node has seen. The clock advances with synced writes.
+    pub disk_clock: u64,
 }
 
 impl ClusterHealth {

@@ -80,6 +80,7 @@ pub(crate) async fn answer(
 impl Cluster {
     /// Hands a message of Raft to its group.
     async fn receive(&self, group: GroupId, message: &[u8]) -> Outcome {
+        self.shard.require_confirmed()?;
         let answer = if group == GroupId::GLOBAL {
             self.global.receive(message).await
         } else {

@@ -1,6 +1,6 @@
 //! Finds out whether the disk of this node is stalled, slow, full or failing.
 //!
-//! A task overwrites and syncs one small file twice per `cluster.silence`. The node's own writes would not do as a probe: an idle
+//! A task overwrites and syncs the small file of [disk clocks](super::rollback) twice per `cluster.silence`. The node's own writes would not do as a probe: an idle
 //! node has none, and the first write after a stall would wait for the whole detection.
 
 use std::collections::VecDeque;
@@ -9,9 +9,9 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use pyralog_runtime::{IoError, IoErrorKind, file, time};
+use pyralog_runtime::{IoErrorKind, time};
 
-use super::Cluster;
+use super::{Cluster, rollback};
 use crate::config::DataConfig;
 use crate::data_dir::membership;
 use crate::partitions::disk_space;
@@ -112,8 +112,10 @@ impl Cluster {
     /// Probes the disk until the node stops.
     pub(super) async fn probe_disk(self: Rc<Self>) {
         let DataConfig::Dir(data) = &self.shard.config.data else { return };
-        let (path, config) = (membership::folder(data).join("probe"), &self.shard.config.cluster);
+        let (path, config) =
+            (membership::folder(data).join(rollback::FILE), &self.shard.config.cluster);
         while self.shard.phase() < Phase::Quiet {
+            let is_outdated = self.is_outdated();
             let mut probe = pin!(self.probe(&path));
             let error = loop {
                 let began = time::now();
@@ -125,12 +127,24 @@ impl Cluster {
                 }
             };
             self.disk.borrow_mut().finish(error);
+            // The probe has stored the evidence, so the next start fails at once.
+            if is_outdated {
+                tracing::error!("{}", rollback::OUTDATED);
+                self.must_stop.set(true);
+                return self.changed.notify_all();
+            }
             time::sleep(config.silence / 2).await;
         }
     }
 
     async fn probe(&self, path: &Path) -> Option<Problem> {
-        match write(path).await {
+        let (me, is_confirmed) = (self.host.node, self.shard.directory().view().is_confirmed);
+        let next = self.clocks.borrow().next(me, is_confirmed && !self.is_outdated());
+        let written = next.store(path).await;
+        if written.is_ok() {
+            self.clocks.borrow_mut().stored(me, &next);
+        }
+        match written {
             _ if self.host.store.has_failed() => Some(Problem::DiskFailing),
             Ok(()) => disk_space::is_exhausted(&self.shard).await.then_some(Problem::DiskFull),
             Err(error) => Some(match error.kind() {
@@ -138,16 +152,6 @@ impl Cluster {
                 _ => Problem::DiskFailing,
             }),
         }
-    }
-}
-
-async fn write(path: &Path) -> Result<(), IoError> {
-    let bytes = || time::unix_us().to_le_bytes().to_vec();
-    match file::write_over(path, 0, bytes()).await {
-        Err(error) if error.kind() == IoErrorKind::NotFound => {
-            file::append(path, bytes(), file::Sync::Data).await
-        }
-        written => written,
     }
 }
 

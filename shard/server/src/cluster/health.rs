@@ -14,10 +14,12 @@ use std::time::Duration;
 use pyralog_replication::failover::Health;
 use pyralog_replication::ids::{GroupId, NodeId};
 use pyralog_runtime::time::{self, Monotonic};
+use pyralog_wire::ErrorReply;
 use pyralog_wire::message::{ClusterHealth, MemberCondition};
 
 use super::disk::Problem;
 use super::{Cluster, HealthView, Home};
+use crate::service::busy;
 use crate::shard::Shard;
 use crate::shard::message::Question;
 
@@ -59,7 +61,8 @@ impl Cluster {
     fn assess(&self) -> HealthView {
         let (me, voters) = (self.host.node, self.global.status().voters);
         let problem = self.find_problem(&voters);
-        let mut view = HealthView::default();
+        let mut view =
+            HealthView { is_confirmed: self.check_clocks(&voters), ..HealthView::default() };
         for node in self.peers() {
             let condition = self.condition_of(node);
             let is_alive = matches!(self.health(node), Health::Alive { .. });
@@ -87,6 +90,39 @@ impl Cluster {
             }
         }
         view
+    }
+
+    /// Merges the disk clocks of the latest heartbeats. Returns whether enough members have confirmed the clock of this node.
+    fn check_clocks(&self, voters: &BTreeSet<NodeId>) -> bool {
+        let others = self.other_nodes();
+        {
+            let mut clocks = self.clocks.borrow_mut();
+            for report in others.iter().filter_map(|node| self.links.report(*node)) {
+                for member in &report.members {
+                    clocks.observe(NodeId::new(member.node), member.disk_clock);
+                }
+            }
+            self.shard.directory().members().removed().iter().for_each(|node| clocks.forget(*node));
+        }
+        let count =
+            |has: fn(Health) -> bool| others.iter().filter(|it| has(self.health(**it))).count();
+        let alive = count(|it| matches!(it, Health::Alive { .. }));
+        // A copyset may have a quorum although the global group has none.
+        let has_heard_enough =
+            alive > 0 && (alive >= voters.len() / 2 || count(|it| it == Health::Unknown) == 0);
+        let is_only_voter = others.is_empty() || voters.iter().eq([&self.host.node]);
+        let was_confirmed = self.shard.directory().view().is_confirmed;
+        (was_confirmed || has_heard_enough || is_only_voter) && !self.is_outdated()
+    }
+
+    /// Returns whether the data directory is an old copy. After `cluster recover` there is no other member to compare it with.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.clocks.borrow().is_outdated(self.host.node) && !self.other_nodes().is_empty()
+    }
+
+    /// Returns the nodes that this one has links to. Just after a join, they are not among its [peers](Self::peers) yet.
+    fn other_nodes(&self) -> Vec<NodeId> {
+        self.addresses().iter().map(|it| it.node).filter(|node| *node != self.host.node).collect()
     }
 
     fn find_problem(&self, voters: &BTreeSet<NodeId>) -> Option<Problem> {
@@ -182,6 +218,7 @@ impl Cluster {
             node: node.get(),
             is_unreachable: matches!(self.health(node), Health::Silent | Health::Gone),
             relay: self.links.relay_of(node).map(NodeId::get),
+            disk_clock: self.clocks.borrow().seen(node),
             ..own.cloned().unwrap_or_default()
         }
     }
@@ -192,6 +229,7 @@ impl Cluster {
             node: self.host.node.get(),
             problem: self.assessment.borrow().problem.map_or("", Problem::name).to_owned(),
             is_standby: self.shard.directory().is_standby(),
+            disk_clock: self.clocks.borrow().seen(self.host.node),
             ..MemberCondition::default()
         };
         let others = self.peers().into_iter().map(|node| self.condition_of(node));
@@ -270,6 +308,14 @@ impl Cluster {
 }
 
 impl Shard {
+    /// Fails with `Busy` until the node may vote and seal epochs: see [`HealthView::is_confirmed`].
+    pub(crate) fn require_confirmed(&self) -> Result<(), ErrorReply> {
+        if self.directory().view().is_confirmed {
+            return Ok(());
+        }
+        Err(busy("the node is starting and has not reached the other members yet"))
+    }
+
     /// Routes by this view from now on.
     pub(crate) fn take_health(self: &Rc<Self>, view: HealthView) {
         let directory = self.directory();

@@ -127,7 +127,7 @@ impl Cluster {
         );
         self.first.borrow_mut().was_removed = true;
         self.write_down().await;
-        self.was_removed.set(true);
+        self.must_stop.set(true);
         self.changed.notify_all();
     }
 
@@ -163,11 +163,11 @@ impl Cluster {
         first.members.len() > before
     }
 
-    /// Resolves when the others have removed this node.
-    pub(crate) async fn until_removed(&self) {
+    /// Resolves when this node must stop, because it was removed or its data directory is an old copy.
+    pub(crate) async fn until_excluded(&self) {
         loop {
             let changed = self.changed.listen();
-            if self.was_removed.get() {
+            if self.must_stop.get() {
                 return;
             }
             changed.await;

@@ -8,6 +8,8 @@ use pyralog_replication::members::Members;
 /// The condition of the members, as far as this node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HealthView {
+    /// Other members have confirmed that the data directory is [not an old copy](super::rollback). Until then the node does not vote.
+    pub(crate) is_confirmed: bool,
     /// Members whose heartbeats fail.
     pub(super) unreachable: BTreeSet<NodeId>,
     /// Members that respond and report no problem.

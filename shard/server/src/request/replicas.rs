@@ -45,6 +45,7 @@ pub(crate) async fn seal(
     partitions: Vec<PartitionEpoch>,
 ) -> Vec<Result<SealedReplica, ErrorReply>> {
     let sealing = stream::iter(partitions).map(|wanted| async move {
+        shard.require_confirmed()?;
         let owned = shard.partitions.get(wanted.log, wanted.partition);
         let partition =
             shard.replica(&*owned.ok_or_else(|| busy("the replica is being opened"))?)?;

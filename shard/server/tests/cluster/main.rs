@@ -10,6 +10,7 @@ mod levels;
 mod proofs;
 mod releases;
 mod repair;
+mod rollback;
 mod tiered;
 
 use std::path::Path;

@@ -24,6 +24,7 @@ fn health() -> ClusterHealth {
         relay: Some(3),
         problem: "disk full".to_owned(),
         is_standby: true,
+        disk_clock: 86_400,
     };
     ClusterHealth { life: LIFE, disk_latency_ms: 12, accounts_version: 7, members: vec![member] }
 }
