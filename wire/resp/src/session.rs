@@ -5,6 +5,7 @@
 
 mod about;
 mod cluster;
+mod keyspace;
 mod round;
 mod subscriber;
 mod transaction;
@@ -17,16 +18,15 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_wire::message::{AskSpace, Login, SpaceAnswered, SpaceInfo};
-use pyralog_wire::resp::{Reply, partition_of, partition_of_cursor, write_command};
+use pyralog_wire::resp::{Reply, partition_of, write_command};
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, Retry, name};
 
-use crate::commands::keys::Scan;
 use crate::commands::{self, ALL, Command, Done, Effect, Keys, SPREAD, Way, server};
-use crate::limits::{DATABASES_MADE_MAX, PATIENCE, STEP_KEYS_MAX};
+use crate::limits::{DATABASES_MADE_MAX, PATIENCE};
 use crate::reply::Out;
 use crate::request::{self, Unread};
-use crate::words::{Refusal, Words, check_names, check_value, integer, lower, refuse, shown};
+use crate::words::{Refusal, Words, check_names, check_value, lower, refuse, shown};
 pub use cluster::{RedisNode, Topology};
 use round::Round;
 use subscriber::Subscriber;
@@ -105,6 +105,9 @@ pub trait Core {
 
     /// Whether each core has a port of its own.
     fn is_cluster(&self) -> bool;
+
+    /// Returns whether the client has connected to the port of one core, which is a node of the [`Topology`].
+    fn is_on_core_port(&self) -> bool;
 
     /// Resolves after this time.
     fn sleep(&self, time: Duration) -> LocalBoxFuture<'static, ()>;
@@ -440,19 +443,18 @@ impl Session {
                 self.round.merged(merge, parts);
                 return Ok(());
             }
-            (_, Way::Everywhere(merge), _) if partitions > 1 => {
-                let parts = (0..partitions)
+            (_, Way::Everywhere(merge), _) if partitions > 1 || found.name == "dbsize" => {
+                let all = || (0..partitions).collect();
+                let covered =
+                    if found.name == "dbsize" { self.covered_partitions() } else { all() };
+                let parts = covered
+                    .into_iter()
                     .map(|partition| (self.asked(partition), Rc::new(bytes.to_vec())))
                     .collect();
                 self.round.merged(merge, parts);
                 return Ok(());
             }
-            _ if found.name == "scan" => {
-                let partition = partition_of_cursor(Scan::read(&words[1..], b"type")?.cursor);
-                Some(partition)
-                    .filter(|it| *it < partitions)
-                    .ok_or(Refusal::of("ERR invalid cursor"))?
-            }
+            _ if found.name == "scan" => return self.scan(bytes, words),
             (partition, ..) => partition?.unwrap_or(0),
         };
         if found.way == Way::Blocking {
@@ -462,40 +464,6 @@ impl Session {
         } else {
             self.round.there(self.asked(partition), bytes);
         }
-        Ok(())
-    }
-
-    /// `KEYS`, as a scan, so that it holds no core up.
-    async fn keys(&mut self, pattern: &[u8]) -> Done {
-        let (mut found, mut count, mut cursor, step) =
-            (Out::default(), 0, 0_u64, STEP_KEYS_MAX.to_string());
-        loop {
-            let (partition, at) = (partition_of_cursor(cursor), cursor.to_string());
-            let Reply::List(page) = self
-                .ask(
-                    partition,
-                    &[b"scan", at.as_bytes(), b"match", pattern, b"count", step.as_bytes()],
-                )
-                .await?
-            else {
-                break;
-            };
-            let [Reply::Bytes(next), Reply::List(keys)] = &page[..] else { break };
-            count += keys.len();
-            for key in keys {
-                let Reply::Bytes(key) = key else { continue };
-                found.bulk(key);
-            }
-            if found.is_too_long() {
-                return refuse("there are too many such keys for one reply: use SCAN");
-            }
-            cursor = integer(next)?.unsigned_abs();
-            if cursor == 0 {
-                break;
-            }
-        }
-        self.out.list(count);
-        self.out.raw(&found.bytes);
         Ok(())
     }
 

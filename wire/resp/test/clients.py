@@ -68,6 +68,11 @@ def cluster(served: Served) -> None:
     client.mset_nonatomic(keys)
     assert client.mget_nonatomic(list(keys)) == list(keys.values())
     assert command_line(served, "redis-cli", "-c", "get", "key:7") == "7\n"
+    plain: Any = redis.Redis(port=served.port, decode_responses=True)
+    everywhere = redis.RedisCluster.PRIMARIES
+    assert client.dbsize(target_nodes=everywhere) == plain.dbsize() >= len(keys)
+    assert sorted(client.keys("key:*", target_nodes=everywhere)) == sorted(plain.keys("key:*")) == sorted(keys)
+    assert sorted(client.scan_iter("key:*")) == sorted(plain.scan_iter("key:*")) == sorted(keys)
 
 
 def eventually(check: Callable[[], object]) -> None:

@@ -114,6 +114,10 @@ impl Core for Here {
         topology::of(&self.shard, space, self.reached)
     }
 
+    fn is_on_core_port(&self) -> bool {
+        self.shard.listening.borrow().for_redis.contains(&self.reached.port())
+    }
+
     fn is_cluster(&self) -> bool {
         self.shard.config.redis.is_some_and(|redis| redis.has_core_ports)
     }

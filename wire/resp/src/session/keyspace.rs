@@ -1,0 +1,76 @@
+//! `DBSIZE`, `SCAN` and `KEYS`, which cover several partitions.
+//!
+//! A Redis Cluster client sends these commands to every master and combines the replies. On the port of one core they therefore cover
+//! only the slots of that core. On the shared port they cover the whole space.
+
+use pyralog_wire::resp::{Reply, partition_of_cursor};
+
+use super::Session;
+use crate::commands::Done;
+use crate::commands::keys::Scan;
+use crate::limits::STEP_KEYS_MAX;
+use crate::reply::Out;
+use crate::table::HASH_BITS;
+use crate::words::{Refusal, Words, integer, refuse};
+
+impl Session {
+    /// Returns the partitions that the commands of this connection cover, in ascending order.
+    pub(super) fn covered_partitions(&self) -> Vec<u32> {
+        let mut covered: Vec<u32> = (0..self.partitions()).collect();
+        if let Some((space, _)) = self.space.as_ref().filter(|_| self.core.is_on_core_port()) {
+            let topology = self.core.topology(space);
+            covered.retain(|it| topology.partitions[*it as usize][0] == topology.myself);
+        }
+        covered
+    }
+
+    pub(super) fn scan(&mut self, bytes: &[u8], words: Words<'_>) -> Done {
+        let partition = partition_of_cursor(Scan::read(&words[1..], b"type")?.cursor);
+        if partition >= self.partitions() {
+            return Err(Refusal::of("ERR invalid cursor"));
+        }
+        match self.covered_partitions().into_iter().find(|it| *it >= partition) {
+            Some(next) if next == partition => self.round.there(self.asked(partition), bytes),
+            next => self.round.here(self.out.is_resp3, |out| {
+                out.list(2);
+                out.shown(next.map_or(0, first_cursor));
+                out.list(0);
+            }),
+        }
+        Ok(())
+    }
+
+    /// Executes `KEYS` as a scan in steps, so that it does not block a core.
+    pub(super) async fn keys(&mut self, pattern: &[u8]) -> Done {
+        let (mut found, mut count, step) = (Out::default(), 0, STEP_KEYS_MAX.to_string());
+        for partition in self.covered_partitions() {
+            let mut cursor = first_cursor(partition);
+            loop {
+                let at = cursor.to_string();
+                let scan = [b"scan", at.as_bytes(), b"match", pattern, b"count", step.as_bytes()];
+                let Reply::List(page) = self.ask(partition, &scan).await? else { break };
+                let [Reply::Bytes(next), Reply::List(keys)] = &page[..] else { break };
+                count += keys.len();
+                for key in keys {
+                    let Reply::Bytes(key) = key else { continue };
+                    found.bulk(key);
+                }
+                if found.is_too_long() {
+                    return refuse("there are too many such keys for one reply: use SCAN");
+                }
+                cursor = integer(next)?.unsigned_abs();
+                if cursor == 0 || partition_of_cursor(cursor) != partition {
+                    break;
+                }
+            }
+        }
+        self.out.list(count);
+        self.out.raw(&found.bytes);
+        Ok(())
+    }
+}
+
+/// Returns the cursor at which the scan of a partition starts.
+fn first_cursor(partition: u32) -> u64 {
+    u64::from(partition) << HASH_BITS
+}
