@@ -127,7 +127,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     }
     let done = Done { copied: tally.copied, elapsed, left, is_isolated: source.is_isolated() };
     report(output, dir, &manifest, &done)?;
-    require_all_partitions(&logs)?;
+    require_all_partitions(&manifest)?;
     require_all_records(&logs)
 }
 
@@ -154,18 +154,17 @@ fn require_all_records(logs: &[SourceLog]) -> Result<(), Failure> {
     Err(Failure::failed(text).hint("to keep them, stop the node and copy its data directory, or run `pyralog cluster recover` and back it up again"))
 }
 
-/// Fails if partitions could not be copied, because they are unavailable.
-fn require_all_partitions(logs: &[SourceLog]) -> Result<(), Failure> {
-    let missing = logs.iter().flat_map(|log| {
-        let numbers = log.watermarks.iter().enumerate().filter(|(_, marks)| marks.is_none());
-        numbers.map(|(number, _)| format!("{}/{number}", log.description.name))
-    });
-    let missing: Vec<_> = missing.collect();
-    if missing.is_empty() {
+/// Fails if partitions could not be copied, because they were unavailable.
+fn require_all_partitions(manifest: &Manifest) -> Result<(), Failure> {
+    let skipped = manifest.skipped();
+    if skipped.is_empty() {
         return Ok(());
     }
-    Err(Failure::failed(format!("these partitions are unavailable: {}", missing.join(", ")))
-        .hint("the backup has all other partitions, and of these only what an earlier backup in the directory had"))
+    let text = format!(
+        "the backup is incomplete, because these partitions were unavailable: {}",
+        skipped.join(", ")
+    );
+    Err(Failure::failed(text).hint("it has only what an earlier run had copied of them; run `pyralog backup` again when they are available"))
 }
 
 /// The directory, locked, and the manifest of the last backup that was completed in it.
@@ -277,6 +276,7 @@ fn take_log(
         name: log.name.clone(),
         create: to_hex(&create),
         replication: *replication,
+        skipped: Vec::new(),
         partitions: Vec::new(),
     };
     if log.config.storage == LogStorage::Memory {
@@ -287,6 +287,7 @@ fn take_log(
         let known = known.find(|one| one.partition == number);
         let Some((low, high)) = *watermarks else {
             let empty = || PartitionBackup { partition: number, ..PartitionBackup::default() };
+            taken.skipped.push(number);
             taken.partitions.push(known.cloned().unwrap_or_else(empty));
             continue;
         };
@@ -505,7 +506,14 @@ mod tests {
     #[test]
     fn a_partial_backup_keeps_the_age_of_the_oldest_log_and_does_not_claim_an_open_server() {
         let (name, create) = Default::default();
-        let log = LogBackup { id: 1, name, create, replication: None, partitions: Vec::new() };
+        let log = LogBackup {
+            id: 1,
+            name,
+            create,
+            replication: None,
+            skipped: Vec::new(),
+            partitions: Vec::new(),
+        };
         let previous = Manifest {
             taken_us: 1,
             logs: vec![log],

@@ -82,6 +82,9 @@ pub(crate) struct LogBackup {
     /// Its replica count, if it has several replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replication: Option<Replication>,
+    /// The partitions that were unavailable. The backup has only what an earlier run had copied of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) skipped: Vec<u32>,
     /// Its partitions with files, in order; none of a log in memory.
     pub(crate) partitions: Vec<PartitionBackup>,
 }
@@ -195,11 +198,20 @@ impl Manifest {
             .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))
     }
 
+    /// Returns the partitions that the last run could not copy, as `log/number`.
+    pub(crate) fn skipped(&self) -> Vec<String> {
+        let of_logs = self
+            .logs
+            .iter()
+            .flat_map(|log| log.skipped.iter().map(move |number| format!("{}/{number}", log.name)));
+        of_logs.collect()
+    }
+
     /// As stored.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let json = serde_json::to_string(self).expect("numbers and texts are always JSON");
-        let is_new =
-            self.accounts.is_some() || self.logs.iter().any(|log| log.replication.is_some());
+        let is_new = self.accounts.is_some()
+            || self.logs.iter().any(|log| log.replication.is_some() || !log.skipped.is_empty());
         let mut text = format!("{}\n{json}\n", if is_new { FIRST_LINE } else { FIRST_LINE_1 });
         let hash = blake3::hash(text.as_bytes()).to_hex();
         text.push_str("blake3 ");

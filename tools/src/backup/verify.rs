@@ -30,6 +30,7 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
             "counters": manifest.counters.len(),
             "records": records,
             "bytes": bytes,
+            "skipped_partitions": manifest.skipped(),
             "damaged_files": problems.iter().map(|(log, partition, path, problem)| json!({
                 "log": log,
                 "partition": partition,
@@ -40,7 +41,11 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
     } else if problems.is_empty() {
         output.line(&format!(
             "{} {}, {}, {} in files that are what they were; taken {} of cluster {}",
-            output.paint(Tone::Good, "sound"),
+            if manifest.skipped().is_empty() {
+                output.paint(Tone::Good, "sound")
+            } else {
+                output.paint(Tone::Bad, "incomplete")
+            },
             counted(manifest.logs.len() as u64, "log"),
             counted(records, "record"),
             bytes_human(bytes),
@@ -50,7 +55,8 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
     } else {
         name_problems(output, &problems)?;
     }
-    verdict(&problems)
+    verdict(&problems)?;
+    super::require_all_partitions(&manifest)
 }
 
 /// The manifest of a backup of which every byte was checked.

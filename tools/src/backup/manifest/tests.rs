@@ -38,6 +38,7 @@ fn manifest() -> Manifest {
             name: "events".to_owned(),
             create: to_hex(&catalog::encode(&command).unwrap()),
             replication: None,
+            skipped: Vec::new(),
             partitions: vec![partition],
         }],
         counters: vec![CounterBackup {
