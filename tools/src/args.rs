@@ -232,13 +232,39 @@ pub(crate) enum Command {
     Completions(CompletionsArgs),
 }
 
+impl Command {
+    /// Returns whether the command only makes a few requests. The others stream records, follow a long operation, or prompt the user.
+    pub(crate) const fn is_brief(&self) -> bool {
+        match self {
+            Self::Log(command) => !matches!(
+                command,
+                LogCommand::Truncate(_) | LogCommand::Scrub(_) | LogCommand::Delete(_)
+            ),
+            Self::Kv(command) => {
+                !matches!(command, KvCommand::Put(_) | KvCommand::Scan(_) | KvCommand::Watch(_))
+            }
+            Self::Status(_)
+            | Self::Cluster(ClusterCommand::Status(_))
+            | Self::Partition(_)
+            | Self::Group(_)
+            | Self::Txn(_)
+            | Self::Role(_)
+            | Self::Token(_)
+            | Self::Grant(_)
+            | Self::Revoke(_)
+            | Self::Whoami(_) => true,
+            _ => false,
+        }
+    }
+}
+
 /// Where to find a server.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ClientArgs {
     /// Server to talk to, host:port; several are tried in order [default: setting client.servers]
     #[arg(long, short = 's', value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) server: Vec<String>,
-    /// How long to wait for a server and for each answer [default: setting client.timeout]
+    /// Time limit of the command; of each wait, if it streams records or runs long [default: client.timeout for each wait]
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<String>,
     /// Use TLS, and trust the authority in this file [default: setting client.ca]

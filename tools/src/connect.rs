@@ -26,6 +26,9 @@ const SILENT_WAIT: Duration = Duration::from_secs(1);
 /// Time between two attempts to connect to a server that does not listen yet: too short for the user to notice.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// The extra time in which a request that has timed out can report its own, more specific error.
+const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
+
 /// A connection and the settings it was made with.
 #[derive(Debug)]
 pub(crate) struct Connected {
@@ -72,6 +75,9 @@ pub(crate) fn connect_as(
     if timeout.is_zero() {
         return Err(Failure::usage("--timeout 0: a server needs time to answer; 1s is short"));
     }
+    if session.is_brief && args.timeout.is_some() {
+        exit_after(timeout, session.output);
+    }
     let servers = servers(&settings, args)?;
     let mut security = encryption(&settings.tls, args).map_err(|error| explain(&error))?;
     if let Some(Credentials { user, password }) = credentials {
@@ -86,6 +92,19 @@ pub(crate) fn connect_as(
     show_warnings(session.output);
     let client = await_server(session.output, &servers, &config, &security)?.with_bounded_reads();
     Ok(Connected { client, settings, servers, config, security })
+}
+
+/// Ends the process with exit code 3 if the command is still running after `timeout`.
+fn exit_after(timeout: Duration, output: Output) {
+    std::thread::spawn(move || {
+        pause(timeout + TIMEOUT_GRACE);
+        let text = format!(
+            "the command did not finish within {}; a change may still take effect",
+            duration_exact(timeout)
+        );
+        output.failure(&Failure::new(Status::Unavailable, text).hint("try a longer --timeout"));
+        std::process::exit(Status::Unavailable as i32);
+    });
 }
 
 /// TLS as the flags and settings want it, or plain text.

@@ -74,7 +74,8 @@ fn main() -> ExitCode {
     ExitCode::from(status)
 }
 
-fn run(command: Command, global: &GlobalArgs, session: Session) -> Result<(), Failure> {
+fn run(command: Command, global: &GlobalArgs, mut session: Session) -> Result<(), Failure> {
+    session.is_brief = command.is_brief();
     match command {
         Command::Serve(args) => serve::run(session, args),
         Command::Log(command) => log_command::run(&session, command),

@@ -14,6 +14,8 @@ use crate::settings::{Layers, Settings};
 pub(crate) struct Session {
     /// Where to print.
     pub(crate) output: Output,
+    /// Whether `--timeout` limits the whole command, and not only each of its waits.
+    pub(crate) is_brief: bool,
     layers: Layers,
 }
 
@@ -36,7 +38,7 @@ impl Session {
         for assignment in &global.set {
             layers.assignment(assignment);
         }
-        Ok(Self { output, layers })
+        Ok(Self { output, is_brief: false, layers })
     }
 
     /// Lays the value of a flag over a setting, if the flag was given.
