@@ -89,6 +89,8 @@ pub struct Producer {
     sticky: u32,
     /// A batch was begun there by such a record.
     stuck: bool,
+    /// The last `send` sealed a batch, and the background task has not had a turn since.
+    must_yield: bool,
     /// Bytes taken from the budget since the beginning.
     charged: usize,
     /// Answers to flushes that were dropped midway: the next flush tells what failed.
@@ -140,6 +142,7 @@ impl Producer {
             ordinals: vec![Ordinal::default(); log.route.shards.len()],
             sticky: rng.u32(..partitions),
             stuck: false,
+            must_yield: false,
             charged: 0,
             flushes: Vec::new(),
             token,
@@ -151,20 +154,17 @@ impl Producer {
         })
     }
 
-    /// Takes a record and returns the future of its outcome. Waits only while the buffer is full.
-    /// Dropped midway, the record was not taken.
+    /// Accepts a record and returns a future for its delivery. Waits only while the buffer is full.
+    /// This method is cancel safe: if its future is dropped before it completes, the record is not sent.
     ///
     /// # Errors
     /// If the record was not taken: [`ClientError::Record`], [`ClientError::Partition`],
     /// [`ClientError::Closed`].
     pub async fn send(&mut self, record: Record<'_>) -> Result<Delivery, ClientError> {
-        self.room().await?;
+        self.ready().await?;
         let pushed = self.push(record, true)?;
-        let delivery = pushed.delivery.ok_or(ClientError::Closed)?;
-        if pushed.sealed {
-            tokio::task::yield_now().await;
-        }
-        Ok(delivery)
+        self.must_yield = pushed.sealed;
+        pushed.delivery.ok_or(ClientError::Closed)
     }
 
     /// Takes a record; its outcome is counted by [`Producer::flush`] and [`Producer::stats`]. The
@@ -173,11 +173,18 @@ impl Producer {
     /// # Errors
     /// As [`Producer::send`].
     pub async fn send_detached(&mut self, record: Record<'_>) -> Result<(), ClientError> {
-        self.room().await?;
-        if self.push(record, false)?.sealed {
+        self.ready().await?;
+        self.must_yield = self.push(record, false)?.sealed;
+        Ok(())
+    }
+
+    /// Waits until a record fits. The yield for a sealed batch happens here, before the next record is accepted: a yield after
+    /// the push would let a cancelled `send` deliver its record.
+    async fn ready(&mut self) -> Result<(), ClientError> {
+        if std::mem::take(&mut self.must_yield) {
             tokio::task::yield_now().await;
         }
-        Ok(())
+        self.room().await
     }
 
     /// As [`Producer::send_detached`], without waiting. In a loop on a runtime of one thread, yield

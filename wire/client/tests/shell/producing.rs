@@ -19,6 +19,27 @@ async fn through(append_faults: &'static [Fault]) -> (Vec<String>, pyralog_clien
 }
 
 #[test]
+fn a_cancelled_send_delivers_nothing() {
+    run(async {
+        let (fake, client) = start(Manners::default(), 1).await;
+        let mut producer = client.producer("events", eager(1)).await.unwrap();
+        let mut accepted = Vec::new();
+        for value in (0..10).map(|number| number.to_string()) {
+            let sending = std::pin::pin!(producer.send_detached(Record::new(value.as_bytes())));
+            if sending
+                .poll(&mut std::task::Context::from_waker(std::task::Waker::noop()))
+                .is_ready()
+            {
+                accepted.push(value.clone());
+            }
+        }
+        producer.flush().await.unwrap();
+        assert!(accepted.len() < 10, "no send was cancelled");
+        assert_eq!(fake.values(0).await, accepted);
+    });
+}
+
+#[test]
 fn every_record_learns_its_offset() {
     run(async {
         let (_fake, client) = start(Manners::default(), 1).await;
