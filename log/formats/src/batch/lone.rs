@@ -84,8 +84,10 @@ pub(crate) fn read<'a>(
     }
     let headers = if parts.any(&HEADERS) { parts.headers(entry)? } else { Vec::new() };
     let delta = parts.create_time(index)?;
-    if u64::from(delta) > header.max_create_time.since_us(header.base_create_time) {
-        let fault = ColumnFault::TooLarge { index, max: 0, found: delta as usize };
+    let max = header.max_create_time.since_us(header.base_create_time);
+    if u64::from(delta) > max {
+        let max = usize::try_from(max).unwrap_or(usize::MAX);
+        let fault = ColumnFault::TooLarge { index, max, found: delta as usize };
         return Err(ColumnKind::CreateTimes.fault(fault).into());
     }
     let create_time = header.base_create_time.checked_add_us(delta.into());

@@ -59,7 +59,10 @@ impl Entry {
         let (mut node, mut digest) = ([0; NODE_BYTES], [0; 16]);
         node.copy_from_slice(&bytes[..NODE_BYTES]);
         digest.copy_from_slice(&bytes[NODE_BYTES..]);
-        Self { leaf: Node::decode(&node), digest: Some(u128::from_le_bytes(digest)) }
+        Self {
+            leaf: Node::decode(&node),
+            digest: Some(u128::from_le_bytes(digest)).filter(|it| *it != 0),
+        }
     }
 }
 
@@ -218,6 +221,7 @@ mod tests {
         let strip = |entry: Entry| Entry { digest: None, ..entry };
         let remembered: Vec<Entry> =
             entries(&[&["a", "b"], &["c"]]).into_iter().map(strip).collect();
+        assert_eq!(Entry::decode(&remembered[0].encode()), remembered[0]);
         let swapped = difference(Offset::new(100), &remembered, &entries(&[&["b", "a"], &["c"]]));
         assert_eq!(swapped, Some((Change::Altered, Offset::new(100)..Offset::new(102))));
     }

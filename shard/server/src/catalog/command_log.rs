@@ -97,7 +97,13 @@ impl CatalogLog {
     pub(crate) async fn persist(&self, shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
         let persisted = self.append(shard, command).await;
         let is_full = |error: &ErrorReply| error.number == ErrorCode::NoSpace.number();
-        let makes = matches!(command, Command::Create { .. } | Command::AddPartitions { .. });
+        let makes = matches!(
+            command,
+            Command::Create { .. }
+                | Command::CreateEncrypted { .. }
+                | Command::CreateSpace(..)
+                | Command::AddPartitions { .. }
+        );
         if let (Some(recycle), Some(partition)) = (disk_space::recycle(shard), &self.partition)
             && !makes
             && persisted.as_ref().is_err_and(is_full)

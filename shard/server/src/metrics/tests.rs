@@ -77,10 +77,10 @@ fn the_text_has_the_canonical_names_and_ends_properly() {
 fn page() -> String {
     let text = text::render(node());
     let mut page = String::from(
-        "# Metrics\n\nEverything that `/metrics` serves, made from that by a test \
-         (`UPDATE_GOLDEN=1 cargo test -p pyralog-shard every_metric`).\n[docs/operate/running.md](docs/operate/running.md) says which of them to \
-         watch. A counter starts at zero with the server; a histogram has the series\n`_bucket`, `_sum` and `_count`. Series \
-         of single partitions are left out beyond 1000 partitions of a node.\n\n| metric | kind | what |\n|---|---|---|\n",
+        "# Metrics\n\nThis page lists every metric of `/metrics`. A test generates it \
+         (`UPDATE_GOLDEN=1 cargo test -p pyralog-shard every_metric`).\n[Running a server](../operate/running.md) explains which \
+         metrics to watch. Counters start at zero when the server starts. A histogram has the series\n`_bucket`, `_sum` and `_count`. \
+         A node with more than 1000 partitions omits the series of individual partitions.\n\n| metric | type | description |\n|---|---|---|\n",
     );
     let lines: Vec<&str> = text.lines().collect();
     for (at, line) in lines.iter().enumerate() {
