@@ -131,3 +131,8 @@ pub use pyralog_wire::{
     Compaction, ErrorCode, ErrorDetail, ErrorReply, Integrity, LogChanges, LogConfig, LogOptions,
     LogStorage, Retention, Retry,
 };
+
+/// Compiles the examples of the manual.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/clients/rust.md")]
+mod manual {}
