@@ -1,10 +1,9 @@
 //! Rules about dependencies: the arrows of the design, and who may name which library.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 
 use crate::none;
-use crate::tree::{File, root, sources};
+use crate::tree::{File, cargo_metadata, root, sources};
 
 /// Which of our packages each of them may depend on (the second table of the design). Development
 /// dependencies are free: a test may look at anything.
@@ -107,13 +106,7 @@ struct Arrow {
 }
 
 fn metadata() -> (Vec<Arrow>, BTreeMap<String, String>) {
-    let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
-        .current_dir(root())
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let metadata = cargo_metadata(&["--no-deps"]);
     let (mut arrows, mut folders) = (Vec::new(), BTreeMap::new());
     for package in metadata["packages"].as_array().unwrap() {
         let name = package["name"].as_str().unwrap().to_owned();

@@ -53,7 +53,7 @@ fn paths(file: &File) -> Vec<(usize, String)> {
 
 fn documents() -> Vec<File> {
     let of_ours = |file: &File| {
-        file.is(".md") && (file.path == "README.md" || file.path.starts_with("docs/"))
+        file.is(".md") && (!file.path.contains('/') || file.path.starts_with("docs/"))
     };
     files().into_iter().filter(of_ours).collect()
 }

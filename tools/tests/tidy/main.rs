@@ -7,6 +7,7 @@
 
 mod arrows;
 mod docs;
+mod licenses;
 mod sources;
 mod tree;
 

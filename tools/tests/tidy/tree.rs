@@ -1,6 +1,7 @@
 //! The files of the repository.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// A text file: its path from the root of the repository, and what it holds.
 pub(crate) struct File {
@@ -36,6 +37,15 @@ pub(crate) fn files() -> Vec<File> {
 /// Every Rust source.
 pub(crate) fn sources() -> Vec<File> {
     files().into_iter().filter(|file| file.is(".rs")).collect()
+}
+
+/// Returns the output of `cargo metadata` with these options.
+pub(crate) fn cargo_metadata(options: &[&str]) -> serde_json::Value {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["metadata", "--format-version", "1", "--locked"]).args(options);
+    let output = cargo.current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).unwrap()
 }
 
 fn visit(root: &Path, folder: &Path, files: &mut Vec<File>) {
