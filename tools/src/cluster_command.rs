@@ -211,9 +211,12 @@ fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Resul
     let problem = |member: &ClusterMember| {
         health.member(member.node.node).map(|it| it.problem.as_str()).filter(|it| !it.is_empty())
     };
+    let version = |member: &ClusterMember| {
+        health.member(member.node.node).map(|it| it.version.as_str()).filter(|it| !it.is_empty())
+    };
     if output.json() {
         let members: Vec<Value> =
-            cluster.members.iter().map(|it| member_json(it, problem(it))).collect();
+            cluster.members.iter().map(|it| member_json(it, problem(it), version(it))).collect();
         let groups = cluster.groups.iter().map(|group| {
             json!({
                 "group": group.group,
@@ -242,12 +245,13 @@ fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Resul
             role.to_owned(),
             member.node.address.clone(),
             member.node.rack.clone(),
+            version(member).unwrap_or("-").to_owned(),
         ]
     };
     let rows: Vec<_> = cluster.members.iter().map(row).collect();
     output.table_without(
         &["RACK", "ID"],
-        &["NAME", "ID", "STATE", "ROLE", "ADDRESS", "RACK"],
+        &["NAME", "ID", "STATE", "ROLE", "ADDRESS", "RACK", "VERSION"],
         &rows,
     )
 }
@@ -264,7 +268,7 @@ fn state(member: &ClusterMember) -> &'static str {
     }
 }
 
-fn member_json(member: &ClusterMember, problem: Option<&str>) -> Value {
+fn member_json(member: &ClusterMember, problem: Option<&str>, version: Option<&str>) -> Value {
     let health = match member.health {
         MemberHealth::Unknown => "unknown",
         MemberHealth::Alive => "alive",
@@ -286,5 +290,6 @@ fn member_json(member: &ClusterMember, problem: Option<&str>) -> Value {
         "health": health,
         "problem": problem,
         "voter": member.is_voter,
+        "version": version,
     })
 }

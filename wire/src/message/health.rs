@@ -34,6 +34,8 @@ pub struct MemberCondition {
     pub is_standby: bool,
     /// The highest value of its disk clock that the responding node has seen. The clock advances with synced writes.
     pub disk_clock: u64,
+    /// The version of its program, such as `0.3.0`. It is empty if the member does not respond, or runs 0.2.
+    pub version: String,
 }
 
 impl ClusterHealth {

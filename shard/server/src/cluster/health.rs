@@ -230,6 +230,7 @@ impl Cluster {
             problem: self.assessment.borrow().problem.map_or("", Problem::name).to_owned(),
             is_standby: self.shard.directory().is_standby(),
             disk_clock: self.clocks.borrow().seen(self.host.node),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             ..MemberCondition::default()
         };
         let others = self.peers().into_iter().map(|node| self.condition_of(node));

@@ -25,6 +25,7 @@ fn health() -> ClusterHealth {
         problem: "disk full".to_owned(),
         is_standby: true,
         disk_clock: 86_400,
+        version: "0.3.0".to_owned(),
     };
     ClusterHealth { life: LIFE, disk_latency_ms: 12, accounts_version: 7, members: vec![member] }
 }
