@@ -1,6 +1,6 @@
 //! `pyralog user`, `role`, `token`, `grant`, `revoke`, `login`, `logout` and `whoami`.
 //!
-//! A password never leaves this process: the server gets its verifier.
+//! Passwords never leave this process. The server receives only their verifiers.
 
 mod show;
 
@@ -27,7 +27,7 @@ use crate::session::Session;
 
 pub(crate) use show::whoami;
 
-/// For so long the file of `user recover` lets its command in.
+/// Lifetime of the temporary login that `user recover` writes to the data directory.
 const RECOVERY_TIME: Duration = Duration::from_mins(1);
 
 type Done = Result<(), Failure>;
@@ -35,7 +35,8 @@ type Done = Result<(), Failure>;
 /// Runs one of the `user` commands.
 ///
 /// # Errors
-/// Here and below: if the arguments are wrong, or the server refuses or cannot be reached.
+/// Fails if the arguments are invalid, or the server rejects the request or is unreachable. The other commands in this
+/// module fail for the same reasons.
 pub(crate) fn user(session: Session, command: UserCommand) -> Done {
     match command {
         UserCommand::Add(args) => add_user(&session, &args),
@@ -84,10 +85,10 @@ pub(crate) fn token(session: &Session, command: TokenCommand) -> Done {
     }
 }
 
-/// Makes the change of an account from its name, grants and roles.
+/// Builds an account change from the account's name, grants and roles.
 type Regrant = fn(String, Vec<Grant>, Vec<String>) -> ChangeAccount;
 
-/// Runs `grant` or `revoke`, as `make` says.
+/// Runs `grant` or `revoke`, depending on `make`.
 pub(crate) fn grant(session: &Session, args: &GrantArgs, (word, make): (&str, Regrant)) -> Done {
     let (grants, roles) = parse_grants(&args.grants)?;
     let wanted = make(checked(&args.name)?.to_owned(), grants, roles);
@@ -100,21 +101,21 @@ pub(crate) fn grant(session: &Session, args: &GrantArgs, (word, make): (&str, Re
     output.line(&format!("{} {}: {grants}", output.paint(Tone::Good, word), args.name))
 }
 
-/// Checks a password and saves it.
+/// Verifies a password with the server and saves it.
 pub(crate) fn login(session: &Session, args: &LoginArgs) -> Done {
     let user = checked(&args.name)?.to_owned();
     let typed = Credentials { user, password: credentials::read_password()? };
     let connected = connect_as(session, &args.client, Some(&typed))?;
     if connected.client.rights().map_err(|error| explain(&error))?.account.is_empty() {
-        return Err(Failure::failed("the server has no accounts, so everybody may do everything")
-            .hint("`pyralog user add NAME` on its machine makes the first one"));
+        return Err(Failure::failed("the server has no accounts, so every client has full access")
+            .hint("run `pyralog user add NAME` on the server's host to create the first account"));
     }
     let path = credentials::save(&connected.servers, Some(&typed))?;
-    session.output.note(&format!("the password is in {}", path.display()));
+    session.output.note(&format!("the password is saved in {}", path.display()));
     tell(session.output, "logged in as", &typed.user)
 }
 
-/// Forgets the saved password.
+/// Deletes the saved password.
 pub(crate) fn logout(session: &Session, args: &ClientArgs) -> Done {
     let servers = servers(&session.settings()?, args)?;
     let Some(user) = Credentials::saved_user(&servers)? else {
@@ -151,7 +152,7 @@ fn add_token(session: &Session, args: TokenAddArgs) -> Done {
     let own = client.rights().map_err(|error| explain(&error))?.account;
     if own.is_empty() {
         return Err(
-            Failure::failed("the server has no users").hint("`pyralog user add NAME` makes one")
+            Failure::failed("the server has no users").hint("create a user with `pyralog user add NAME`")
         );
     }
     let user = args.user.unwrap_or_else(|| name::user_of(&own).to_owned());
@@ -166,7 +167,7 @@ fn add_token(session: &Session, args: TokenAddArgs) -> Done {
         );
     }
     let until = expires.map_or("never".to_owned(), show::moment);
-    output.note(&format!("added {name}, which expires {until}; it is shown only now"));
+    output.note(&format!("added {name} (expires: {until}); the token is shown only once"));
     output.line(&text)
 }
 
@@ -204,20 +205,21 @@ fn remove(session: &Session, args: &AccountRemoveArgs, kind: AccountKind) -> Don
     let is_admin = client.rights().map_err(|error| explain(&error))?.are_unlimited();
     if matches!(users[..], [last] if last.name == name) && is_admin && !args.open {
         return Err(Failure::usage(format!(
-            "{name} is the last user: without one, everybody may do everything"
+            "{name} is the last user: without users, every client has full access"
         ))
-        .hint("--open does it all the same"));
+        .hint("use --open to remove the user anyway"));
     }
     change(client, ChangeAccount::Remove(name.to_owned()))?;
     tell(session.output, "removed", name)
 }
 
-/// Logs in with a password that it puts into the data directory, and makes the user an admin.
+/// Runs `user recover`: writes the verifier of a temporary password to the data directory, logs in with that password,
+/// and makes the user an admin.
 fn recover(mut session: Session, args: RecoverArgs) -> Done {
     session.flag("data-dir", "server.data_dir", args.data_dir);
     let DataConfig::Dir(data) = session.settings()?.server.data else {
         return Err(Failure::usage(
-            "a server that keeps nothing on disk forgets its accounts: restart it",
+            "a memory-only server does not persist its accounts: restart it to reset them",
         ));
     };
     let new = new_credentials(&args.name, &args.password)?;
@@ -227,18 +229,19 @@ fn recover(mut session: Session, args: RecoverArgs) -> Done {
     let expires = after(&stranger, RECOVERY_TIME);
     let login = MachineLogin { verifier: *stranger.verifier(&machine.password), expires };
     let path = data.join(MACHINE_FILE);
-    // The server may run as another user, so it is not private. It holds no password.
+    // The file is not private, because the server may run as another user. It contains no password.
     blocking::write_atomic(&path, format!("{MACHINE_FILE}.new"), &login.encode()).map_err(
         |error| {
             Failure::failed(format!("cannot write {}: {error}", path.display()))
-                .hint("run this as the server's user, and name its directory with --data-dir")
+                .hint("run this command as the server's user, and pass the server's data directory \
+                     with --data-dir")
         },
     )?;
     let connected = connect_as(&session, &args.client, Some(&machine));
-    blocking::remove_file(&path).ok(); // Err: it counts for nothing in a minute
+    blocking::remove_file(&path).ok(); // A leftover file expires in a minute.
     let connected = connected.map_err(|failure| {
         failure.hint(
-            "--data-dir must be the directory of the server, and --server its address on 127.0.0.1",
+            "--data-dir must be the server's data directory, and --server its address on 127.0.0.1",
         )
     })?;
     let client = &connected.client;
@@ -265,8 +268,8 @@ fn find(client: &Client, name: &str) -> Result<Account, Failure> {
     let found =
         client.accounts().map_err(|error| explain(&error))?.into_iter().find(|it| it.name == name);
     found.ok_or_else(|| {
-        Failure::failed(format!("you see no account called {}", plain(name)))
-            .hint("`pyralog user list` shows those that you see")
+        Failure::failed(format!("the account {} does not exist or is not visible to you", plain(name)))
+            .hint("`pyralog user list` shows the accounts that are visible to you")
     })
 }
 
@@ -286,7 +289,7 @@ fn new_credentials(name: &str, source: &NewPassword) -> Result<Credentials, Fail
     Ok(Credentials { user, password })
 }
 
-/// Permissions and roles, as they are typed.
+/// Parses command-line words into grants and role names.
 fn parse_grants(words: &[String]) -> Result<(Vec<Grant>, Vec<String>), Failure> {
     let (mut grants, mut roles) = (Vec::new(), Vec::new());
     for word in words {
@@ -307,18 +310,19 @@ fn expiry(client: &Client, text: &str) -> Result<Option<Timestamp>, Failure> {
         .transpose()
 }
 
-/// By the server's clock.
+/// Returns the timestamp that is `time` from now on the server's clock.
 fn after(client: &Client, time: Duration) -> Timestamp {
     let micros = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
     client.now().checked_add_us(micros).unwrap_or(Timestamp::MAX)
 }
 
-/// Saves the login for the next commands. The change is made, so a failure is only told.
+/// Saves the login for later commands if `is_wanted`. The account change has already succeeded, so a failure to save
+/// only prints a note.
 fn keep_if(is_wanted: bool, output: Output, connected: &Connected, new: &Credentials) {
     match is_wanted.then(|| credentials::save(&connected.servers, Some(new))) {
         Some(Ok(path)) if !output.json() => {
             output.note(&format!(
-                "you are logged in as {}; the password is in {}",
+                "you are logged in as {}; the password is saved in {}",
                 new.user,
                 path.display()
             ));
@@ -335,7 +339,7 @@ fn tell(output: Output, word: &str, name: &str) -> Done {
     output.line(&format!("{} {name}", output.paint(Tone::Good, word)))
 }
 
-/// Prints a password that was made here.
+/// Prints the result of an account change, and the password if this process generated it.
 fn tell_password(output: Output, word: &str, new: &Credentials, source: &NewPassword) -> Done {
     if source.password_stdin {
         return tell(output, word, &new.user);

@@ -1,7 +1,7 @@
-//! The command line: every command and flag, with its help.
+//! Definitions and help texts of all commands and flags.
 //!
-//! Flags that are also settings are kept as text here and parsed by `settings`, so that `--shards x`
-//! and `server.shards = "x"` in a file are refused with the same words.
+//! Flags that are also settings stay strings here and are parsed by `settings`, so `--shards x` and
+//! `server.shards = "x"` in a file produce the same error message.
 
 #![expect(clippy::doc_markdown, reason = "doc comments here are help texts for a terminal")]
 
@@ -62,20 +62,20 @@ pub(crate) use txn::{TxnAbortArgs, TxnCommand, TxnListArgs};
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0    done
-  1    something failed
-  2    wrong usage or settings; nothing was attempted
-  3    no server answered
-  4    verification failed: what was read differs from what was written
-  5    the key is not there (log get, kv get, kv del)
+  0    success
+  1    the command failed
+  2    invalid usage or settings; nothing was attempted
+  3    no server responded
+  4    verification failed: the data read differs from the data written
+  5    the key does not exist (log get, kv get, kv del)
   130  stopped by Ctrl-C";
 
 const FIRST_STEPS: &str = "\
 First steps:
-  pyralog quickstart                      see it work: ingest, read back, restart, verify
+  pyralog quickstart                      run a demo: ingest, read back, restart, verify
   pyralog serve                           start a server on 127.0.0.1:7400
-  pyralog log create access               make a log
-  pyralog produce access access.log       pour a file in, one record per line
+  pyralog log create access               create a log
+  pyralog produce access access.log       append a file, one record per line
   pyralog consume access --from earliest  read it back";
 
 const STYLES: Styles = Styles::styled()
@@ -98,15 +98,15 @@ const STYLES: Styles = Styles::styled()
     arg_required_else_help = true
 )]
 pub(crate) struct Cli {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// Flags that every command takes.
+    /// Flags that every command accepts.
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
 }
 
-/// Flags that every command takes.
+/// Flags that every command accepts.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct GlobalArgs {
     /// Settings file (TOML); see `pyralog config print-default`
@@ -115,7 +115,7 @@ pub(crate) struct GlobalArgs {
     /// Override one setting, for example --set logs.segment_bytes=64MiB (repeatable)
     #[arg(long, global = true, value_name = "SECTION.KEY=VALUE", help_heading = "Global options")]
     pub(crate) set: Vec<String>,
-    /// Print JSON for programs instead of text for people
+    /// Print machine-readable JSON instead of text
     #[arg(long, global = true, help_heading = "Global options")]
     pub(crate) json: bool,
     /// When to use colours; `auto` respects NO_COLOR and whether the output is a terminal
@@ -134,101 +134,101 @@ pub(crate) struct GlobalArgs {
 /// When to use colours.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ColorWhen {
-    /// On a terminal, unless `NO_COLOR` is set.
+    /// Only on a terminal, unless `NO_COLOR` is set.
     #[default]
     Auto,
-    /// Always, also into a pipe.
+    /// Always, even if the output is piped.
     Always,
     /// Never.
     Never,
 }
 
-/// The commands.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Start a server
     Serve(ServeArgs),
-    /// Create, list, describe, change and delete logs, and look keys up
+    /// Create, list, describe, alter and delete logs, and look up keys
     #[command(subcommand)]
     Log(LogCommand),
     /// Append records from standard input or files
     Produce(ProduceArgs),
     /// Read records to standard output
     Consume(ConsumeArgs),
-    /// Ask logs and files in SQL
+    /// Query logs and files with SQL
     Sql(SqlArgs),
-    /// Key-value spaces: caches and tables, also for clients of Redis
+    /// Manage key-value spaces: caches and tables that Redis clients can also use
     #[command(subcommand)]
     Kv(KvCommand),
-    /// Consumer groups: what they have read, and where they go on
+    /// Manage consumer groups and their committed offsets
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Transactions of Kafka's clients: which are open, and aborting them
+    /// List and abort open transactions of Kafka clients
     #[command(subcommand)]
     Txn(TxnCommand),
-    /// Users: add, list, limit, remove; get back in without a password
+    /// Add, list, limit and remove users, or recover access without a password
     #[command(subcommand)]
     User(UserCommand),
-    /// Roles: grants that users share
+    /// Manage roles: sets of grants that users share
     #[command(subcommand)]
     Role(RoleCommand),
-    /// Tokens: further passwords of a user, which expire
+    /// Manage tokens: additional passwords of a user that can expire
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Give a user or role permissions
+    /// Grant permissions to a user or role
     Grant(GrantArgs),
-    /// Take permissions away
+    /// Revoke permissions from a user or role
     Revoke(GrantArgs),
-    /// Check a password, and keep it for the next commands
+    /// Verify a password and save it for later commands
     Login(LoginArgs),
-    /// Forget that password
+    /// Delete the saved password
     Logout(OwnAccountArgs),
-    /// Show your account and what it may do
+    /// Show your account and its permissions
     Whoami(OwnAccountArgs),
-    /// Move over from another system
+    /// Migrate data from another system
     #[command(subcommand)]
     Migrate(MigrateCommand),
-    /// Clusters of several nodes: begin, join, watch, drain
+    /// Manage a cluster: initialize it, join nodes, show its status, drain nodes
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Who leads the partitions of a log, and how far their replicas are
+    /// Show the leaders and replica lag of a log's partitions, or transfer leadership
     #[command(subcommand)]
     Partition(PartitionCommand),
-    /// Issue unique ids, and take them apart
+    /// Issue and decode unique ids
     #[command(subcommand)]
     Id(IdCommand),
-    /// Named durable counters
+    /// Manage named durable counters
     #[command(subcommand)]
     Obelisk(ObeliskCommand),
-    /// Certificates, so that clients can encrypt their connections
+    /// Manage TLS certificates for encrypted client connections
     #[command(subcommand)]
     Tls(TlsCommand),
     /// Show the public key that a server signs checkpoints with
     Key(KeyArgs),
-    /// Put a commitment to a file into a log and get a receipt
+    /// Append a cryptographic commitment to a file to a log, and get a receipt
     Notarize(NotarizeArgs),
-    /// Check a receipt and its file, without a server
+    /// Verify a receipt and its file, without a server
     Verify(VerifyArgs),
-    /// Recompute what a server signed and raise an alarm where it does not hold
+    /// Recompute a server's signed checkpoints and raise an alarm on any mismatch
     Audit(AuditArgs),
-    /// Show what a running server does
+    /// Show the status of a running server
     Status(StatusArgs),
-    /// Copy the logs and counters of a running server
+    /// Back up the logs and counters of a running server
     Backup(BackupArgs),
-    /// Make a data directory from a backup
+    /// Create a data directory from a backup
     Restore(RestoreArgs),
-    /// Look at segments, partitions and data directories on disk, and repair them
+    /// Inspect and repair segments, partitions and data directories on disk
     Inspect(InspectArgs),
-    /// See it work: ingest, read back, restart and verify in a temporary directory
+    /// Run a demo in a temporary directory: ingest, read back, restart and verify
     Quickstart(QuickstartArgs),
-    /// Measure what this machine allows and what the server reaches
+    /// Measure the limits of this machine and the performance of the server
     Bench(BenchArgs),
-    /// Check this machine and say what to change
+    /// Check this machine and recommend changes
     Doctor(DoctorArgs),
-    /// Print, show and check settings
+    /// Print, show and validate settings
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Print completions for a shell
+    /// Print a shell completion script
     Completions(CompletionsArgs),
 }
 
@@ -261,13 +261,13 @@ impl Command {
 /// Where to find a server.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ClientArgs {
-    /// Server to talk to, host:port; several are tried in order [default: setting client.servers]
+    /// Server address as host:port; multiple addresses are tried in order [default: setting client.servers]
     #[arg(long, short = 's', value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) server: Vec<String>,
     /// Time limit of the command; of each wait, if it streams records or runs long [default: client.timeout for each wait]
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<String>,
-    /// Use TLS, and trust the authority in this file [default: setting client.ca]
+    /// Use TLS, and trust the certificate authority in this file [default: setting client.ca]
     #[arg(long, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
 }
@@ -279,19 +279,19 @@ Examples:
   pyralog status
   pyralog status --server 10.0.0.7:7400 --json")]
 pub(crate) struct StatusArgs {
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
 
-/// When an append is acknowledged.
+/// The durability level, which determines when an append is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum DurabilityArg {
-    /// On stable storage: survives power loss
+    /// Synced to stable storage: survives a power failure
     Synced,
-    /// Written to the file: survives the process
+    /// Written to the file: survives a process crash
     Written,
-    /// In the server's memory
+    /// Stored in the server's memory
     Memory,
 }
 
@@ -342,7 +342,7 @@ mod tests {
         assert!(seen > 20, "only {seen} examples were found");
     }
 
-    /// Words of an example up to a pipe, redirection or its explanation (two spaces).
+    /// Splits an example into words, up to a pipe, a redirection or the explanation that follows two spaces.
     fn example_words(line: &str) -> Vec<String> {
         let end = [" | ", " > ", " < ", "  ", " &&"]
             .iter()

@@ -1,5 +1,5 @@
-//! `pyralog audit`: recomputes every root from the records, remembers, and raises an alarm where the server's word does not
-//! hold.
+//! `pyralog audit`: recomputes every Merkle root from the records, saves its progress, and raises an alarm if the
+//! result contradicts what the server signed.
 
 mod server;
 mod state;
@@ -28,13 +28,13 @@ use crate::stopwatch::pause;
 use server::Served;
 use state::{Audited, State};
 
-/// How long `--follow` waits between two rounds: a checkpoint is made once a second.
+/// Interval between audit rounds with `--follow`. The server creates a signed checkpoint once per second.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// Runs the command.
+/// Runs `audit`.
 ///
 /// # Errors
-/// With exit code 4 if there was an alarm; if the server does not answer, unless it is followed.
+/// Fails with exit code 4 if an alarm was raised. Without `--follow`, also fails if the server does not respond.
 pub(crate) fn run(session: &Session, args: &AuditArgs) -> Result<(), Failure> {
     let keys: Result<Vec<_>, _> = args.key.iter().map(|key| PublicKey::parse(key)).collect();
     let keys = keys.map_err(|error| Failure::usage(format!("--key: {error}")))?;
@@ -51,7 +51,7 @@ pub(crate) fn run(session: &Session, args: &AuditArgs) -> Result<(), Failure> {
         _lock: lock,
     };
     let state = args.state.display();
-    let next = format!("{state} remembers how far the audit has come: the next one goes on there");
+    let next = format!("the audit's progress is saved in {state}: the next audit resumes from there");
     say_on_interrupt(session.output, next)?;
     let mut full = args.full;
     loop {
@@ -61,11 +61,11 @@ pub(crate) fn run(session: &Session, args: &AuditArgs) -> Result<(), Failure> {
             Ok(()) if !args.follow => return audit.finish(),
             Ok(()) => {}
             Err(failure) if args.follow => {
-                audit.output.note(&format!("no audit for now: {failure}"));
+                audit.output.note(&format!("the audit round failed and will be retried: {failure}"));
             }
-            // What went wrong besides does not hide what was found.
+            // An unrelated failure must not hide the alarms that were raised.
             Err(failure) if audit.alarms > 0 => {
-                audit.output.note(&format!("not all was audited: {failure}"));
+                audit.output.note(&format!("the audit is incomplete: {failure}"));
                 return audit.finish();
             }
             Err(failure) => return Err(failure),
@@ -74,34 +74,34 @@ pub(crate) fn run(session: &Session, args: &AuditArgs) -> Result<(), Failure> {
     }
 }
 
-/// A partition that is audited.
+/// The audit state of one partition.
 struct Part {
     log: String,
     subject: Subject,
     auditor: Auditor,
     state: State,
-    /// Alarms that were told already.
+    /// Alarms that were already reported.
     told: Vec<Alarm>,
 }
 
-/// An audit of some logs.
+/// An audit of one or more logs.
 struct Audit {
     output: Output,
     client: Client,
     keys: Vec<PublicKey>,
-    /// Partitions that were audited before and are not among `parts`.
+    /// Previously audited partitions that are not in `parts`.
     known: Vec<Audited>,
     parts: Vec<Part>,
-    /// Those of them that the server has no more, and that was told.
+    /// Partitions in `known` that were already reported as missing from the server.
     lost: BTreeSet<Subject>,
-    /// Alarms that were told.
+    /// Number of alarms reported.
     alarms: usize,
     _lock: FileLock,
 }
 
 impl Audit {
-    /// Finds the partitions, and what is remembered of them. What is remembered and not there is an alarm: the ids are the
-    /// server's word, and a log that was rolled back can come under another one.
+    /// Lists the partitions to audit and loads their saved state. A previously audited partition that is missing raises
+    /// an alarm, because the server chooses the ids and could present a rolled-back log under a new id.
     fn find(&mut self, args: &AuditArgs) -> Result<(), Failure> {
         let logs = self.client.list_logs("").map_err(|error| explain(&error))?;
         let is_wanted = |name: &String| args.log.is_empty() || args.log.contains(name);
@@ -143,7 +143,7 @@ impl Audit {
         Ok(())
     }
 
-    /// A partition, with what is remembered of it.
+    /// Loads the saved audit state of a partition.
     fn open(&self, args: &AuditArgs, subject: Subject, log: &str) -> Result<Part, Failure> {
         let (state, known) = State::open(&args.state, subject, log)?;
         let mut trust = Trust::new(subject, self.keys.clone());
@@ -159,8 +159,8 @@ impl Audit {
         Ok(Part { log: log.to_owned(), subject, auditor, state, told: Vec::new() })
     }
 
-    /// Audits every partition up to its newest checkpoint, and what was audited before once more if `full`. A partition that
-    /// cannot be audited keeps no other from it, and no alarm from being told.
+    /// Audits every partition up to its newest checkpoint. If `full` is set, also rereads previously audited records. A
+    /// failure in one partition suppresses no alarm, and stops the round only if the server is unavailable.
     fn round(&mut self, args: &AuditArgs, full: bool) -> Result<(), Failure> {
         self.find(args)?;
         let mut outcome = Ok(());
@@ -180,7 +180,7 @@ impl Audit {
         outcome
     }
 
-    /// The report at the end of one round.
+    /// Prints the final report, and fails if an alarm was raised.
     fn finish(self) -> Result<(), Failure> {
         let mut sum = Coverage::default();
         for part in &self.parts {
@@ -215,13 +215,13 @@ impl Audit {
             return Ok(());
         }
         Err(Failure::new(Status::VerificationFailed, said).hint(
-            "docs/concepts/proofs.md says what each of them means; keep the state directory, it is evidence",
+            "docs/concepts/proofs.md explains each alarm; keep the state directory as evidence",
         ))
     }
 }
 
 impl Part {
-    /// One round, and what came of it is kept.
+    /// Runs one audit round for this partition and saves the result.
     fn audit(&mut self, client: &Client, full: bool) -> Result<(), Failure> {
         self.auditor.alarms.clear();
         let mut served = Served::new(client, &self.log, self.subject.partition)?;
@@ -233,11 +233,12 @@ impl Part {
             self.state.save(last, self.auditor.entries())?;
         }
         audited?;
-        // What comes from now on is in no tree: that is no sound log, whatever is found of the rest.
+        // If the tree has stalled, it does not cover new records. The audit then fails even if the older records are
+        // valid.
         match served.fault {
             None => Ok(()),
             Some(fault) => Err(Failure::failed(format!(
-                "the tree of `{}` partition {} stands still: {}",
+                "the Merkle tree of `{}` partition {} has stalled: {}",
                 self.log,
                 self.subject.partition,
                 plain(&fault)
@@ -245,14 +246,14 @@ impl Part {
         }
     }
 
-    /// Tells the alarms that are new, with their evidence; returns how many.
+    /// Prints the new alarms with their evidence, and returns their count.
     fn tell(&mut self, output: Output) -> Result<usize, Failure> {
         let alarms = self.auditor.alarms.iter();
         let new: Vec<Alarm> = alarms.filter(|alarm| !self.told.contains(alarm)).cloned().collect();
         for alarm in &new {
-            // An alarm is told, whether its evidence can be kept or not.
+            // The alarm is reported even if its evidence cannot be saved.
             let evidence = self.state.save_evidence(alarm).unwrap_or_else(|failure| {
-                output.note(&format!("the evidence is not kept: {failure}"));
+                output.note(&format!("cannot save the evidence: {failure}"));
                 None
             });
             tell(output, &self.log, self.subject.partition, alarm, evidence)?;
@@ -263,13 +264,13 @@ impl Part {
     }
 }
 
-/// Whether a log that was named and never audited can be.
+/// Checks that a requested log that has not been audited before exists and is signed.
 fn may_audit(name: &str, found: Option<Integrity>) -> Result<(), Failure> {
     match found {
         Some(Integrity::Signed) => Ok(()),
         None => Err(Failure::failed(format!("there is no log `{name}`"))),
         Some(_) => Err(Failure::failed(format!(
-            "the log `{name}` is not signed, so there is nothing to hold its server to"
+            "the log `{name}` is not signed, so it cannot be audited"
         ))
         .hint(
             "integrity is chosen when a log is created: `pyralog log create NAME --integrity signed`",
@@ -277,18 +278,18 @@ fn may_audit(name: &str, found: Option<Integrity>) -> Result<(), Failure> {
     }
 }
 
-/// That a partition was audited, and its log is not there any more.
+/// Builds the alarm for a previously audited partition whose log no longer exists.
 fn gone_alarm(known: &Audited) -> Alarm {
     let Subject { cluster, log, .. } = known.subject;
     let what = format!(
-        "they were audited in log {log} of cluster {cluster}, and the server has no such signed log; \
-         if it was deleted on purpose, remove {}",
+        "these offsets were audited in log {log} of cluster {cluster}, but the server has no such \
+         signed log; if it was deleted on purpose, remove {}",
         known.file.display()
     );
     Alarm::new(Kind::RolledBack, Offset::ZERO..known.end, what)
 }
 
-/// What is audited of a partition.
+/// Returns the audited range of a partition as JSON.
 fn covered(part: &Part) -> Value {
     let last = part.auditor.last().map(|last| *last.checkpoint());
     json!({
@@ -300,7 +301,7 @@ fn covered(part: &Part) -> Value {
     })
 }
 
-/// Tells an alarm about a partition, and where its evidence is.
+/// Prints an alarm for a partition, and the path of its evidence file.
 fn tell(
     output: Output,
     log: &str,
@@ -324,7 +325,7 @@ fn tell(
     }
     output.line(&output.paint(Tone::Bad, &alarm.line(log, partition.get())))?;
     match evidence {
-        Some(path) => output.line(&format!("  evidence for others: {}", path.display())),
+        Some(path) => output.line(&format!("  evidence for third parties: {}", path.display())),
         None => Ok(()),
     }
 }

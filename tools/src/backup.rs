@@ -1,8 +1,9 @@
-//! `pyralog backup`: the records of a running server, its logs and counters, in files that say themselves whether they are whole.
+//! `pyralog backup`: copies the records, logs and counters of a running server into self-verifying files.
 //!
-//! Everything comes through the native protocol, so a backup needs no access to the disk of the server and sees what readers
-//! see. Batches are kept as they are stored; what a restore makes of them is the same log to the byte. Rejected: copying
-//! segment files. They are of one moment each, hold what readers may not see yet, and exist only where the disk is.
+//! All data is read through the native protocol, so a backup needs no access to the server's disk and sees the same
+//! data as readers. Batches are kept in their stored form, so a restored log is byte-identical. Copying segment files
+//! was rejected: each would be from a different point in time, they contain records that readers may not see yet, and
+//! they are only accessible on the server's host.
 
 pub(crate) mod files;
 pub(crate) mod manifest;
@@ -40,19 +41,20 @@ use source::{Source, SourceLog, require_grants};
 use take::{Copied, Tally, Target};
 use tree::Stated;
 
-/// The cluster that the directory is a backup of: there before the first manifest is.
+/// Name of the file that holds the id of the backed-up cluster. It is written before the first manifest.
 const CLUSTER_NAME: &str = "cluster";
 const LOCK_NAME: &str = "lock";
 
-/// Runs the command.
+/// Runs `backup` or `backup verify`.
 ///
 /// # Errors
-/// If the server cannot be reached or read, or the directory not written; run again, it goes on where it was.
+/// Fails if the server is unreachable or cannot be read, or the directory cannot be written. Running the command again
+/// resumes the backup.
 pub(crate) fn run(session: &Session, args: &BackupArgs) -> Result<(), Failure> {
     match (&args.command, &args.dir) {
         (Some(BackupCommand::Verify { dir }), _) => verify::run(session.output, dir),
         (None, Some(dir)) => backup(session, args, dir),
-        (None, None) => Err(Failure::usage("name the directory of the backup")),
+        (None, None) => Err(Failure::usage("specify the backup directory")),
     }
 }
 
@@ -62,8 +64,8 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let rights = require_grants(&connected.client, args)?;
     let (_lock, known) = open(output, dir, cluster)?;
     let before =
-        if known.is_some() { "is the backup that it was before" } else { "is no backup yet" };
-    let next = format!("{} {before}; run the command again to complete it", dir.display());
+        if known.is_some() { "still holds the previous backup" } else { "does not hold a complete backup yet" };
+    let next = format!("{} {before}; run the command again to complete the backup", dir.display());
     say_on_interrupt(output, next)?;
     let taken_us = connected.client.now().get();
     let source = Source::open(&connected, rights)?;
@@ -82,7 +84,8 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
         let before = Before::of(&log.description, known.as_ref(), age_us);
         if before.log.is_some() && before.is_too_old {
             output.note(&format!(
-                "{name} is copied whole: compaction may have removed tombstones since the last backup, and deleted keys would come back",
+                "{name} is copied in full: compaction may have removed tombstones since the last \
+                 backup, so deleted keys could otherwise reappear",
             ));
         }
         match take_log(&source, log, dir, before, &mut tally) {
@@ -91,7 +94,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
                 if source.is_isolated() || source.describe(name)?.is_some_and(|it| it.id == *id) {
                     return Err(failure);
                 }
-                output.note(&format!("{name} was deleted meanwhile"));
+                output.note(&format!("{name} was deleted during the backup"));
             }
         }
     }
@@ -102,7 +105,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
             output.note("warning: the accounts are not copied, because the server is too old to export them");
         }
     }
-    // A grant that was revoked meanwhile may have hidden something.
+    // A grant that was revoked during the backup may have hidden some data.
     require_grants(&connected.client, args)?;
     let now_ms = u64::try_from(connected.client.now().get() / 1000).unwrap_or_default();
     let issued_ms = if source.is_isolated() { None } else { issued_unix_ms(&connected) };
@@ -112,7 +115,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let has_seen_all = args.log.is_empty();
     let seen: BTreeSet<u64> = logs.iter().map(|log| log.description.id.get()).collect();
     if logs.iter().any(|log| log.watermarks.contains(&None)) {
-        // Such a partition is as old as the last backup.
+        // An unavailable partition is only as recent as the previous backup.
         manifest.taken_us = known.as_ref().map_or(taken_us, |it| it.taken_us);
     }
     manifest.keep(known.unwrap_or_default(), |log| {
@@ -139,7 +142,8 @@ fn would_replace_newer_backup(dir: &Path) -> Failure {
     Failure::failed(text).hint("back it up into a new directory")
 }
 
-/// Fails if a node without a quorum has records that could not be copied. After a restart that may be all of them.
+/// Fails if a node without a quorum has records that could not be copied. After a restart, this may apply to all of its
+/// records.
 fn require_all_records(logs: &[SourceLog]) -> Result<(), Failure> {
     let incomplete = logs.iter().filter(|log| log.unconfirmed > 0);
     let counts: Vec<_> =
@@ -167,7 +171,7 @@ fn require_all_partitions(manifest: &Manifest) -> Result<(), Failure> {
     Err(Failure::failed(text).hint("it has only what an earlier run had copied of them; run `pyralog backup` again when they are available"))
 }
 
-/// The directory, locked, and the manifest of the last backup that was completed in it.
+/// Creates and locks the backup directory. Returns the lock and the manifest of the last completed backup, if any.
 fn open(output: Output, dir: &Path, cluster: u64) -> Result<(FileLock, Option<Manifest>), Failure> {
     blocking::create_dir_all(dir).map_err(|error| failed("make", dir, &error))?;
     let of = match blocking::read_start(&dir.join(CLUSTER_NAME), 32) {
@@ -178,10 +182,10 @@ fn open(output: Output, dir: &Path, cluster: u64) -> Result<(FileLock, Option<Ma
     match of {
         Some(found) if found != cluster => {
             return Err(Failure::failed(format!(
-                "{} is a backup of cluster {found}, and this server is of cluster {cluster}",
+                "{} is a backup of cluster {found}, but this server belongs to cluster {cluster}",
                 dir.display()
             ))
-            .hint("ids of logs belong to a cluster: choose another directory for this one"));
+            .hint("log ids are specific to a cluster: choose another directory for this cluster"));
         }
         Some(_) => {}
         None => {
@@ -189,7 +193,7 @@ fn open(output: Output, dir: &Path, cluster: u64) -> Result<(FileLock, Option<Ma
             let ours = [LOCK_NAME, "cluster.new", "lost+found"];
             if let Some(entry) = entries.iter().find(|entry| !ours.contains(&entry.name.as_str())) {
                 return Err(Failure::usage(format!(
-                    "{} holds `{}` and is no backup: choose an empty or a new directory",
+                    "{} contains `{}` and is not a backup: choose an empty or new directory",
                     dir.display(),
                     entry.name
                 )));
@@ -214,11 +218,12 @@ fn open(output: Output, dir: &Path, cluster: u64) -> Result<(FileLock, Option<Ma
     let manifest = Manifest::read(dir)?;
     if let Some(found) = manifest.as_ref().filter(|found| found.cluster != cluster) {
         return Err(Failure::failed(format!(
-            "the manifest in {} is of cluster {}, and this server is of cluster {cluster}",
+            "the manifest in {} belongs to cluster {}, but this server belongs to cluster \
+             {cluster}",
             dir.display(),
             found.cluster
         ))
-        .hint("ids of logs belong to a cluster: choose another directory for this one"));
+        .hint("log ids are specific to a cluster: choose another directory for this cluster"));
     }
     if of.is_none() {
         let path = dir.join(CLUSTER_NAME);
@@ -228,11 +233,12 @@ fn open(output: Output, dir: &Path, cluster: u64) -> Result<(FileLock, Option<Ma
     Ok((lock, manifest))
 }
 
-/// What the directory has of a log.
+/// The previous backup of a log in the backup directory.
 #[derive(Clone, Copy)]
 struct Before<'a> {
     log: Option<&'a LogBackup>,
-    /// It is so old that compaction may have removed tombstones of keys whose values it has.
+    /// Whether the previous backup is so old that compaction may have removed the tombstones of keys whose values it
+    /// contains.
     is_too_old: bool,
 }
 
@@ -249,7 +255,8 @@ impl<'a> Before<'a> {
     }
 }
 
-/// No file in the directory that the next backup goes on from is older, in microseconds since the Unix epoch.
+/// Returns a lower bound on the creation time of the files that the next backup builds on, in microseconds since the
+/// Unix epoch.
 fn begun_us(dir: &Path, known: Option<&Manifest>) -> i64 {
     if let Some(known) = known {
         return known.taken_us;
@@ -298,7 +305,8 @@ fn take_log(
             name: log.name.clone(),
             partition: number,
             low,
-            // What the checkpoint holds is to be there, and may have come since the log was described.
+            // The backup must include all records that the checkpoint covers, which may have been appended after the
+            // log was described.
             high: high.max(stated.as_ref().map_or(0, Stated::end)),
             is_copied_whole: before.is_too_old,
             is_encrypted,
@@ -318,8 +326,8 @@ fn take_log(
     Ok(taken)
 }
 
-/// What the server states of the tree of a partition: `None` if the log has no proofs, or there is no checkpoint yet. A tree that
-/// stands still is an alarm, and a backup that keeps quiet about it would look whole.
+/// Requests the newest checkpoint of a partition's Merkle tree. Returns `None` if the log has no proofs or no
+/// checkpoint yet. Fails if the tree has stalled, because a backup that ignored this would appear complete.
 fn stated(
     connected: &Connected,
     log: &LogDescription,
@@ -331,25 +339,26 @@ fn stated(
     let state = connected.client.checkpoint(&log.name, partition);
     match Stated::of(state.map_err(|error| explain(&error))?) {
         (Some(stated), _) if !stated.is_about(log, connected.client.server().cluster) => {
-            Err(Failure::failed(format!("{} is another log now", log.name)))
+            Err(Failure::failed(format!("{} has been replaced by another log with the same name", log.name)))
         }
         (stated, None) => Ok(stated),
         (_, Some(fault)) => Err(Failure::failed(format!(
-            "the tree of {} partition {partition} stands still on the server: {fault}",
+            "the Merkle tree of {} partition {partition} has stalled on the server: {fault}",
             log.name
         ))
-        .hint("a backup now would hold what was not proven: see docs/concepts/proofs.md; `--log` takes the other logs")),
+        .hint("a backup would contain unproven records (see docs/concepts/proofs.md); use `--log` \
+             to back up the other logs")),
     }
 }
 
-/// Files that the manifest does not name.
+/// Totals of the files that the manifest does not list.
 struct Leftovers {
     files: u64,
     bytes: u64,
     are_removed: bool,
 }
 
-/// What a backup came to.
+/// The result of a backup.
 struct Done {
     copied: Copied,
     elapsed: Duration,
@@ -358,7 +367,8 @@ struct Done {
     is_isolated: bool,
 }
 
-/// Finds the files that the manifest does not name, and removes them if that is wanted. Looks only at the logs whose ids `is_known` accepts.
+/// Counts the files that the manifest does not list, and removes them if `prune` is set. Considers only the logs whose
+/// ids `is_known` accepts.
 fn leftovers(
     dir: &Path,
     manifest: &Manifest,
@@ -449,17 +459,17 @@ fn report(output: Output, dir: &Path, manifest: &Manifest, done: &Done) -> Resul
         let memory = manifest.logs.iter().filter(|log| log.partitions.is_empty()).count();
         if memory > 0 {
             let logs = counted(memory as u64, "log");
-            output.note(&format!("{logs} in memory: a backup has no records of these"));
+            output.note(&format!("{logs} in memory: the records of in-memory logs are not backed up"));
         }
         match (left.files, left.are_removed) {
             (0, _) => {}
             (count, true) => output.note(&format!(
-                "{} removed, {}: deleted on the server since",
+                "{} removed ({}): the server has deleted this data",
                 counted(count, "file"),
                 bytes_human(left.bytes)
             )),
             (count, false) => output.note(&format!(
-                "{}, {}, of what the server has deleted since: --prune removes them",
+                "{} ({}) with data that the server has deleted: use --prune to remove this data",
                 counted(count, "file"),
                 bytes_human(left.bytes)
             )),
@@ -470,13 +480,14 @@ fn report(output: Output, dir: &Path, manifest: &Manifest, done: &Done) -> Resul
             "{} could not be read on the server",
             counted(holes, "record")
         ))
-        .hint("the backup is complete but for them; its manifest names the ranges"));
+        .hint("the backup is otherwise complete; its manifest lists the missing offset ranges"));
     }
     Ok(())
 }
 
 impl Manifest {
-    /// Takes over from the previous manifest what this backup did not copy: the logs that `is_kept` accepts, counters and accounts.
+    /// Carries over from the previous manifest everything that this backup did not copy: the logs that `is_kept`
+    /// accepts, counters and accounts.
     fn keep(&mut self, previous: Self, is_kept: impl Fn(&LogBackup) -> bool) {
         let copied = self.logs.len();
         self.logs.extend(previous.logs.into_iter().filter(is_kept));
@@ -489,7 +500,7 @@ impl Manifest {
         self.counters.extend(previous.counters);
         self.counters.sort_by(|a, b| a.name.cmp(&b.name));
         self.counters.dedup_by(|old, new| old.name == new.name);
-        // An empty list would claim that the server is still open, and `restore` would not warn.
+        // An empty list would claim that the server still has no accounts, and `restore` would not warn.
         self.accounts = self.accounts.take().or(previous.accounts.filter(|it| !it.is_empty()));
         self.ids_until_ms = self.ids_until_ms.max(previous.ids_until_ms);
     }

@@ -1,15 +1,15 @@
-//! `pyralog bench`: the command line of the load generator, which is a library of its own (`pyralog-perf`).
+//! `pyralog bench`: the command line of the load generator, which is the separate library `pyralog-perf`.
 
 use pyralog_perf::{BenchArgs, Form};
 
 use crate::exit::{Failure, Status};
 use crate::output::Output;
 
-/// Runs the command.
+/// Runs `bench`.
 ///
 /// # Errors
-/// If the scenario is wrong (2), no server answers (3), it is interrupted (130), something fails, or the numbers must
-/// not be used (1).
+/// Fails with exit code 2 if the scenario is invalid, 3 if no server responds, 130 if the run is interrupted, and 1 if
+/// the run fails or its results are not valid.
 pub(crate) fn run(output: Output, args: &BenchArgs) -> Result<(), Failure> {
     let form = if output.json() { Form::Json } else { Form::Text };
     pyralog_perf::run(args, form).map_err(|error| failure(&error))
@@ -19,9 +19,9 @@ fn failure(failure: &pyralog_perf::Failure) -> Failure {
     let message = failure.to_string();
     match failure {
         pyralog_perf::Failure::Usage(_) => Failure::usage(message)
-            .hint("`pyralog bench list` shows scenarios, docs/operate/benchmarks.md explains every key"),
+            .hint("`pyralog bench list` lists the scenarios, and docs/operate/benchmarks.md explains every key"),
         pyralog_perf::Failure::Unavailable(_) => Failure::new(Status::Unavailable, message)
-            .hint("start the server with `pyralog serve`, or leave --address out to measure one of its own"),
+            .hint("start the server with `pyralog serve`, or omit --address to let the benchmark start its own server"),
         pyralog_perf::Failure::Interrupted => Failure::new(Status::Interrupted, message),
         _ => Failure::failed(message),
     }

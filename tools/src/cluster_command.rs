@@ -1,4 +1,4 @@
-//! `pyralog cluster`: make a cluster, look at it, and change its members.
+//! `pyralog cluster`: creates a cluster, shows its status, and changes its members.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,14 +24,15 @@ use crate::session::Session;
 use crate::stopwatch::pause;
 use crate::{cluster_recover, inspect};
 
-/// How often the directory of a running node is looked at for a new token, and the pause between: 10 s in all.
+/// Number of times that a running node's data directory is polled for a new token. With the interval below, this takes
+/// 10 s in total.
 const TOKEN_LOOKS: u32 = 200;
 const TOKEN_LOOK: Duration = Duration::from_millis(50);
 
 /// Runs one of the `cluster` commands.
 ///
 /// # Errors
-/// If the data directory cannot be used, or the cluster refuses or cannot be reached.
+/// Fails if the data directory is unusable, or the cluster rejects the request or is unreachable.
 pub(crate) fn run(session: &Session, command: &ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Init(args) => init(session, args),
@@ -65,7 +66,7 @@ fn init(session: &Session, args: &ClusterInitArgs) -> Result<(), Failure> {
         }));
     }
     let (done, data) = (output.paint(Tone::Good, "began"), data.display());
-    output.line(&format!("{done} a cluster with the node of {data}\n"))?;
+    output.line(&format!("{done} a cluster with the node in {data}\n"))?;
     output.line(&format!("Start it:          pyralog serve --data-dir {data}"))?;
     say_how_to_join(output, &reachable(&server), &founded.token)?;
     warn_of_loopback(output, &server);
@@ -85,7 +86,7 @@ fn token(session: &Session, args: &ClusterTokenArgs) -> Result<(), Failure> {
     if args.new {
         let (client, before) = (connect(session, &args.client)?.client, token.clone());
         client.renew_token().map_err(|error| explain(&error))?;
-        // The node of this directory hears of it with the next message of its leader.
+        // The node that owns this directory receives the new token with its leader's next message.
         for _ in 0..TOKEN_LOOKS {
             token = read()?;
             if token != before {
@@ -94,12 +95,12 @@ fn token(session: &Session, args: &ClusterTokenArgs) -> Result<(), Failure> {
             pause(TOKEN_LOOK);
         }
         if token == before {
-            return Err(Failure::failed("there is a new token, and the node has not heard of it")
-                .hint("start it, and look again without --new"));
+            return Err(Failure::failed("a new token was created, but this node has not received it")
+                .hint("start the node, then run the command again without --new"));
         }
     }
     if token.is_empty() {
-        return Err(Failure::failed("the node has not heard of a token yet: start it"));
+        return Err(Failure::failed("the node has not received a token yet: start the node"));
     }
     if session.output.json() {
         return session.output.document(&json!({ "token": token }));
@@ -108,7 +109,7 @@ fn token(session: &Session, args: &ClusterTokenArgs) -> Result<(), Failure> {
     say_how_to_join(session.output, &address, &token)
 }
 
-/// Where clients on other machines find the server, as far as its settings say.
+/// Returns the address at which clients on other machines can reach the server, according to its settings.
 fn reachable(server: &ServerConfig) -> String {
     let port = server.listen.port();
     let host = server.advertised.clone().unwrap_or_else(|| match server.listen.ip() {
@@ -122,7 +123,7 @@ fn warn_of_loopback(output: Output, server: &ServerConfig) {
     let listen = server.cluster.listen;
     if listen.ip().is_loopback() {
         output.note(&format!(
-            "\n{} nodes on other machines cannot reach {listen}: start this one with --set cluster.listen=ADDRESS:{}",
+            "\n{} nodes on other machines cannot reach {listen}: start this node with --set cluster.listen=ADDRESS:{}",
             output.paint_note(Tone::Caution, "note:"),
             listen.port()
         ));
@@ -161,7 +162,7 @@ fn data_dir(session: &Session, given: Option<&PathBuf>) -> Result<PathBuf, Failu
         (Some(data), _) => Ok(data.clone()),
         (None, DataConfig::Dir(data)) => Ok(data),
         (None, DataConfig::MemoryOnly { .. }) => {
-            Err(Failure::usage("a node of a cluster keeps its records in files: give --data-dir"))
+            Err(Failure::usage("a cluster node must store its records on disk: specify --data-dir"))
         }
     }
 }
@@ -179,10 +180,10 @@ fn change(session: &Session, args: &ClusterNodeArgs, change: MemberChange) -> Re
     print(session.output, &client, &changed.map_err(|error| explain(&error))?)
 }
 
-/// The id of the node that is called so, by name or id.
+/// Returns the id of the node whose name or id is `called`.
 ///
 /// # Errors
-/// If none or several are.
+/// Fails if no node or more than one node matches.
 pub(crate) fn find(cluster: &ClusterDescription, called: &str) -> Result<u64, Failure> {
     let is_it = |member: &&ClusterMember| {
         member.node.name == called || member.node.node.to_string() == called
@@ -197,7 +198,7 @@ pub(crate) fn find(cluster: &ClusterDescription, called: &str) -> Result<u64, Fa
     }
 }
 
-/// What people call a node: its name, if no other one has it.
+/// Returns the display name of a node: its name if that is unique, otherwise its id.
 pub(crate) fn name_of(cluster: &ClusterDescription, node: u64) -> String {
     let name = |member: &ClusterMember| member.node.name.clone();
     let found = cluster.members.iter().find(|member| member.node.node == node).map(name);
@@ -206,7 +207,7 @@ pub(crate) fn name_of(cluster: &ClusterDescription, node: u64) -> String {
 }
 
 fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Result<(), Failure> {
-    // Err: a server of an earlier release reports no problems.
+    // A server of an earlier release returns an error here, which is treated as having no problems.
     let health = client.describe_health().unwrap_or_default();
     let problem = |member: &ClusterMember| {
         health.member(member.node.node).map(|it| it.problem.as_str()).filter(|it| !it.is_empty())
@@ -256,7 +257,7 @@ fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Resul
     )
 }
 
-/// What matters most about a member.
+/// Returns a one-word summary of a member's health and state.
 fn state(member: &ClusterMember) -> &'static str {
     match (member.health, member.state) {
         (MemberHealth::Gone, _) => "stopped",

@@ -1,4 +1,4 @@
-//! `pyralog cluster recover`: continue with the last node of a cluster, and report what may be lost.
+//! `pyralog cluster recover`: recovers a cluster from its last node, and reports what may be lost.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::exit::Failure;
 use crate::inspect::end_on_disk;
 use crate::output::{Output, Tone};
 
-/// A partition, and the offset after this node's last record of it; `None` if this node has no replica.
+/// A partition and the offset after its last record on this node. `end` is `None` if this node has no replica.
 struct PartitionEnd<'a> {
     log: &'a str,
     partition: usize,
@@ -18,15 +18,15 @@ struct PartitionEnd<'a> {
     end: Option<u64>,
 }
 
-/// Runs the command on the data directory `data`.
+/// Runs `cluster recover` on the data directory `data`.
 ///
 /// # Errors
-/// If a server runs on the directory, it belongs to no cluster, or it cannot be read or written.
+/// Fails if a server is using the directory, it does not belong to a cluster, or it cannot be read or written.
 pub(crate) fn run(output: Output, data: &Path, mode: RecoveryMode) -> Result<(), Failure> {
     let run = |mode| {
         recover(data, mode).map_err(|error| error.to_string()).flatten().map_err(Failure::failed)
     };
-    // The report comes first, so that a failure to make it changes nothing.
+    // The report is built first, so that nothing changes if building it fails.
     let report = run(RecoveryMode::DryRun)?;
     let ends = partition_ends(&report)?;
     if report.removed.is_empty() {
@@ -91,10 +91,11 @@ fn print_losses(output: Output, ends: &[PartitionEnd<'_>]) -> Result<(), Failure
 fn print_next_steps(output: Output, data: &Path, report: &RecoveryReport) -> Result<(), Failure> {
     output.line(&format!("  pyralog serve --data-dir {}", data.display()))?;
     for (name, reserved) in &report.counters {
-        output.line(&format!("  pyralog obelisk raise {name} VALUE    # above every issued number; this node knows of those below {reserved}"))?;
+        output.line(&format!("  pyralog obelisk raise {name} VALUE    # VALUE must exceed every issued number; \
+             this node knows of numbers below {reserved}"))?;
     }
     output.line(&format!(
-        "  pyralog cluster token --data-dir {}    # join new nodes; the logs then get their replicas back",
+        "  pyralog cluster token --data-dir {}    # join new nodes to restore the logs' replicas",
         data.display()
     ))
 }

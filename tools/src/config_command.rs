@@ -1,4 +1,4 @@
-//! `pyralog config`: print, show and check settings.
+//! `pyralog config`: prints, shows and validates settings.
 
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ use crate::settings::{Finding, Settings, Severity, check, print_default, print_r
 /// Runs one of the `config` commands.
 ///
 /// # Errors
-/// If the settings are wrong or the output cannot be written.
+/// Fails if the settings are invalid or the output cannot be written.
 pub(crate) fn run(session: Session, command: ConfigCommand) -> Result<(), Failure> {
     match command {
         ConfigCommand::PrintDefault(args) if args.markdown => {
@@ -48,7 +48,7 @@ fn show(session: &Session) -> Result<(), Failure> {
 fn validate(mut session: Session, args: &ValidateArgs) -> Result<(), Failure> {
     let text = read_settings(&args.file)?;
     let shown = args.file.display().to_string();
-    // It is checked as it would be used: below the environment and `--set`.
+    // The file is validated as it would be used, with lower precedence than the environment and `--set`.
     session.layers_mut().file(&shown, &text);
     let problems: Vec<String> =
         session.layers().problems().iter().map(ToString::to_string).collect();

@@ -1,4 +1,4 @@
-//! Connecting to a server, and what its errors mean for the exit code and for the user.
+//! Connects to a server, and maps client errors to exit codes and hints.
 
 use std::io;
 use std::time::Duration;
@@ -19,11 +19,11 @@ use crate::session::Session;
 use crate::settings::{ClientTls, Settings};
 use crate::stopwatch::{Stopwatch, pause};
 
-/// After this time a command says that it waits for a server. A server that was started in the line before is ready sooner, and a
-/// user who mistyped the address learns of it.
+/// Delay before a command reports that it is waiting for a server. A server that a script has just started is ready
+/// sooner, and a user who mistyped the address gets feedback.
 const SILENT_WAIT: Duration = Duration::from_secs(1);
 
-/// Time between two attempts to connect to a server that does not listen yet: too short for the user to notice.
+/// Backoff between attempts to connect to a server that is not listening yet. It is too short for a user to notice.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The extra time in which a request that has timed out can report its own, more specific error.
@@ -34,33 +34,33 @@ const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
 pub(crate) struct Connected {
     /// The client.
     pub(crate) client: Client,
-    /// The settings of this run.
+    /// The effective settings of this command.
     pub(crate) settings: Settings,
-    /// Where it was looked for servers.
+    /// The server addresses given for the connection.
     pub(crate) servers: Vec<String>,
-    /// How the client was made.
+    /// The client's configuration.
     pub(crate) config: ClientConfig,
-    /// How it has said who it is.
+    /// The client's TLS settings and credentials.
     pub(crate) security: Security,
 }
 
-/// Connects to the server that the flags or settings name. If it does not listen yet, waits as long as `--timeout` says, so that a
-/// script can start it in the line before.
+/// Connects to the server specified by the flags or settings. If the server is not listening yet, retries until
+/// `--timeout` elapses, so that a script can start the server immediately before.
 ///
 /// # Errors
-/// If the flags or settings are wrong (exit code 2) or no server answers (3).
+/// Fails with exit code 2 if the flags or settings are invalid, or 3 if no server responds.
 pub(crate) fn connect(session: &Session, args: &ClientArgs) -> Result<Connected, Failure> {
     let credentials = Credentials::find(&servers(&session.settings()?, args)?)?;
     connect_as(session, args, credentials.as_ref())
 }
 
-/// The servers that the flags or settings name.
+/// Returns the validated server addresses from the flags or settings.
 pub(crate) fn servers(settings: &Settings, args: &ClientArgs) -> Result<Vec<String>, Failure> {
     let servers = if args.server.is_empty() { &settings.servers } else { &args.server };
     servers.iter().try_for_each(|server| check_address(server)).map(|()| servers.clone())
 }
 
-/// As [`connect`], with these credentials and no others.
+/// Connects like [`connect`], but uses only the given credentials.
 pub(crate) fn connect_as(
     session: &Session,
     args: &ClientArgs,
@@ -73,7 +73,7 @@ pub(crate) fn connect_as(
         None => settings.timeout,
     };
     if timeout.is_zero() {
-        return Err(Failure::usage("--timeout 0: a server needs time to answer; 1s is short"));
+        return Err(Failure::usage("--timeout 0: the timeout must be greater than zero; even 1s is short"));
     }
     if session.is_brief && args.timeout.is_some() {
         exit_after(timeout, session.output);
@@ -153,17 +153,18 @@ fn await_server(
     }
 }
 
-/// Whether a server that is starting or stopping causes this error.
+/// Returns whether a server that is starting or stopping could cause this error.
 fn may_come(error: &ClientError) -> bool {
     match error {
         ClientError::Connect { source, .. } => source.kind() == io::ErrorKind::ConnectionRefused,
-        // That kind is a refusal in the TLS handshake.
+        // `InvalidData` means that the TLS handshake was rejected.
         ClientError::Disconnected { source, .. } => source.kind() != io::ErrorKind::InvalidData,
         error => error.reply().is_some_and(|reply| reply.is(ErrorCode::ShuttingDown)),
     }
 }
 
-/// Prints the warnings of the client's connections, such as a detour around a firewall.
+/// Prints the client's connection warnings, for example that requests are forwarded because a core's port is
+/// unreachable.
 fn show_warnings(output: Output) {
     if output.json() {
         return;
@@ -177,11 +178,11 @@ fn show_warnings(output: Output) {
         .log_internal_errors(false)
         .finish()
         .with(Targets::new().with_target("pyralog_client::hub", Level::WARN));
-    // Err: an earlier connection of this command has done it.
+    // This fails only if an earlier connection of this command has already installed the subscriber.
     shown.try_init().ok();
 }
 
-/// The failure of a command that a client error ended: exit code, message and what to do.
+/// Converts a client error into a command failure with an exit code, a message and a hint.
 pub(crate) fn explain(error: &ClientError) -> Failure {
     let message = error.to_string();
     let status = match error {
@@ -195,36 +196,38 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
     };
     let failure = Failure::new(status, message);
     match cause_of(error) {
-        // Errors of TLS say what to do.
+        // TLS errors already include a remedy.
         ClientError::Connect { source, .. } if source.kind() == io::ErrorKind::InvalidData => failure,
         ClientError::Connect { source, .. } => failure.hint(match source.kind() {
             io::ErrorKind::ConnectionRefused => {
-                "start a server with `pyralog serve`, or name another one with --server HOST:PORT"
+                "start a server with `pyralog serve`, or specify another server with --server \
+                 HOST:PORT"
             }
-            _ => "check the address that --server, or the setting client.servers, names",
+            _ => "check the address in --server or in the setting client.servers",
         }),
         ClientError::UnknownLog { name } => failure.hint(format!(
-            "`pyralog log list` shows what is there; `pyralog log create {name}` makes it"
+            "`pyralog log list` lists the existing logs; `pyralog log create {name}` creates this \
+             one"
         )),
         ClientError::LogReplaced { .. } => {
-            failure.hint("run the command again: it opens the log that has the name now")
+            failure.hint("run the command again to use the new log with this name")
         }
         ClientError::OutOfRange { .. } => {
             failure.hint("--from earliest starts at the oldest record")
         }
         ClientError::Unverified { .. } => failure.hint(
-            "nothing of these records was written if every batch is verified; docs/concepts/proofs.md says what it means, \
-             `pyralog audit` finds out more, and the server's data is evidence: keep a copy",
+            "with --verify every, none of these records were output; see docs/concepts/proofs.md, \
+             run `pyralog audit` for details, and keep a copy of the server's data as evidence",
         ),
         ClientError::Timeout { .. } => failure.hint("--timeout 30s waits longer"),
         ClientError::NoIds { .. } => {
-            failure.hint("name all obelisk nodes with --server A:7400,B:7400: any of them will do")
+            failure.hint("list all obelisk nodes with --server A:7400,B:7400: any of them can issue ids")
         }
         ClientError::SlotConflict { .. } => {
-            failure.hint("ids.slots of the servers of a cluster must be disjoint")
+            failure.hint("the servers of a cluster must have disjoint ids.slots")
         }
         ClientError::MixedClusters { .. } => {
-            failure.hint("servers of one cluster have the same server.cluster_id")
+            failure.hint("all servers of a cluster must have the same server.cluster_id")
         }
         error => match error.reply().and_then(|reply| advice(reply.code()?)) {
             Some(hint) => failure.hint(hint),
@@ -233,7 +236,7 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
     }
 }
 
-/// The cause of a failed batch or lease: the hint is about that.
+/// Returns the underlying cause of a failed batch or lease, which determines the hint.
 fn cause_of(error: &ClientError) -> &ClientError {
     match error {
         ClientError::Undelivered { first, .. } => cause_of(first),
@@ -243,7 +246,7 @@ fn cause_of(error: &ClientError) -> &ClientError {
     }
 }
 
-/// What to do about a refusal that says nothing about how commands are called.
+/// Returns a command-line hint for a server error code, because the server's messages do not mention commands.
 fn advice(code: ErrorCode) -> Option<&'static str> {
     match code {
         ErrorCode::NoSpace => Some(
@@ -253,24 +256,27 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
             "run `pyralog login NAME`, or set PYRALOG_TOKEN, or PYRALOG_USER and PYRALOG_PASSWORD",
         ),
         ErrorCode::LoginFailed => Some(
-            "`pyralog login NAME` saves another password; on the server's machine `pyralog user recover NAME` sets one",
+            "save a different password with `pyralog login NAME`, or reset it with `pyralog user \
+             recover NAME` on the server's host",
         ),
         ErrorCode::TlsRequired => Some(
-            "add --ca FILE, with a copy of the authority that `pyralog tls show` names on the server",
+            "add --ca FILE with a copy of the CA certificate; `pyralog tls show` on the server prints its path",
         ),
         ErrorCode::ShuttingDown => Some("run the command again when the server is back"),
         ErrorCode::UnknownCounter => Some(
-            "`pyralog obelisk list` shows what is there; a counter lives on the server that it was \
-             created on",
+            "`pyralog obelisk list` lists the counters; a counter exists only on the server where \
+             it was created",
         ),
         ErrorCode::WrongRole => {
-            Some("`pyralog serve --role all` does both; --server HOST:PORT names another server")
+            Some("start the server with `pyralog serve --role all` to serve both logs and \
+                 counters, or specify another server with --server HOST:PORT")
         }
         _ => None,
     }
 }
 
-/// `host:port`, so that a mistake is usage and not an unavailable server.
+/// Checks that `server` has the form `host:port`, so that a typo is reported as a usage error and not as an unavailable
+/// server.
 pub(crate) fn check_address(server: &str) -> Result<(), Failure> {
     let valid = server
         .rsplit_once(':')

@@ -1,4 +1,4 @@
-//! `pyralog consume`: records to standard output, byte for byte or in a form for programs.
+//! `pyralog consume`: writes records to standard output, unmodified or in a machine-readable format.
 
 mod format;
 pub(crate) mod last;
@@ -33,19 +33,19 @@ use member::Member;
 use source::Source;
 pub(crate) use template::Template;
 
-/// How long a look for records lasts, until the output, signals and the group are looked after.
+/// Maximum time to wait for records before the command checks its output, signals and consumer group.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Runs the command.
+/// Runs `consume`.
 ///
 /// # Errors
-/// If the server cannot be reached, the start does not exist in a partition, or records were damaged and skipped; with exit
-/// code 4 if what the server sends is not what it has stated.
+/// Fails if the server is unreachable, the start position does not exist in a partition, or corrupt records were
+/// skipped. Fails with exit code 4 if the server's data does not match its checkpoints.
 pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failure> {
     args.follow |= args.split;
     if args.split && !matches!(args.from, None | Some(Start::Earliest | Start::Latest)) {
-        return Err(Failure::usage("with --split, --from is earliest or latest")
-            .hint("`pyralog group reset GROUP LOG --to WHERE` sets other positions beforehand"));
+        return Err(Failure::usage("with --split, --from must be earliest or latest")
+            .hint("to start elsewhere, first run `pyralog group reset GROUP LOG --to WHERE`"));
     }
     let keys = keys(&args)?;
     let connected = connect(session, &args.client)?;
@@ -60,9 +60,9 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
     }
     let unread_hint = match &args.group {
         Some(group) => {
-            format!("`pyralog group reset {group} {} --to WHERE` moves the group", args.log)
+            format!("`pyralog group reset {group} {} --to WHERE` resets the group's offsets", args.log)
         }
-        None => "--from earliest starts at the oldest record of each".to_owned(),
+        None => "--from earliest starts at the oldest record of each partition".to_owned(),
     };
     let mut work = Work {
         output: session.output,
@@ -91,12 +91,12 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
     verdict
 }
 
-/// The keys that may have signed.
+/// Validates the verification flags and parses the public keys in `--key`.
 fn keys(args: &ConsumeArgs) -> Result<Vec<PublicKey>, Failure> {
     let is_bound = !args.key.is_empty() || args.trust.is_some() || args.max_staleness.is_some();
     if args.verify == Verify::Off && is_bound {
         return Err(Failure::usage(
-            "--key, --trust and --max-staleness are of use only if something is verified",
+            "--key, --trust and --max-staleness require --verify",
         )
         .hint("add --verify every, or --verify sampled"));
     }
@@ -104,24 +104,27 @@ fn keys(args: &ConsumeArgs) -> Result<Vec<PublicKey>, Failure> {
     keys.map_err(|error| Failure::usage(format!("--key: {error}")))
 }
 
-/// Says what is believed without a key.
+/// Warns about the limits of verification without `--key`.
 fn warn_of_first_use(output: Output, client: &Client, args: &ConsumeArgs) -> Result<(), Failure> {
     let route = client.metadata(&args.log).map_err(|error| explain(&error))?;
     let what = match route.config.integrity {
-        Integrity::None => return Ok(()), // The consumer will say what to do.
+        Integrity::None => return Ok(()), // The consumer reports this error itself.
         Integrity::Hash => {
-            "the log is not signed: what is checked is that the server does not contradict itself"
+            "the log is not signed, so verification only checks that the server does not \
+             contradict itself"
         }
         Integrity::Signed => {
-            "no --key: the first key that is seen is believed, which finds changes, and not a server that lies from the \
-             beginning; `pyralog key` shows it on the server"
+            "no --key: the first key seen is trusted, which detects later changes but not a \
+             server that is dishonest from the start; run `pyralog key` on the server to get its \
+             key"
         }
     };
     output.note(&format!("{} {what}", output.paint_note(Tone::Caution, "note:")));
     Ok(())
 }
 
-/// Where each partition begins; `None` for [`Start::Last`], which is another place in each.
+/// Returns the start position that applies to every partition, or `None` for [`Start::Last`], which differs per
+/// partition.
 pub(crate) fn everywhere(start: Start, now: Timestamp) -> Option<StartFrom> {
     match start {
         Start::Earliest => Some(StartFrom::Earliest),
@@ -132,14 +135,14 @@ pub(crate) fn everywhere(start: Start, now: Timestamp) -> Option<StartFrom> {
     }
 }
 
-/// A consumer from where it is to begin, and the group that it reads for.
+/// Opens a consumer at its start position, and joins the consumer group if one is specified.
 fn open(
     output: Output,
     client: &Client,
     args: &ConsumeArgs,
     keys: Vec<PublicKey>,
 ) -> Result<(Source, Option<Member>), Failure> {
-    // A group is there to read everything once, so it begins at the beginning also if it follows.
+    // A consumer group should read every record once, so it starts at the earliest offset even with `--follow`.
     let is_tail = args.follow && args.group.is_none();
     let start = args.from.unwrap_or(if is_tail { Start::Latest } else { Start::Earliest });
     let config = ConsumerConfig {
@@ -171,8 +174,9 @@ fn open(
         newest().and_then(|starts| member.commit(starts)).map_err(|error| explain(&error))?;
     } else if args.from.is_some() {
         output.note(&format!(
-            "{} the group goes on where it stopped: --from is for a group that has read nothing yet; `pyralog group reset {group} \
-             {} --to {start}` moves it",
+            "{} the group resumes from its committed offsets, because --from applies only to a \
+             group that has read nothing yet; `pyralog group reset {group} {} --to {start}` \
+             resets the offsets",
             output.paint_note(Tone::Caution, "note:"),
             args.log
         ));
@@ -201,7 +205,7 @@ fn write_record(
     formatter.write(&record, out);
 }
 
-/// One record as `consume` writes it in this form.
+/// Returns one record formatted as `consume` prints it in `format`.
 pub(crate) fn written(format: OutputFormat, partition: u32, record: &FetchedRecord<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     write_record(&Formatter::new(format, None), partition, record, &mut out);
@@ -211,22 +215,22 @@ pub(crate) fn written(format: OutputFormat, partition: u32, record: &FetchedReco
 struct Work {
     output: Output,
     consumer: Source,
-    /// The group, if this consumer reads the whole log for one.
+    /// The group membership, if this consumer reads the whole log for a consumer group.
     member: Option<Member>,
-    /// Whether Ctrl-C or SIGTERM has asked a consumer of a group to end.
+    /// Whether a group consumer has received Ctrl-C or SIGTERM.
     interrupted: Arc<AtomicBool>,
     formatter: Formatter,
-    /// Records that may still be written.
+    /// Number of records that may still be written before `--max` is reached.
     left: u64,
     follow: bool,
     buffer: Vec<u8>,
-    /// Up to where each partition is in the buffer, or was written.
+    /// For each partition, the offset up to which records have been buffered or written.
     gathered: BTreeMap<PartitionId, Offset>,
-    /// Ranges that could not be read.
+    /// Number of corrupt offset ranges that were skipped.
     damaged: u64,
-    /// Ranges that were deleted before the group has read them.
+    /// Number of offset ranges that were deleted before the consumer group read them.
     deleted: u64,
-    /// Partitions that do not have the start, as errors.
+    /// One error for each partition in which the start position is out of range.
     unread: Vec<ClientError>,
 }
 
@@ -244,7 +248,7 @@ impl Work {
         self.flush()
     }
 
-    /// While no records come: writes what is there, and ends the command if its output was closed.
+    /// Flushes the buffer while no records arrive, and ends the command if its output was closed.
     fn wait(&mut self) -> Result<(), Failure> {
         self.flush()?;
         if is_closed(&io::stdout()) { Err(Failure::output_closed()) } else { Ok(()) }
@@ -258,7 +262,8 @@ impl Work {
         self.flush()?;
         if is_interrupted {
             return Err(Failure::new(Status::Interrupted, "interrupted")
-                .hint("run it again: the group goes on behind the last record that was written"));
+                .hint("run the command again: the group resumes after the last record that was \
+                     written"));
         }
         self.member.as_mut().map_or(Ok(()), Member::commit)
     }
@@ -271,14 +276,14 @@ impl Work {
         let written = self.write_records(batch);
         let end = *written.as_ref().unwrap_or(&batch.offsets().start);
         if self.is_split() && end != batch.offsets().end {
-            // Leaving would commit the whole batch.
+            // Without this seek, leaving the group would commit the whole batch.
             let back = self.consumer.seek(batch.partition(), StartFrom::Offset(end));
             back.map_err(|error| explain(&error))?;
         }
         written.map(drop)
     }
 
-    /// Returns the offset behind the last record that it took.
+    /// Writes the records of `batch` up to the `--max` limit, and returns the offset after the last one written.
     fn write_records(&mut self, batch: &FetchedBatch) -> Result<Offset, Failure> {
         let partition = batch.partition();
         let mut end = batch.offsets().end;
@@ -301,8 +306,8 @@ impl Work {
         Ok(end)
     }
 
-    /// Goes on behind records that cannot be read, and without partitions that do not have the start; any other error ends the
-    /// command.
+    /// Skips unreadable records and partitions in which the start position is out of range, and continues after being
+    /// fenced. Any other error ends the command.
     fn pass(&mut self, error: &ClientError) -> Result<(), Failure> {
         match error {
             ClientError::Damaged { partition, offsets }
@@ -312,28 +317,29 @@ impl Work {
                 self.note("skipped:", &error.to_string());
                 self.consumer.seek(*partition, StartFrom::Offset(offsets.end))
             }
-            // Of a group, retention was quicker.
+            // Retention deleted records before the consumer group read them.
             ClientError::OutOfRange { partition, asked: Some(asked), low, .. }
                 if (self.member.is_some() || self.is_split()) && asked < low =>
             {
                 self.deleted += 1;
                 self.gathered.insert(*partition, *low);
                 let text = format!(
-                    "records {asked} to {low} (exclusive) of partition {partition} were deleted before the group has read them"
+                    "records {asked} to {low} (exclusive) of partition {partition} were deleted before the group read them"
                 );
                 self.note("skipped:", &text);
                 self.consumer.seek(*partition, StartFrom::Earliest)
             }
             ClientError::OutOfRange { .. } => {
                 if self.follow {
-                    self.note("not read:", &error.to_string()); // The end may never come.
+                    self.note("not read:", &error.to_string()); // The final report may never be printed.
                 }
                 self.unread.push(error.clone());
                 Ok(())
             }
             ClientError::Server(reply) if reply.is(ErrorCode::MemberFenced) => {
-                let text = "the group has left this consumer out, because it was silent or slow for too long, or the server was \
-                            restarted; it joins again, and some records may come twice";
+                let text = "this consumer was removed from the group, because it was unresponsive or \
+                     slow for too long, or the server restarted; it is rejoining, and some \
+                     records may be delivered twice";
                 self.note("note:", text);
                 Ok(())
             }
@@ -362,20 +368,20 @@ impl Work {
         Ok(())
     }
 
-    /// Whether everything was there to be written.
+    /// Fails if any requested records were skipped or could not be read.
     fn verdict(&self, unread_hint: &str) -> Result<(), Failure> {
-        // With --max, the records that were asked for are there, whatever some partition lacks.
+        // If `--max` was reached, all requested records were written, even if some partition could not be read.
         if let Some(first) = self.unread.first().filter(|_| self.left > 0) {
             let failure = explain(first);
             let text = match self.unread.len() {
                 1 => failure.message().to_owned(),
                 count => format!(
-                    "{} (and so {} more)",
+                    "{} (likewise for {} more)",
                     failure.message(),
                     counted(count as u64 - 1, "partition")
                 ),
             };
-            let hint = format!("every partition that has it was read; {unread_hint}");
+            let hint = format!("all partitions that contain the start position were read; {unread_hint}");
             return Err(Failure::new(failure.status(), text).hint(hint));
         }
         let ranges = [(self.damaged, "damaged range"), (self.deleted, "deleted range")];
@@ -386,14 +392,15 @@ impl Work {
         }
         let were = if self.damaged + self.deleted == 1 { "was" } else { "were" };
         Err(Failure::failed(format!("{} {were} skipped", ranges.join(" and ")))
-            .hint("what was skipped is named above; everything else was written"))
+            .hint("the skipped ranges are listed above; all other records were written"))
     }
 }
 
-/// Whether the other end of a pipe or terminal is gone, which otherwise shows at the next write only.
+/// Returns whether the other end of the pipe or terminal has closed. Without this check, only the next write would
+/// detect it.
 fn is_closed(output: &io::Stdout) -> bool {
     let mut polled = [PollFd::new(output, PollFlags::empty())];
-    // If it cannot be asked, the next write tells.
+    // If `poll` fails, the next write detects a closed output.
     poll(&mut polled, Some(&Timespec::default()))
         .is_ok_and(|_| polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP))
 }

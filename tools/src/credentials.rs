@@ -1,6 +1,6 @@
-//! Names and passwords: where a command finds them, and how people type them.
+//! Finds, saves and prompts for user names and passwords.
 //!
-//! No flag and no setting takes a secret, so none shows in a list of processes or in `config show`.
+//! No flag or setting accepts a secret, so secrets never appear in process listings or in `config show`.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
@@ -17,27 +17,28 @@ use serde::{Deserialize, Serialize};
 use crate::exit::Failure;
 use crate::limits::{CONFIG_FILE_BYTES_MAX, PASSWORD_BYTES_MIN};
 
-/// A name and its password.
+/// A user name and password.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Credentials {
     pub(crate) user: String,
     pub(crate) password: String,
 }
 
-/// The file of logins: credentials by the address of their server.
+/// The content of the logins file: credentials keyed by server address.
 type Saved = BTreeMap<String, Credentials>;
 
 impl Credentials {
-    /// Those of the environment, or else those that were saved for one of these servers.
+    /// Returns the credentials from the environment, or else the saved credentials for one of `servers`.
     ///
     /// # Errors
-    /// If the variables do not fit together, or the file cannot be read.
+    /// Fails if the environment variables are invalid or conflict, or the logins file cannot be read.
     pub(crate) fn find(servers: &[String]) -> Result<Option<Self>, Failure> {
         let variable = |name| env::var(name).ok().filter(|text| !text.is_empty());
         match ["PYRALOG_TOKEN", "PYRALOG_USER", "PYRALOG_PASSWORD"].map(variable) {
             [Some(token), None, None] => {
                 let wrong =
-                    "PYRALOG_TOKEN is no token: `pyralog token add` prints USER+LABEL~SECRET";
+                    "PYRALOG_TOKEN is not a valid token: expected USER+LABEL~SECRET, as printed \
+                     by `pyralog token add`";
                 let (user, password) = name::split_token(&token).ok_or(Failure::usage(wrong))?;
                 Ok(Some(Self { user: user.to_owned(), password: password.to_owned() }))
             }
@@ -52,7 +53,7 @@ impl Credentials {
         }
     }
 
-    /// The name that was saved for one of these servers.
+    /// Returns the user name that is saved for one of `servers`.
     pub(crate) fn saved_user(servers: &[String]) -> Result<Option<String>, Failure> {
         let mut saved = read()?;
         Ok(servers.iter().find_map(|server| saved.remove(server)).map(|found| found.user))
@@ -65,12 +66,14 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Keeps credentials for these servers, or forgets theirs. Returns the file, which only its owner may read.
+/// Saves the credentials for `servers`, or deletes them if `kept` is `None`. Returns the path of the logins file, which
+/// only its owner can read.
 ///
 /// # Errors
-/// If there is no home, or the file cannot be written.
+/// Fails if there is no home directory or the file cannot be written.
 pub(crate) fn save(servers: &[String], kept: Option<&Credentials>) -> Result<PathBuf, Failure> {
-    let no_home = "HOME is not set, so no login is saved: set PYRALOG_USER and PYRALOG_PASSWORD";
+    let no_home = "cannot save the login because HOME is not set: set PYRALOG_USER and PYRALOG_PASSWORD \
+         instead";
     let path = path().ok_or(Failure::failed(no_home))?;
     let mut saved = read()?;
     saved.retain(|server, _| !servers.contains(server));
@@ -78,7 +81,7 @@ pub(crate) fn save(servers: &[String], kept: Option<&Credentials>) -> Result<Pat
     let written = (|| {
         let folder = path.parent().unwrap_or(&path);
         blocking::create_dir_all(folder)?;
-        // A temporary file is private from the start.
+        // A temporary file is created with owner-only permissions, so the password is never exposed.
         let file = tempfile::NamedTempFile::new_in(folder)?;
         serde_json::to_writer_pretty(&file, &saved)?;
         file.as_file().sync_all()?;
@@ -89,19 +92,19 @@ pub(crate) fn save(servers: &[String], kept: Option<&Credentials>) -> Result<Pat
     Ok(path)
 }
 
-/// A password of 128 random bits.
+/// Generates a password from 128 random bits.
 pub(crate) fn draw_password() -> String {
     format!("{:016x}{:016x}", rng::entropy_u64(), rng::entropy_u64())
 }
 
-/// The first line of standard input. A terminal is asked for it, and does not show it.
+/// Reads a password from the first line of standard input. On a terminal, prompts for it with echo disabled.
 ///
 /// # Errors
-/// If it is too short or too long, or no text.
+/// Fails if the password is empty, too long, or not UTF-8 text.
 pub(crate) fn read_password() -> Result<String, Failure> {
     let stdin = io::stdin();
     let terminal = stdin.is_terminal().then(|| tcgetattr(&stdin).ok()).flatten();
-    let set = |mode| tcsetattr(&stdin, OptionalActions::Now, &mode).ok(); // Err: it is shown then
+    let set = |mode| tcsetattr(&stdin, OptionalActions::Now, &mode).ok(); // On failure, the password is echoed.
     if let Some(mut hidden) = terminal.clone() {
         hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
         set(hidden);
@@ -122,14 +125,14 @@ pub(crate) fn read_password() -> Result<String, Failure> {
     )))
 }
 
-/// As [`read_password`], for one that is to be set.
+/// Reads a new password like [`read_password`], and enforces the minimum length.
 pub(crate) fn read_new_password() -> Result<String, Failure> {
     let password = read_password()?;
     if password.len() >= PASSWORD_BYTES_MIN {
         return Ok(password);
     }
-    Err(Failure::usage(format!("a password has at least {PASSWORD_BYTES_MIN} bytes"))
-        .hint("without --password-stdin a good one is made"))
+    Err(Failure::usage(format!("a password must have at least {PASSWORD_BYTES_MIN} bytes"))
+        .hint("omit --password-stdin to generate a strong password"))
 }
 
 fn path() -> Option<PathBuf> {
@@ -139,7 +142,7 @@ fn path() -> Option<PathBuf> {
 }
 
 fn read() -> Result<Saved, Failure> {
-    // A home that cannot be looked into has no logins of ours.
+    // An inaccessible home directory is treated as having no saved logins.
     let Some(path) = path().filter(|path| fs::metadata(path).is_ok()) else {
         return Ok(Saved::new());
     };
@@ -149,7 +152,7 @@ fn read() -> Result<Saved, Failure> {
     };
     let most = usize::try_from(CONFIG_FILE_BYTES_MAX).unwrap_or(usize::MAX);
     let bytes = blocking::read_start(&path, most).map_err(|error| failed(error.to_string()))?;
-    // Not the parser's words: they may quote a password.
+    // The parser's message is omitted, because it may quote a password.
     serde_json::from_slice(&bytes)
-        .map_err(|error| failed(format!("line {} is damaged", error.line())))
+        .map_err(|error| failed(format!("line {} is malformed", error.line())))
 }

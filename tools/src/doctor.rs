@@ -1,7 +1,7 @@
-//! `pyralog doctor`: checks this machine and says what to change.
+//! `pyralog doctor`: checks this machine and recommends changes.
 //!
-//! Facts are collected first (`facts`), judged by plain functions (`judge`), and printed here, so
-//! that every verdict is tested without the machine that would cause it.
+//! `facts` collects the system information, pure functions in `judge` evaluate it, and this module prints the results.
+//! Every verdict can therefore be tested without a machine that triggers it.
 
 mod facts;
 mod judge;
@@ -17,10 +17,11 @@ use crate::session::Session;
 
 use judge::{Level, Verdict};
 
-/// Runs the command.
+/// Runs `doctor`.
 ///
 /// # Errors
-/// If a check fails (exit code 1): the server would not start or not keep its promises.
+/// Fails with exit code 1 if a check fails, which means that the server would not start or could not meet its
+/// guarantees.
 pub(crate) fn run(mut session: Session, args: DoctorArgs) -> Result<(), Failure> {
     session.flag("data-dir", "server.data_dir", args.data_dir);
     let settings = session.settings()?;

@@ -1,7 +1,7 @@
-//! How a command ends: the documented exit codes, and a failure that says what to do about it.
+//! The documented exit codes, and the error type of commands.
 //!
-//! Scripts branch on the code, people read the text, so a [`Failure`] carries both, plus an optional
-//! hint (the next thing to type). It is made where the cause is known and printed once, in `main`.
+//! Scripts check the exit code and people read the message, so a [`Failure`] carries both, plus an optional hint that
+//! suggests the next command. It is created where the cause is known and printed once, in `main`.
 
 use std::fmt;
 use std::io;
@@ -10,24 +10,24 @@ use std::process::ExitCode;
 /// The documented exit codes. Their numbers are part of the interface and never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
-    /// Everything that was asked for happened.
+    /// The command succeeded.
     Ok = 0,
-    /// Something failed: a file, a record, an answer of the server that is an error.
+    /// The command failed, for example on a file, a record or an error response from the server.
     Failure = 1,
-    /// The command line or the settings are wrong; nothing was attempted.
+    /// The command line or the settings are invalid. Nothing was attempted.
     Usage = 2,
-    /// No server answered at the given address, or it is not ready to serve.
+    /// No server responded at the given address, or the server is not ready.
     Unavailable = 3,
     /// Data that was read back differs from what was written.
     VerificationFailed = 4,
-    /// The key has no value.
+    /// The key does not exist.
     NoSuchKey = 5,
-    /// Stopped by Ctrl-C or a termination signal, as shells count it (128 + SIGINT).
+    /// The command was stopped by Ctrl-C or a termination signal. The code follows the shell convention (128 + SIGINT).
     Interrupted = 130,
 }
 
 impl Status {
-    /// A stable word for the `--json` form of an error.
+    /// Returns the stable name of this status for the `--json` form of an error.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -47,7 +47,7 @@ impl From<Status> for ExitCode {
     }
 }
 
-/// Why a command did not succeed.
+/// The error of a failed command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     status: Status,
@@ -56,55 +56,56 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// A failure with `status` and a message in one line, without a full stop.
+    /// Creates a failure with `status` and a one-line message without a final period.
     pub(crate) fn new(status: Status, message: impl Into<String>) -> Self {
         Self { status, message: message.into(), hint: None }
     }
 
-    /// A failure of the work itself (exit code 1).
+    /// Creates a general failure (exit code 1).
     pub(crate) fn failed(message: impl Into<String>) -> Self {
         Self::new(Status::Failure, message)
     }
 
-    /// A mistake in what was asked (exit code 2).
+    /// Creates a usage error (exit code 2).
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(Status::Usage, message)
     }
 
-    /// A quiet end: the reader of our output went away, as `head` does. Not an error.
+    /// Ends the command silently and successfully, because the reader of its output has exited, as `head` does.
     pub(crate) fn output_closed() -> Self {
         Self::new(Status::Ok, "")
     }
 
-    /// Adds what to do about it.
+    /// Adds a hint that suggests a remedy.
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// Says first what it is about.
+    /// Prefixes the message with `what`, the object that it refers to.
     pub(crate) fn about(mut self, what: &str) -> Self {
         self.message = format!("{what}: {}", self.message);
         self
     }
 
-    /// The exit code.
+    /// Returns the exit status.
     pub(crate) fn status(&self) -> Status {
         self.status
     }
 
-    /// What went wrong, in one line.
+    /// Returns the one-line error message.
     pub(crate) fn message(&self) -> &str {
         &self.message
     }
 
-    /// What to do about it, if there is something to say.
+    /// Returns the hint, if there is one.
     pub(crate) fn advice(&self) -> Option<&str> {
         self.hint.as_deref()
     }
 
-    /// A failed write to standard output. A closed pipe is a quiet end, not an error.
+    /// Converts a failed write to standard output into a failure. A closed pipe ends the command silently and is not an
+    /// error.
     pub(crate) fn output(error: &io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             Self::output_closed()

@@ -1,4 +1,4 @@
-//! `pyralog group`: what consumer groups have read, and where they go on.
+//! `pyralog group`: shows and resets the committed offsets of consumer groups.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use crate::session::Session;
 /// Runs one of the `group` commands.
 ///
 /// # Errors
-/// If there is no such group, or the server refuses or cannot be reached.
+/// Fails if the group does not exist, or the server rejects the request or is unreachable.
 pub(crate) fn run(session: &Session, command: &GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List(args) => list(session, args),
@@ -34,23 +34,23 @@ pub(crate) fn run(session: &Session, command: &GroupCommand) -> Result<(), Failu
     }
 }
 
-/// A group, and a log that it reads as it is now.
+/// A consumer group's progress in one log, together with the current state of that log.
 struct Reading {
     group: String,
     log_name: String,
     log: Log,
-    /// `None` if it has committed nothing yet.
+    /// The committed offsets, or `None` if the group has not committed any yet.
     progress: Option<GroupProgress>,
-    /// Clients of Kafka that read the log now.
+    /// The group members, such as Kafka clients, that are currently reading the log.
     members: Vec<Member>,
-    /// Kafka's name for the type of the group, if it has members.
+    /// Kafka's name for the group type, if the group has members.
     group_type: Option<String>,
 }
 
 enum Log {
     There(LogDescription),
     Deleted,
-    /// Another log has the name now.
+    /// The log was deleted, and another log now has its name.
     Replaced,
 }
 
@@ -66,7 +66,7 @@ impl Log {
 }
 
 impl Reading {
-    /// The partitions of the log, with what the group has committed of each.
+    /// Returns the log's partitions, each with the group's committed offset.
     fn partitions(&self) -> Vec<(&PartitionInfo, Option<&CommittedPosition>)> {
         let Log::There(log) = &self.log else { return Vec::new() };
         let positions = self.progress.iter().flat_map(|progress| &progress.positions);
@@ -76,23 +76,23 @@ impl Reading {
         log.partitions.iter().map(|info| (info, committed(info))).collect()
     }
 
-    /// Records that are still to be read; `None` if the log is no more.
+    /// Returns the number of unread records, or `None` if the log no longer exists.
     fn lag(&self) -> Option<u64> {
         let lags = self.partitions().into_iter().map(|(info, committed)| lag(info, committed));
         matches!(self.log, Log::There(_)).then(|| lags.sum())
     }
 
-    /// The consumer of ours that reads the log.
+    /// Returns the native consumer that is reading the log, if any.
     fn reader(&self) -> Option<&String> {
         self.progress.as_ref()?.reader.as_ref()
     }
 
-    /// Whether all members read all partitions, as a queue.
+    /// Returns whether this is a share group, whose members read all partitions as a queue.
     fn is_shared(&self) -> bool {
         self.group_type.as_deref() == Some("share")
     }
 
-    /// The client of Kafka that reads a partition alone.
+    /// Returns the member to which a partition is exclusively assigned.
     fn member(&self, info: &PartitionInfo) -> Option<&Member> {
         let is_it = |number: &i32| u32::try_from(*number) == Ok(info.partition.get());
         self.members.iter().filter(|_| !self.is_shared()).find(|member| {
@@ -137,15 +137,16 @@ impl Reading {
     }
 }
 
-/// Records of a partition that the group has not read. Compaction may have removed some of them.
+/// Returns the number of records in a partition that the group has not read. The count may include records that
+/// compaction has removed.
 fn lag(info: &PartitionInfo, committed: Option<&CommittedPosition>) -> u64 {
     info.high.since(committed.map_or(info.low, |committed| committed.next.max(info.low)))
 }
 
-/// The types of groups, by name.
+/// The type of each consumer group, keyed by group name.
 type Types = BTreeMap<String, String>;
 
-/// What all groups read, or one, ordered by group and log.
+/// Returns the progress of all consumer groups, or only of `group`, sorted by group and log.
 fn readings(client: &Client, group: Option<&str>) -> Result<Vec<Reading>, Failure> {
     let mut found: BTreeMap<_, (Option<GroupProgress>, Vec<Member>)> = BTreeMap::new();
     let groups = client.groups().map_err(|error| explain(&error))?;
@@ -167,13 +168,13 @@ fn readings(client: &Client, group: Option<&str>) -> Result<Vec<Reading>, Failur
     readings.collect()
 }
 
-/// The types of all groups that have members, and the clients of Kafka that are in them, or in one.
+/// Returns the types of all groups that have members, and the members of those groups, or only of `group`.
 fn members(client: &Client, group: Option<&str>) -> Result<(Types, Vec<Member>), Failure> {
     let ask = |request| match client.ask_coordinator(request) {
         Ok(answer) => Ok(Some(answer)),
-        // There was no group yet.
+        // No consumer group has been created yet.
         Err(ClientError::UnknownLog { .. }) => Ok(None),
-        // An earlier release: it cannot tell.
+        // A server of an earlier release does not support this request.
         Err(ClientError::Server(reply))
             if reply.is(ErrorCode::UnknownKind) || reply.is(ErrorCode::InvalidRequest) =>
         {
@@ -197,7 +198,7 @@ fn list(session: &Session, args: &GroupListArgs) -> Result<(), Failure> {
         return output.document(&readings.iter().map(Reading::json).collect());
     }
     if readings.is_empty() {
-        output.note("no groups; `pyralog consume LOG --group NAME` makes one");
+        output.note("no groups; `pyralog consume LOG --group NAME` creates one");
         return Ok(());
     }
     let row = |reading: &Reading| {
@@ -284,7 +285,7 @@ fn reset(session: &Session, args: &GroupResetArgs) -> Result<(), Failure> {
     output.line(&format!("{done} {name} to {} in {partitions} of {log}", args.to))
 }
 
-/// The offsets that `--to` stands for.
+/// Resolves `--to` into an offset for each partition.
 fn positions(
     client: &Client,
     args: &GroupResetArgs,
@@ -308,7 +309,7 @@ fn positions(
     partitions.into_iter().map(offset).collect()
 }
 
-/// The refusal of an offset that a partition does not have, in the words of a consumer.
+/// Converts the server's out-of-range error into the error that a consumer would report.
 fn out_of_range(error: ClientError, partition: PartitionId, at: StartFrom) -> ClientError {
     use pyralog_client::ErrorDetail;
     match (error.reply().map(|reply| reply.detail), at) {
@@ -333,6 +334,7 @@ fn delete(session: &Session, args: &GroupNameArgs) -> Result<(), Failure> {
 
 fn unknown(group: &str) -> Failure {
     Failure::failed(format!("there is no group {}", plain(group))).hint(
-        "`pyralog group list` shows what is there; `pyralog consume LOG --group NAME` makes one",
+        "`pyralog group list` lists the existing groups; `pyralog consume LOG --group NAME` \
+         creates one",
     )
 }

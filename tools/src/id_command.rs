@@ -1,4 +1,4 @@
-//! `pyralog id`: deals Scarab ids from a fleet of servers, and takes ids apart without one.
+//! `pyralog id`: requests Scarab ids from one or more servers, and decodes ids locally.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -15,13 +15,14 @@ use crate::exit::Failure;
 use crate::output::Output;
 use crate::session::Session;
 
-/// How long a refusal may take: far above a round trip and a sync, far below anybody's patience.
+/// Time to wait for a server to reject a request. It is far longer than a round trip plus an fsync, but too short to
+/// annoy a user.
 const REFUSAL_WAIT: Duration = Duration::from_secs(1);
 
 /// Runs one of the `id` commands.
 ///
 /// # Errors
-/// If no server deals ids.
+/// Fails if no server issues ids.
 pub(crate) fn run(session: &Session, command: &IdCommand) -> Result<(), Failure> {
     match command {
         IdCommand::Next(args) => next(session, args),
@@ -30,9 +31,10 @@ pub(crate) fn run(session: &Session, command: &IdCommand) -> Result<(), Failure>
 }
 
 fn next(session: &Session, args: &IdNextArgs) -> Result<(), Failure> {
-    // Says at once that nobody is there, where a source of ids would wait for somebody to come back.
+    // Connecting first fails early if no server is reachable, whereas an `IdSource` would wait for a server to return.
     let connected = connect(session, &args.client)?;
-    // A lease of exactly so many. The source leases as many again behind it, which are lost: that is what ids may be.
+    // The lease has exactly `count` ids. The source prefetches a second lease of the same size, which is lost, but gaps
+    // in ids are allowed.
     let config = IdConfig {
         name: connected.config.name.clone(),
         block: args.count,
@@ -49,23 +51,23 @@ fn next(session: &Session, args: &IdNextArgs) -> Result<(), Failure> {
         return session.output.document(&ids.map(Value::from).collect());
     }
     let text = ids.fold(String::new(), |mut text, id| {
-        writeln!(text, "{id}").expect("a String takes every write");
+        writeln!(text, "{id}").expect("writing to a String cannot fail");
         text
     });
     session.output.bytes(text.as_bytes())
 }
 
-/// The time of the ids that are issued now, in milliseconds since the Unix epoch: ahead of the clock if that has gone back. `None` if
-/// none are issued.
+/// Returns the timestamp of newly issued ids, in milliseconds since the Unix epoch. It is ahead of the clock if the
+/// clock went backwards. Returns `None` if the server issues no ids.
 pub(crate) fn issued_unix_ms(connected: &Connected) -> Option<u64> {
     let config = IdConfig { block: 1, low_water: 1, wait: REFUSAL_WAIT, ..IdConfig::default() };
-    // Err: a server that issues none now has none to tell of.
+    // If the server cannot issue ids now, there is no timestamp to return.
     let mut source = source(connected, config).ok()?;
     source.next().ok().map(ScarabId::time_unix_ms)
 }
 
-/// A source of ids. It waits for servers that may come back, but not for a single one that refuses for good: by its role, or until an
-/// operator mends it.
+/// Opens an `IdSource`. Waits for servers that may return, but fails early if the only server rejects the request
+/// permanently, because of its role or an error that needs an operator.
 fn lease(connected: &Connected, config: IdConfig) -> Result<IdSource, ClientError> {
     let hasty = IdConfig { wait: config.wait.min(REFUSAL_WAIT), ..config.clone() };
     match source(connected, hasty) {
@@ -113,7 +115,8 @@ fn decode(output: Output, args: &IdDecodeArgs) -> Result<(), Failure> {
     output.table(&["ID", "NUMBER", "TIME (UTC)", "SLOT", "SEQUENCE"], &rows)
 }
 
-/// The number is a text: programs that read JSON numbers as floating point would round it.
+/// Returns an id as JSON. The number is a string, because parsers that read JSON numbers as floating point would round
+/// it.
 fn id_json(id: ScarabId) -> Value {
     json!({
         "id": id.to_string(),
@@ -125,12 +128,12 @@ fn id_json(id: ScarabId) -> Value {
     })
 }
 
-/// `2026-11-22T08:15:30.123Z`: an id knows no more than milliseconds.
+/// Formats an id's timestamp, which has millisecond precision, such as `2026-11-22T08:15:30.123Z`.
 fn time(id: ScarabId) -> String {
     unix_ms(id.time_unix_ms())
 }
 
-/// A time in milliseconds since the Unix epoch, as RFC 3339.
+/// Formats milliseconds since the Unix epoch as RFC 3339.
 pub(crate) fn unix_ms(ms: u64) -> String {
     let us = i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(1000);
     let text = rfc3339(us);

@@ -1,8 +1,9 @@
-//! `pyralog inspect`: what is in a segment, a partition or a data directory, read off the disk.
+//! `pyralog inspect`: shows the contents of a segment, a partition or a data directory, read directly from disk.
 //!
-//! It needs no core, no lock and no leave to write: ordinary reads, and the walk of recovery (`pyralog_log::inspect`). So it
-//! may run beside a server; what changes while it is read is named, and not called damage. Only `--repair` writes, and
-//! that is a recovery that reads everything, under the lock of the directory.
+//! Inspection needs no shard, lock or write permission: it uses ordinary reads and the recovery scanner
+//! (`pyralog_log::inspect`). It can therefore run while a server is running. Files that change during the read are
+//! reported as changed, not as corrupt. Only `--repair` writes: it locks the data directory and runs a recovery with a
+//! full scan.
 
 mod data_dir;
 mod files;
@@ -25,7 +26,7 @@ use crate::session::Session;
 use files::unreadable;
 use partition::{Depth, PartitionReport, gather};
 
-/// What the path names.
+/// The segment, partition or data directory that the path refers to.
 #[derive(Debug, PartialEq, Eq)]
 enum Subject {
     Segment { dir: PathBuf, base: Offset },
@@ -33,10 +34,10 @@ enum Subject {
     Data(PathBuf),
 }
 
-/// Runs the command.
+/// Runs `inspect`.
 ///
 /// # Errors
-/// If something cannot be read, or is damaged (exit code 1).
+/// Fails with exit code 1 if a file is unreadable or corrupt.
 pub(crate) fn run(session: &Session, args: &InspectArgs) -> Result<(), Failure> {
     let output = session.output;
     let subject = subject(&args.path)?;
@@ -53,10 +54,10 @@ pub(crate) fn run(session: &Session, args: &InspectArgs) -> Result<(), Failure> 
     }
 }
 
-/// Returns the offset after the last record in the folder of a partition. It reads the newest segment, and changes nothing.
+/// Returns the offset after the last record in a partition's directory. Reads the newest segment and modifies nothing.
 ///
 /// # Errors
-/// If the folder cannot be read.
+/// Fails if the directory cannot be read.
 pub(crate) fn end_on_disk(dir: &Path) -> Result<Offset, Failure> {
     if !blocking::is_dir(dir).unwrap_or(false) {
         return Ok(Offset::ZERO);
@@ -69,7 +70,7 @@ pub(crate) fn end_on_disk(dir: &Path) -> Result<Offset, Failure> {
     Ok(report.end().unwrap_or_default())
 }
 
-/// A partition, or one segment of it.
+/// Inspects and prints a partition, or only the segment whose base offset is `only`.
 fn one(
     output: Output,
     dir: &Path,
@@ -80,13 +81,13 @@ fn one(
     let mut batch = show::batches(output, batches);
     let report = gather(dir, only, depth, &mut batch)?;
     if let Some(base) = only.filter(|_| report.segments.is_empty()) {
-        return Err(Failure::failed(format!("segment {base} went away while it was looked for")));
+        return Err(Failure::failed(format!("segment {base} was removed before it could be read")));
     }
     show::partition(output, &report)?;
     verdict(&[&report])
 }
 
-/// How the command ends, given what was found.
+/// Fails if any report contains corrupt ranges or invalid metadata files.
 fn verdict(found: &[&PartitionReport]) -> Result<(), Failure> {
     let ranges: usize = found.iter().map(|report| report.damages().len()).sum();
     let files: usize = found.iter().map(|report| report.wrong_files()).sum();
@@ -97,7 +98,7 @@ fn verdict(found: &[&PartitionReport]) -> Result<(), Failure> {
     };
     let wrong: Vec<String> = [
         counted(ranges, "damaged range", "damaged ranges"),
-        counted(files, "wrong file beside the records", "wrong files beside the records"),
+        counted(files, "invalid auxiliary file", "invalid auxiliary files"),
     ]
     .into_iter()
     .flatten()
@@ -106,21 +107,25 @@ fn verdict(found: &[&PartitionReport]) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::failed(wrong.join(", ")).hint(if found.iter().any(|report| report.moves()) {
-        "files changed meanwhile, which may be a server at work: look again"
+        "files changed during the inspection, possibly because a server is running: run the \
+         command again"
     } else if ranges > 0 {
-        "`pyralog inspect DATA-DIR --repair`, with the server stopped, quarantines what is damaged; a backup has what is lost"
+        "stop the server and run `pyralog inspect DATA-DIR --repair` to quarantine the corrupt \
+         data; restore lost records from a backup"
     } else {
-        "`--repair` makes neither a manifest nor a tree again: docs/concepts/proofs.md and docs/operate/running.md say what to do"
+        "`--repair` cannot rebuild a manifest or a Merkle tree: see docs/concepts/proofs.md and \
+         docs/operate/running.md"
     }))
 }
 
-/// What is at `path`.
+/// Determines whether `path` is a segment file, a partition or a data directory.
 fn subject(path: &Path) -> Result<Subject, Failure> {
     if !blocking::is_dir(path).map_err(|error| unreadable(path, &error))? {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let Some(base) = parse_segment_name(name) else {
-            return Err(Failure::usage(format!("{} is no segment file", path.display())).hint(
-                "a segment is called by its first offset, 20 digits and .seg; other files are shown with their partition",
+            return Err(Failure::usage(format!("{} is not a segment file", path.display())).hint(
+                "a segment file is named after its first offset: 20 digits and .seg; to see other \
+                 files, inspect their partition",
             ));
         };
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -139,7 +144,8 @@ fn subject(path: &Path) -> Result<Subject, Failure> {
         .hint("a data directory has a node.toml; a partition, <data>/logs/<log id>/<number>, has segments"))
 }
 
-/// Whether a data directory has users, as far as its files tell: those of a cluster are known only to a running server.
+/// Returns whether a data directory has user accounts, according to its files. A cluster node is assumed to have them,
+/// because only a running server knows a cluster's accounts.
 pub(crate) fn has_accounts(data: &Path) -> bool {
     data.join("cluster").exists() || catalog(data).is_some_and(|it| !it.accounts().are_open())
 }

@@ -1,4 +1,4 @@
-//! `pyralog key`: the public half of the key that a node signs with.
+//! `pyralog key`: prints the public key that a node signs with.
 
 use std::path::Path;
 
@@ -11,14 +11,14 @@ use crate::exit::Failure;
 use crate::output::Tone;
 use crate::session::Session;
 
-/// Runs the command.
+/// Runs `key`.
 ///
 /// # Errors
-/// If the directory has no key, or one that cannot be used.
+/// Fails if the data directory has no key or an unusable key.
 pub(crate) fn run(mut session: Session, args: KeyArgs) -> Result<(), Failure> {
     session.flag("data-dir", "server.data_dir", args.data_dir);
     let DataConfig::Dir(data) = session.settings()?.server.data else {
-        return Err(Failure::usage("a server that keeps nothing on disk has no key that lasts"));
+        return Err(Failure::usage("a memory-only server has no persistent key"));
     };
     let key = node_key::read(&data).map_err(|error| Failure::failed(error.to_string()))?;
     let key = key.ok_or_else(|| none(&data))?.public();
@@ -37,5 +37,6 @@ pub(crate) fn run(mut session: Session, args: KeyArgs) -> Result<(), Failure> {
 
 fn none(data: &Path) -> Failure {
     Failure::failed(format!("{} has no key", data.display()))
-        .hint("`pyralog serve` makes it at its first start; --data-dir DIR names another directory")
+        .hint("`pyralog serve` generates the key at its first start; use --data-dir DIR to select \
+             another directory")
 }

@@ -1,4 +1,4 @@
-//! `pyralog kv`: key-value spaces and their keys.
+//! `pyralog kv`: manages key-value spaces and their keys.
 
 use std::io::{self, IsTerminal as _, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -23,7 +23,7 @@ use crate::session::Session;
 /// Runs one of the `kv` commands.
 ///
 /// # Errors
-/// If there is no such space or key, or the server refuses or cannot be reached.
+/// Fails if the space or key does not exist, or the server rejects the request or is unreachable.
 pub(crate) fn run(session: &Session, command: &KvCommand) -> Result<(), Failure> {
     match command {
         KvCommand::Create(args) => create(session, args),
@@ -46,7 +46,7 @@ fn find(session: &Session, args: &KvSpaceArgs) -> Result<(Client, SpaceInfo), Fa
     let (client, name) = (connect(session, &args.client)?.client, &args.name);
     let found = told(client.list_spaces())?.into_iter().find(|space| space.name == *name);
     let unknown = Failure::failed(format!("there is no space {name}")).hint(format!(
-        "`pyralog kv list` shows what is there; `pyralog kv create {name}` makes it"
+        "`pyralog kv list` lists the existing spaces; `pyralog kv create {name}` creates this one"
     ));
     Ok((client, found.ok_or(unknown)?))
 }
@@ -90,9 +90,9 @@ fn show(output: Output, done: &str, space: &SpaceInfo) -> Result<(), Failure> {
             Durability::Memory => "in memory only".to_owned(),
             level => level.to_string(),
         },
-        format!("at most {}, then {}", size_exact(space.config.memory_bytes), space.config.evict),
+        format!("at most {}, eviction {}", size_exact(space.config.memory_bytes), space.config.evict),
     ];
-    facts.extend(time_to_live(space.config).map(|ttl| format!("keys live {ttl}")));
+    facts.extend(time_to_live(space.config).map(|ttl| format!("time to live {ttl}")));
     facts.extend(space.config.database.map(|number| format!("database {number}")));
     let done = output.paint(Tone::Good, done);
     output.line(&format!("{done} {} ({})", space.name, facts.join(", ")))
@@ -123,7 +123,7 @@ fn list(session: &Session, args: &ClientArgs) -> Result<(), Failure> {
         return output.document(&spaces.iter().map(space_json).collect());
     }
     if spaces.is_empty() {
-        return output.line("no spaces: `pyralog kv create NAME` makes one");
+        return output.line("no spaces: `pyralog kv create NAME` creates one");
     }
     let row = |space: &SpaceInfo| {
         vec![
@@ -159,7 +159,7 @@ fn stats(session: &Session, args: &KvSpaceArgs) -> Result<(), Failure> {
     })
 }
 
-/// A line of JSON with a field of bytes, as `consume` writes them, and other fields behind it.
+/// Prints a JSON line with one bytes field, encoded as `consume` does, followed by the fields in `rest`.
 fn json_line(
     output: Output,
     (name, bytes): (&str, Option<&[u8]>),
@@ -193,7 +193,7 @@ fn get(session: &Session, args: &KvKeyArgs) -> Result<(), Failure> {
 fn standard_input() -> Result<Vec<u8>, Failure> {
     if io::stdin().is_terminal() {
         return Err(
-            Failure::usage("there is no value").hint("give it behind the key, or pipe it in")
+            Failure::usage("no value was given").hint("pass the value after the key, or pipe it to standard input")
         );
     }
     let mut value = Vec::new();
@@ -201,7 +201,7 @@ fn standard_input() -> Result<Vec<u8>, Failure> {
     read.map_err(|error| Failure::failed(format!("cannot read standard input: {error}")))?;
     if value.len() > VALUE_BYTES_MAX {
         let most = size_exact(VALUE_BYTES_MAX as u64);
-        return Err(Failure::usage(format!("a value has at most {most}"))
+        return Err(Failure::usage(format!("the value exceeds the maximum size of {most}"))
             .hint("split it over several keys"));
     }
     Ok(value)
@@ -213,7 +213,7 @@ fn put(session: &Session, args: &KvPutArgs) -> Result<(), Failure> {
     let ttl = args.ttl.map(Duration::from_millis);
     let Some(version) = args.if_version else { return told(space.put(key, &value, ttl)) };
     told(space.put_if(key, version, &value, ttl))?.map(drop).ok_or_else(|| {
-        Failure::failed(format!("{} has another version than {version}", args.at.key.display()))
+        Failure::failed(format!("the version of {} is not {version}", args.at.key.display()))
             .hint("nothing was changed; `pyralog kv get --json` shows its version")
     })
 }

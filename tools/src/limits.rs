@@ -1,97 +1,100 @@
-//! Every maximum of the command line, with its unit and derivation.
+//! The limits of the command line, each with its unit and derivation.
 //!
-//! Limits of the protocol and of the log are not repeated here: they belong to `pyralog_wire::limits`
-//! and `pyralog_log::limits`, and this crate uses theirs.
+//! Protocol and log limits are not repeated here. This crate uses the ones in `pyralog_wire::limits` and
+//! `pyralog_log::limits`.
 
-/// Largest configuration file that is read, in bytes. The commented default is under 8 KiB; a file a
-/// hundred times that size is not a configuration file.
+/// Maximum size of a configuration file, in bytes. The commented default is under 8 KiB, so a file a hundred times
+/// larger is not a configuration file.
 pub(crate) const CONFIG_FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Shortest password that is set, in bytes: what NIST SP 800-63B asks of any. Passwords that the command makes have 32.
+/// Minimum length of a new password, in bytes, as required by NIST SP 800-63B. Generated passwords have 32 bytes.
 pub(crate) const PASSWORD_BYTES_MIN: usize = 8;
 
-/// Days for which the authority of `tls init` is valid: twenty years, because every client needs its successor.
+/// Validity of the certificate authority that `tls init` creates, in days. It is twenty years, because a replacement
+/// must be distributed to every client.
 pub(crate) const AUTHORITY_DAYS: u64 = 7305;
 
-/// Edit distance up to which an unknown key is answered with the known key nearest to it. Three covers
-/// a transposed pair plus a forgotten letter; at four, short keys start to resemble each other.
+/// Maximum edit distance at which a known key is suggested for an unknown key. Three covers a transposition plus a
+/// missing letter; at four, short keys start to resemble each other.
 pub(crate) const SUGGESTION_DISTANCE_MAX: usize = 3;
 
-/// Bytes read from an input file or standard input at a time: large enough that the copy out of the
-/// page cache dominates the system call, small enough to stay in the second-level cache.
+/// Bytes read from an input file or standard input at a time. The size is large enough that the copy from the page
+/// cache dominates the system call overhead, and small enough to fit in the L2 cache.
 pub(crate) const READ_BYTES: usize = 256 * 1024;
 
-/// Bytes of an input file that `produce` looks at before it sends anything: most files that people save by hand fit.
+/// Bytes of an input file that `produce` examines before it sends anything. Most manually saved files fit entirely.
 pub(crate) const HEAD_BYTES: usize = 1 << 20;
 
-/// Pieces of [`READ_BYTES`] that `produce` reads ahead: enough for reading and sending to overlap.
+/// Number of [`READ_BYTES`] chunks that `produce` reads ahead, which is enough for reading and sending to overlap.
 pub(crate) const PIECES_MAX: usize = 4;
 
-/// Bytes gathered for standard output before they are written, for the same reason.
+/// Bytes buffered for standard output before they are written. The size has the same derivation as `READ_BYTES`.
 pub(crate) const WRITE_BYTES: usize = 256 * 1024;
 
-/// Most records per second that `produce --rate` accepts. Above it a pause between records is below
-/// a nanosecond and the flag has no meaning.
+/// Maximum value of `produce --rate`, in records per second. At a higher rate, the interval between records would be
+/// less than a nanosecond.
 pub(crate) const RATE_RECORDS_MAX: u64 = 1_000_000_000;
 
-/// Most records that `quickstart --records` accepts: at 180 bytes a record it is 90 GB, a job for
-/// the load generator and not for a first look.
+/// Maximum value of `quickstart --records`. At 180 bytes per record this is 90 GB; larger runs belong in the load
+/// generator.
 pub(crate) const QUICKSTART_RECORDS_MAX: u64 = 500_000_000;
 
-/// Most partitions that `quickstart` makes: one per core of a small machine.
+/// Maximum number of partitions that `quickstart` creates: one per core of a small machine.
 pub(crate) const QUICKSTART_PARTITIONS_MAX: u32 = 4;
 
-/// Seconds between two progress lines when standard error is not a terminal: a log of a long run
-/// stays short, and a person who watches it sees that something moves.
+/// Seconds between progress lines when standard error is not a terminal. This keeps the log of a long run short but
+/// still shows progress.
 pub(crate) const PROGRESS_LINE_SECONDS: u64 = 2;
 
-/// Longest time that the write probe of `doctor` runs, in milliseconds: long enough for some thousand
-/// samples on a fast disk and for some dozen on a slow one.
+/// Maximum duration of the write probe of `doctor`, in milliseconds. It allows all samples on a fast disk and a few
+/// dozen on a slow disk.
 pub(crate) const DOCTOR_PROBE_MS_MAX: u64 = 800;
 
-/// Most samples that the write probe of `doctor` takes: p99 over 1000 rests on ten values.
+/// Maximum number of samples in the write probe of `doctor`. The p99 of 1000 samples is based on ten values.
 pub(crate) const DOCTOR_PROBE_SAMPLES_MAX: usize = 1000;
 
-/// Ids that `id next` deals at once: what one call of the client may ask for.
+/// Maximum number of ids that `id next` issues at once, which is the client's limit per call.
 pub(crate) const IDS_MAX: u32 = pyralog_client::limits::IDS_PER_CALL_MAX;
 
-/// Numbers that `obelisk next` deals at once: what one request may ask for.
+/// Maximum count of numbers that `obelisk next` issues at once, which is the limit per request.
 pub(crate) const NUMBERS_MAX: u32 = pyralog_client::limits::COUNTER_LEASE_MAX;
 
-/// Highest value that `obelisk raise` takes: 2^63, so that as many numbers are left above it.
+/// Maximum value that `obelisk raise` accepts: 2^63, which leaves as many numbers above it.
 pub(crate) const COUNTER_VALUE_MAX: u64 = pyralog_seq::limits::VALUE_MAX;
 
-/// Largest answer of the HTTP listener that `obelisk stat` reads, in bytes: 256 shards take some 100 KiB, and 4096
-/// partitions some 1 MiB.
+/// Maximum size of the HTTP response that `obelisk stat` reads, in bytes. 256 shards need about 100 KiB, and 4096
+/// partitions about 1 MiB.
 pub(crate) const STATUS_BYTES_MAX: u64 = 16 << 20;
 
-/// Bytes of a segment that `inspect` reads at a time: marks and small groups then cost no call of their own.
+/// Bytes of a segment that `inspect` reads at a time, so that commit marks and small write groups need no separate
+/// system calls.
 pub(crate) const INSPECT_READ_BYTES: usize = 1 << 20;
 
-/// Largest checkpoint, list, index or index of keys that `inspect` reads, in bytes. The largest that there can be is the
-/// index of the keys of a segment: 16 bytes for each of 64 million keys.
+/// Maximum size of a checkpoint, list, index or key index that `inspect` reads, in bytes. The largest possible file is
+/// a segment's key index, with 16 bytes for each of 64 million keys.
 pub(crate) const SMALL_FILE_BYTES_MAX: usize = 1 << 30;
 
-/// Longest file of a receipt, in bytes: a notary record is disclosed with some 4 KiB, twice that as digits; the rest is room
-/// for batches of many records.
+/// Maximum size of a receipt file, in bytes. Disclosing a notary record takes about 4 KiB, or twice that in hex; the
+/// rest allows for batches with many records.
 pub(crate) const RECEIPT_BYTES_MAX: u64 = 1 << 20;
 
-/// Longest name or note in a receipt, in bytes: a path, or a few sentences.
+/// Maximum length of a file name or note in a receipt, in bytes. It fits a path or a few sentences.
 pub(crate) const RECEIPT_TEXT_BYTES_MAX: usize = 4096;
 
-/// Bytes after which a backup begins another file: few files for a large partition, and little is read again when a backup
-/// that was cut short goes on.
+/// Size in bytes at which a backup starts a new file. A large partition then needs few files, and an interrupted backup
+/// rereads little data when it resumes.
 pub(crate) const BACKUP_FILE_BYTES: u64 = 256 << 20;
 
-/// Largest manifest of a backup, in bytes: 180 for each file, so a million of them.
+/// Maximum size of a backup manifest, in bytes. At 180 bytes per entry, it fits a million files.
 pub(crate) const BACKUP_MANIFEST_BYTES_MAX: usize = 192 << 20;
 
-/// Milliseconds behind the end of a backup up to which ids may have been dealt: a slot runs so far ahead of the time that ids
-/// go by, and that so far ahead of a clock that was set back and is still followed. Less could deal an id twice.
+/// Maximum time by which the timestamps of issued ids can exceed the end of a backup, in milliseconds. A slot can run
+/// `AHEAD_MS_MAX` ahead of the id clock, which can run `BACK_MS_MAX` ahead of a system clock that was set back. A
+/// smaller margin could cause duplicate ids.
 pub(crate) const BACKUP_ID_MARGIN_MS: u64 =
     pyralog_seq::limits::AHEAD_MS_MAX + pyralog_seq::clock::BACK_MS_MAX;
 
-/// Bytes of a lock file that are looked at.
+/// Maximum number of bytes read from a lock file.
 pub(crate) const LOCK_BYTES_MAX: usize = 32;
 
 const _: () = assert!(READ_BYTES.is_power_of_two() && WRITE_BYTES.is_power_of_two());

@@ -1,4 +1,4 @@
-//! `pyralog log`: create, list, describe, change and delete logs, and look keys up.
+//! `pyralog log`: creates, lists, describes, alters and deletes logs, and looks up keys.
 
 mod alter;
 mod create;
@@ -31,7 +31,7 @@ use usage::Usage;
 /// Runs one of the `log` commands.
 ///
 /// # Errors
-/// If the server refuses or cannot be reached.
+/// Fails if the server rejects the request or is unreachable.
 pub(crate) fn run(session: &Session, command: LogCommand) -> Result<(), Failure> {
     match command {
         LogCommand::Create(args) => create::run(session, &args),
@@ -51,7 +51,7 @@ fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
     logs.retain(|log| args.all || args.prefix.starts_with('_') || !is_internal(&log.name));
     let usages = usage::of_logs(&connected.client, &logs)?;
     let output = session.output;
-    // A server of an earlier release measures nothing.
+    // A server of an earlier release reports no usage, so no partition counts as unavailable.
     let unavailable = |log: &LogDescription| {
         usages
             .get(&log.id)
@@ -73,7 +73,7 @@ fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
         return output.document(&Value::Array(logs.iter().map(json).collect()));
     }
     if logs.is_empty() {
-        output.note("no logs; `pyralog log create NAME` makes one");
+        output.note("no logs; `pyralog log create NAME` creates one");
         return Ok(());
     }
     let row = |log: &LogDescription| {
@@ -109,7 +109,8 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
     print(session.output, &log, &usages, key.map(|key| key.master))
 }
 
-/// Describes a log, without its partitions if some are unavailable: the settings of such a log can still be changed.
+/// Describes a log. If some partitions are unavailable, omits the partitions instead of failing, because the log's
+/// settings can still be changed.
 pub(crate) fn describe_available(
     client: &Client,
     name: &str,
@@ -125,14 +126,14 @@ pub(crate) fn describe_available(
     client.describe_log(name)
 }
 
-/// Refuses replicas that the server would refuse, before the command changes anything.
+/// Rejects a replica configuration that the server would reject, before the command changes anything.
 fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Result<(), Failure> {
     let Some(replicas) = args.replicas else { return Ok(()) };
     let set = SetReplicas { name: "log".into(), replicas, quorum: args.quorum.unwrap_or(0) };
     Request::from(set).check().map_err(|reply| explain(&ClientError::Server(reply)))?;
     let nodes = match client.describe_cluster() {
         Ok(cluster) => cluster.members.len(),
-        // The account may still be allowed to set replicas.
+        // An account that may not describe the cluster may still be allowed to set replicas.
         Err(error) if error.code() == Some(ErrorCode::Denied) => usize::MAX,
         Err(error) if is_unknown_to_server(&error) => {
             return Err(Failure::failed("the server is too old for replicas").hint("upgrade it"));
@@ -141,10 +142,10 @@ fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Re
     };
     if replicas as usize > nodes {
         let text = format!(
-            "{replicas} replicas are wanted, and the cluster has {}",
+            "{replicas} replicas were requested, but the cluster has only {}",
             counted(nodes as u64, "node")
         );
-        return Err(Failure::usage(text).hint("add nodes, or ask for fewer"));
+        return Err(Failure::usage(text).hint("add nodes, or request fewer replicas"));
     }
     let is_unshared = config.compaction.is_on || config.integrity != Integrity::None;
     let problem = match config.storage {
@@ -166,7 +167,7 @@ fn set_replicas(client: &Client, name: &str, args: &ReplicaArgs) -> Result<(), F
         .map_err(|it| explain(&it))
 }
 
-/// Refuses to change an internal log before anybody is asked.
+/// Rejects changes to an internal log, before any prompt or request.
 fn refuse_internal(name: &str) -> Result<(), Failure> {
     if !is_internal(name) {
         return Ok(());
@@ -174,10 +175,10 @@ fn refuse_internal(name: &str) -> Result<(), Failure> {
     Err(Failure::usage(format!(
         "{name} is an internal log: only the server creates and changes it"
     ))
-    .hint("`pyralog group` changes the positions of consumers"))
+    .hint("use `pyralog group` to change the committed offsets of consumers"))
 }
 
-/// Whether the server is of an earlier release that does not know the request.
+/// Returns whether the error means that the server is too old to support the request.
 fn is_unknown_to_server(error: &ClientError) -> bool {
     error.reply().is_some_and(|reply| reply.is(ErrorCode::UnknownKind))
 }
@@ -187,7 +188,7 @@ fn delete(session: &Session, args: &DeleteArgs) -> Result<(), Failure> {
     let output = session.output;
     if !args.yes && (output.json() || !std::io::stdin().is_terminal()) {
         return Err(Failure::usage(format!("deleting {} needs --yes here", args.name))
-            .hint("without a terminal there is nobody to ask"));
+            .hint("confirmation cannot be requested without a terminal or with --json"));
     }
     let connected = connect(session, &args.client)?;
     let log = match describe_available(&connected.client, &args.name) {
@@ -223,17 +224,17 @@ fn gone(output: Output, name: &str, deleted: bool) -> Result<(), Failure> {
     output.line(&format!("there was no log {name}"))
 }
 
-/// Asks whether `what` is to be deleted; the answer is the name of the log.
+/// Prompts the user to confirm deleting `what` by typing the log's name.
 fn confirmed(output: Output, name: &str, what: &str) -> Result<bool, Failure> {
     output.note(&format!(
-        "This deletes {what}, for good. Type {} to confirm:",
+        "This permanently deletes {what}. Type {} to confirm:",
         output.paint_note(Tone::Strong, name)
     ));
     let mut answer = String::new();
     std::io::stdin()
         .lock()
         .read_line(&mut answer)
-        .map_err(|error| Failure::failed(format!("cannot read the answer: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot read the confirmation: {error}")))?;
     Ok(answer.trim() == name)
 }
 
@@ -280,7 +281,7 @@ fn print(
     life::print(output, log)
 }
 
-/// What is wrong with a partition, if anything is.
+/// Returns a partition's health for the `STATE` column.
 fn state(partition: &PartitionInfo) -> String {
     match partition.damaged_ranges {
         _ if partition.failed => "failed: read-only until restart".to_owned(),
@@ -289,7 +290,7 @@ fn state(partition: &PartitionInfo) -> String {
     }
 }
 
-/// `4 partitions, durable, synced, segments of 1GiB`.
+/// Summarizes a log's configuration, such as `4 partitions, durable, synced, segments of 1GiB`.
 fn summary(log: &LogDescription) -> String {
     let config = &log.config;
     let partitions = counted(config.partitions.into(), "partition");
@@ -314,29 +315,29 @@ fn summary(log: &LogDescription) -> String {
     format!("{partitions}, {storage}{keys}{}", life_summary(config))
 }
 
-/// How long records live, as far as it differs from a log that keeps everything.
+/// Summarizes the retention, compaction, tiering and integrity settings that differ from a log that keeps everything.
 fn life_summary(config: &LogConfig) -> String {
     let (retention, compaction) = (config.retention, config.compaction);
     let age = |ms| duration_exact(std::time::Duration::from_millis(ms));
     let parts = [
         (retention.age_ms > 0).then(|| format!("kept for {}", age(retention.age_ms))),
         (retention.bytes > 0).then(|| format!("at most {} each", size_exact(retention.bytes))),
-        // What is in the store stays as it was uploaded.
+        // Segments in the object store are never compacted again.
         compaction.is_on.then(|| {
             let until = if config.is_tiered { " until it is in the object store" } else { "" };
             format!("compacted by key{until}")
         }),
         config.is_tiered.then(|| "tiered".to_owned()),
         (retention.local_age_ms > 0)
-            .then(|| format!("files kept for {}", age(retention.local_age_ms))),
+            .then(|| format!("local files kept for {}", age(retention.local_age_ms))),
         (retention.local_bytes > 0)
-            .then(|| format!("files at most {} each", size_exact(retention.local_bytes))),
+            .then(|| format!("local files at most {} each", size_exact(retention.local_bytes))),
         (config.integrity != Integrity::None).then(|| format!("integrity {}", config.integrity)),
     ];
     parts.into_iter().flatten().fold(String::new(), |text, part| format!("{text}, {part}"))
 }
 
-/// A log as programs see it; `usages` are those of its partitions, if they were asked for.
+/// Returns a log's description as JSON. `usages` holds the usage of each partition, if it was requested.
 fn log_json(log: &LogDescription, usages: Option<&[Usage]>) -> Value {
     let partitions: Vec<Value> = log
         .partitions

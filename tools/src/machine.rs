@@ -1,4 +1,4 @@
-//! Facts about this machine that settings are checked against.
+//! The properties of this machine that settings are validated against.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use pyralog_runtime::{memory, probe};
 
 use crate::settings::Machine;
 
-/// What can be found out; what cannot is 0, which the checks take for unknown.
+/// Returns the properties of this machine. A value that cannot be determined is 0, which the checks treat as unknown.
 pub(crate) fn facts() -> Machine {
     Machine {
         processors: std::thread::available_parallelism().map_or(0, usize::from),
@@ -15,10 +15,10 @@ pub(crate) fn facts() -> Machine {
     }
 }
 
-/// Bytes that are free for this user where `directory` lies.
+/// Returns the bytes available to this user on the file system that holds `directory`.
 ///
 /// # Errors
-/// If the system does not say.
+/// Fails if `statvfs` fails.
 pub(crate) fn free_bytes(directory: &Path) -> std::io::Result<u64> {
     let found = rustix::fs::statvfs(directory)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))

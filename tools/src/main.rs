@@ -1,7 +1,7 @@
-//! The one binary: `pyralog serve` and the command line.
+//! The `pyralog` binary, which contains the server (`pyralog serve`) and the command line.
 //!
-//! `main` parses, dispatches and turns the outcome into an exit code; every command is a module with
-//! a `run` function that returns a [`exit::Failure`] instead of printing one.
+//! `main` parses the arguments, runs the command and converts its result into an exit code. Every command is a module
+//! with a `run` function that returns an [`exit::Failure`] instead of printing it.
 #![forbid(unsafe_code)]
 
 mod account;
@@ -55,7 +55,7 @@ use pyralog_client::ChangeAccount;
 use pyralog_perf::quantity;
 use session::Session;
 
-/// Servers and load generators of this program move data through memory in huge pages.
+/// The global allocator. The servers and load generators in this program use it to keep their I/O data in huge pages.
 #[global_allocator]
 static MEMORY: pyralog_runtime::buffer::IoPages = pyralog_runtime::buffer::IoPages;
 

@@ -1,4 +1,4 @@
-//! The high-water marks of ids in a data directory, read off the disk: also while no server runs there.
+//! Reads the high-water marks of ids directly from a data directory, whether or not a server is running.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -8,20 +8,21 @@ use pyralog_seq::obelisk_file::{names, peek};
 use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_shard::data_dir::SCARAB_FOLDER;
 
-/// The mark of one shard of the server, also of one that it had in an earlier life.
+/// The high-water mark of one shard, which may exist only from an earlier run of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
-    /// Its name, such as `shard-0`.
+    /// The mark's name, such as `shard-0`.
     pub(crate) name: String,
-    /// No id with this time or a later one was dealt under it, in milliseconds since the Unix epoch; or why it is not known.
+    /// The mark in milliseconds since the Unix epoch, or the reason why it is unknown. The shard has issued no id with
+    /// this timestamp or a later one.
     pub(crate) unix_ms: Result<u64, String>,
 }
 
-/// The marks of a data directory, by name; none if no server ever dealt ids there.
+/// Returns the marks in a data directory, sorted by name. The list is empty if no server ever issued ids there.
 ///
 /// # Errors
-/// In one sentence, if they cannot be listed.
-#[expect(clippy::disallowed_types, reason = "an ordinary thread waits for the executor's answer")]
+/// Returns a one-sentence message if the marks cannot be listed.
+#[expect(clippy::disallowed_types, reason = "an ordinary thread waits for the executor's result")]
 pub(crate) fn read(data: &Path) -> Result<Vec<Mark>, String> {
     let folder = data.join(SCARAB_FOLDER);
     let config = MachineConfig {
@@ -35,7 +36,7 @@ pub(crate) fn read(data: &Path) -> Result<Vec<Mark>, String> {
     let machine = pyralog_runtime::start(&config, move |core| {
         let (answer, folder) = (answer.clone(), folder.clone());
         async move {
-            // The receiver waits below until the machine has ended.
+            // The receiver below lives until the executor has stopped.
             answer.send(collect(&folder).await).ok();
             core.stopper().stop();
         }

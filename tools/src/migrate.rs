@@ -1,8 +1,9 @@
-//! `pyralog migrate`: topics and groups of a running Kafka, with the same offsets.
+//! `pyralog migrate`: copies topics and consumer groups from a running Kafka cluster, preserving offsets.
 //!
-//! The log is what remembers how far the copy is: batches name their offsets, and the server takes them only where the log ends. So a copy
-//! that was killed goes on where it was, and nothing is there twice. Rejected: to have programs write to both systems for a while. Without
-//! a common order the two would differ, and positions would mean nothing.
+//! The destination log itself records the progress: each batch carries its offsets, and the server accepts it only at
+//! the end of the log. A killed migration therefore resumes where it stopped, without duplicates. Dual writes to both
+//! systems were rejected: without a common order the two logs would diverge, and committed offsets would be
+//! meaningless.
 
 mod copy;
 mod groups;
@@ -32,14 +33,14 @@ use groups::Moved;
 use place::Trouble;
 use topic::Topic;
 
-/// Attempts without progress to find who leads a partition.
+/// Maximum number of attempts to find a partition's leader without making progress.
 const TRIES: u32 = 10;
 const TRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Runs the command.
+/// Runs `migrate`.
 ///
 /// # Errors
-/// If something could not be copied; run again, it goes on where it was.
+/// Fails if any data could not be copied. Running the command again resumes the migration.
 pub(crate) fn run(session: &Session, command: &MigrateCommand) -> Result<(), Failure> {
     match command {
         MigrateCommand::Kafka(args) => kafka(session, args),
@@ -50,7 +51,7 @@ fn unreachable(address: &str, error: &SourceError) -> Failure {
     Failure::new(Status::Unavailable, format!("Kafka at {}: {error}", plain(address)))
 }
 
-/// The first broker that answers, and what it knows.
+/// Connects to the first broker that responds, and returns the connection and the cluster's topology.
 fn find(
     args: &MigrateKafkaArgs,
     timeout: Duration,
@@ -77,7 +78,7 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
     let timeout = connected.config.request_timeout;
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        // The second one ends the process at once, which harms nothing.
+        // A second signal terminates the process immediately, which is safe.
         signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&stop)))
             .map_err(|error| Failure::failed(format!("cannot handle signals: {error}")))?;
@@ -106,14 +107,14 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
     copy_all(&work, args, output, topology, &mut topics)?;
     if stop.load(Relaxed) && !args.follow {
         let failure = Failure::new(Status::Interrupted, "stopped");
-        return Err(failure.hint("run it again: it goes on where it was"));
+        return Err(failure.hint("run the command again: it resumes where it stopped"));
     }
     let (_, topology) = find(args, timeout)?;
     let groups = groups::copy(client, &topology, &topics, timeout)?;
     report(output, &topics, &groups)
 }
 
-/// Copies all partitions; again, if they get other leaders meanwhile.
+/// Copies all partitions, and retries if their leaders change during the copy.
 fn copy_all(
     work: &Work<'_>,
     args: &MigrateKafkaArgs,
@@ -166,7 +167,7 @@ fn copy_all(
             return Err(unreachable(&args.from.join(","), &error));
         }
         pause(TRY_PAUSE);
-        // Err: the next attempt may find it.
+        // If the lookup fails, the old topology is kept, because the next attempt may succeed.
         topology = find(args, work.timeout).map_or(topology, |(_, topology)| topology);
     }
     progress.finish();
@@ -203,17 +204,18 @@ fn report(
         let names: Vec<_> = copied.map(|group| plain(&group.name)).collect();
         if !names.is_empty() {
             let done = output.paint(Tone::Good, "copied");
-            output.line(&format!("{done} the positions of {}", names.join(", ")))?;
+            output.line(&format!("{done} the committed offsets of {}", names.join(", ")))?;
         }
         if !reading.is_empty() {
             let names: Vec<_> = reading.iter().map(|group| plain(&group.name)).collect();
-            let text = "still read in Kafka: stop them and run this again before they read here";
+            let text = "these groups are still reading from Kafka; stop them and run this command again \
+                 before they switch to Pyralog";
             output.note(&format!("{text}: {}", names.join(", ")));
         }
     }
     let failed = topics.values().filter_map(|topic| topic.problem.as_ref());
     let Some(first) = failed.clone().next() else { return Ok(()) };
     let text =
-        format!("{} could not be copied to the end", counted(failed.count() as u64, "topic"));
+        format!("{} could not be copied completely", counted(failed.count() as u64, "topic"));
     Err(Failure::new(first.status(), text))
 }

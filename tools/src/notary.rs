@@ -1,4 +1,4 @@
-//! `pyralog notarize` and `pyralog verify`: a receipt for a file, and what it proves, without a server.
+//! `pyralog notarize` creates a receipt for a file, and `pyralog verify` checks a receipt without a server.
 
 mod notarize;
 mod receipt;
@@ -20,7 +20,7 @@ use crate::output::{Output, Tone, plain};
 /// Runs `verify`.
 ///
 /// # Errors
-/// If the receipt does not prove that the file was committed to (exit code 1).
+/// Fails with exit code 1 if the receipt does not prove a commitment to the file.
 pub(crate) fn verify(output: Output, args: &VerifyArgs) -> Result<(), Failure> {
     let pinned = args.key.as_deref().map(PublicKey::parse).transpose();
     let pinned = pinned.map_err(|error| Failure::usage(format!("--key: {error}")))?;
@@ -29,13 +29,13 @@ pub(crate) fn verify(output: Output, args: &VerifyArgs) -> Result<(), Failure> {
     let record = receipt.verify().map_err(|error| refused(error.to_string()))?;
     let key = receipt.checkpoint.key();
     if let Some(pinned) = pinned.filter(|pinned| *pinned != key) {
-        return Err(refused(format!("it is signed by {key}, not by {pinned}"))
-            .hint("whoever holds another key can make receipts of their own"));
+        return Err(refused(format!("the receipt is signed by {key}, not by {pinned}"))
+            .hint("anyone can create a receipt that is signed with their own key"));
     }
     let (hash, length) = hash_file(&args.file)?;
     if (hash, length) != (receipt.committed.hash, receipt.committed.length) {
         return Err(Failure::failed(format!(
-            "{} is not the file of the receipt: it has {length} bytes, the receipt is about `{}` of {} bytes",
+            "{} does not match the receipt: the file has {length} bytes, and the receipt is for `{}` with {} bytes",
             args.file.display(),
             plain(&receipt.committed.name),
             receipt.committed.length
@@ -44,13 +44,13 @@ pub(crate) fn verify(output: Output, args: &VerifyArgs) -> Result<(), Failure> {
     tell(output, &receipt, &record, pinned.is_some())
 }
 
-/// BLAKE3 and length of a file.
+/// Returns the BLAKE3 hash and the length of a file.
 fn hash_file(path: &Path) -> Result<([u8; 32], u64), Failure> {
     let read = || OpenOptions::new().read(true).open(path).and_then(hash_of);
     read().map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))
 }
 
-/// Says what was proven, by whom, and what was not.
+/// Prints the facts that the receipt proves, its signer, and the facts that it does not prove.
 fn tell(
     output: Output,
     receipt: &Receipt,
@@ -101,12 +101,13 @@ fn tell(
     })?;
     output.line(&format!("signed by  {key} (fingerprint {})", key.fingerprint()))?;
     let warning = if is_pinned {
-        "           the key that you named with --key"
+        "           the key that you specified with --key"
     } else {
-        "           the receipt's own word: anybody can sign with a key of their own. Compare it, or name it with --key"
+        "           this key comes from the receipt itself, and anyone can sign with their own \
+         key. Check the key, or pin it with --key"
     };
     output.line(&output.paint(if is_pinned { Tone::Faint } else { Tone::Caution }, warning))?;
-    let not = "not proven that the signer's clock was right, who made the file, or that nobody had it before";
+    let not = "not proven that the signer's clock was right, who created the file, or that no one had it earlier";
     output.line(&output.paint(Tone::Faint, not))
 }
 

@@ -1,4 +1,4 @@
-//! `pyralog obelisk`: named durable counters, and what a node deals ids from.
+//! `pyralog obelisk`: manages named durable counters, and shows the state of a node's id generator.
 
 mod node;
 
@@ -20,7 +20,7 @@ use crate::session::Session;
 /// Runs one of the `obelisk` commands.
 ///
 /// # Errors
-/// If the server refuses or cannot be reached.
+/// Fails if the server rejects the request or is unreachable.
 pub(crate) fn run(session: &Session, command: &ObeliskCommand) -> Result<(), Failure> {
     match command {
         ObeliskCommand::Create(args) => create(session, args),
@@ -40,7 +40,7 @@ fn create(session: &Session, args: &CounterCreateArgs) -> Result<(), Failure> {
     let config = wanted(args)?;
     let connected = connect(session, &args.client)?;
     let output = session.output;
-    // Only to say whether it is new: to create it again changes nothing.
+    // Creating a counter is idempotent. This lookup only serves to report whether the counter is new.
     let is_there = match connected.client.describe_counter(&args.name) {
         Ok(_) => true,
         Err(error) if is(&error, ErrorCode::UnknownCounter) => false,
@@ -68,7 +68,7 @@ fn create(session: &Session, args: &CounterCreateArgs) -> Result<(), Failure> {
     ))
 }
 
-/// The configuration that the flags ask for.
+/// Builds the counter configuration from the flags.
 fn wanted(args: &CounterCreateArgs) -> Result<CounterConfig, Failure> {
     let refused = |flag, mode| Err(Failure::usage(format!("{flag} is for --mode {mode} only")));
     if args.block.is_some() && args.mode != CounterModeArg::Reserve {
@@ -79,7 +79,7 @@ fn wanted(args: &CounterCreateArgs) -> Result<CounterConfig, Failure> {
     }
     let defaults = CounterConfig::default();
     let interval_ms = args.interval.map(|interval| {
-        // Out of range either way: checked below.
+        // The saturated value is also out of range, so the check below rejects it.
         u32::try_from(interval.as_millis()).unwrap_or(u32::MAX)
     });
     let config = CounterConfig {
@@ -97,7 +97,7 @@ fn warn(output: Output, mode: CounterMode) {
             "a crash REPEATS the numbers issued since the last sync: use this for caches only"
         }
         CounterMode::Memory => {
-            "this counter begins again at 1 with every start of the server, and when another node of a cluster takes over"
+            "this counter restarts at 1 whenever the server starts or another node of the cluster takes over"
         }
         _ => return,
     };
@@ -113,7 +113,7 @@ fn list(session: &Session, args: &CounterListArgs) -> Result<(), Failure> {
         return output.document(&counters.iter().map(counter_json).collect());
     }
     if counters.is_empty() {
-        output.note("no counters; `pyralog obelisk create NAME` makes one");
+        output.note("no counters; `pyralog obelisk create NAME` creates one");
         return Ok(());
     }
     let rows: Vec<Vec<String>> = counters
@@ -135,7 +135,7 @@ fn list(session: &Session, args: &CounterListArgs) -> Result<(), Failure> {
 }
 
 fn get(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
-    // One that cannot be opened has no last number, also for programs.
+    // A counter that cannot be opened has no last number, so the command also fails with `--json`.
     fine(counter)?;
     if output.json() {
         return output.document(&json!({ "name": counter.name, "last": counter.last }));
@@ -143,7 +143,7 @@ fn get(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
     output.line(&counter.last.to_string())
 }
 
-/// A failure with the problem of a counter that deals nothing.
+/// Fails with the counter's problem if the counter cannot issue numbers.
 fn fine(counter: &CounterInfo) -> Result<(), Failure> {
     if counter.problem.is_empty() { Ok(()) } else { Err(Failure::failed(&counter.problem)) }
 }
@@ -161,7 +161,7 @@ fn next(session: &Session, args: &CounterNextArgs) -> Result<(), Failure> {
         }));
     }
     let text = taken.fold(String::new(), |mut text, number| {
-        writeln!(text, "{number}").expect("a String takes every write");
+        writeln!(text, "{number}").expect("writing to a String cannot fail");
         text
     });
     session.output.bytes(text.as_bytes())
@@ -184,7 +184,7 @@ fn raise(session: &Session, args: &CounterRaiseArgs) -> Result<(), Failure> {
         return output.document(&counter_json(&counter));
     }
     let next = counter.last.saturating_add(1);
-    output.line(&format!("{} goes on at {next} or above", output.paint(Tone::Good, &counter.name)))
+    output.line(&format!("{} continues at {next} or above", output.paint(Tone::Good, &counter.name)))
 }
 
 fn print(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
@@ -193,7 +193,7 @@ fn print(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
     }
     let strong = output.paint(Tone::Strong, &counter.name);
     if !counter.problem.is_empty() {
-        return output.line(&format!("{strong}  on shard {}, issues nothing", counter.shard));
+        return output.line(&format!("{strong}  on shard {}, cannot issue numbers", counter.shard));
     }
     output.line(&format!("{strong}  {}, on shard {}", summary(&counter.config), counter.shard))?;
     let line = |title: &str, text: &str| {
@@ -209,7 +209,7 @@ fn print(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
         return line("file", "none");
     }
     if counter.stride == 0 {
-        return line("file", "none: the nodes of the cluster agree on what is reserved");
+        return line("file", "none: the cluster's nodes agree on the reservations");
     }
     line(
         "file",
@@ -222,7 +222,7 @@ fn print(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
     )
 }
 
-/// `reserve, blocks of 65,536`.
+/// Summarizes a counter's configuration, such as `reserve, blocks of 65,536`.
 fn summary(config: &CounterConfig) -> String {
     match config.mode {
         CounterMode::Reserve => format!("reserve, blocks of {}", count_human(config.block)),

@@ -1,9 +1,9 @@
-//! What is printed: tables and lines for people, JSON for programs, on standard output; notes and
-//! errors on standard error, so that a pipe only carries what was asked for.
+//! Prints the output of commands. Tables, lines and JSON go to standard output. Notes and errors go to standard
+//! error, so that a pipe carries only the requested data.
 //!
-//! Names, keys, paths and messages of servers come from strangers, so every text goes through [`visible`], [`plain`] or
-//! [`for_terminal`] here: what would move the cursor, clear the screen or change the direction of writing is shown as its
-//! number. Only the colours of [`Tone`] get through.
+//! Names, keys, paths and server messages are untrusted, so all text passes through [`visible`], [`plain`] or
+//! [`for_terminal`]. Characters that could move the cursor, clear the screen or change the text direction are printed
+//! as numeric escapes. Only the colours of [`Tone`] pass through.
 
 mod visible;
 
@@ -20,46 +20,46 @@ use crate::exit::{Failure, Status};
 pub(crate) use visible::plain;
 use visible::{for_terminal, json_text, message, visible, wrapped};
 
-/// How a piece of text is meant; the terminal decides how it looks.
+/// The semantic style of a piece of text. The terminal determines its appearance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tone {
-    /// A heading or the number to look at.
+    /// A heading or an important number.
     Strong,
-    /// Good news.
+    /// A success.
     Good,
-    /// Something to look into.
+    /// A warning.
     Caution,
-    /// Bad news.
+    /// An error.
     Bad,
-    /// Less important than its surroundings.
+    /// Secondary information.
     Faint,
-    /// Something to type.
+    /// A command or other text to type.
     Code,
 }
 
-/// For whom a command prints.
+/// The output format: text for people, or JSON for programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     Text,
     Json,
 }
 
-/// Where and how a command prints.
+/// The output format and terminal properties of a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     form: Form,
     stdout_color: bool,
     stderr_color: bool,
     stderr_terminal: bool,
-    /// Columns of the terminal that standard output is, if it is one.
+    /// The terminal width of standard output in columns, if it is a terminal.
     width: Option<u16>,
-    /// The same of standard error.
+    /// The terminal width of standard error in columns, if it is a terminal.
     note_width: Option<u16>,
 }
 
-#[expect(clippy::unused_self, reason = "whoever prints holds the value that knows how")]
+#[expect(clippy::unused_self, reason = "all printing goes through an `Output`, which holds the format")]
 impl Output {
-    /// An output in the form that the flags, the environment and the terminal ask for.
+    /// Creates an `Output` from the flags, the environment and the terminal's properties.
     pub(crate) fn new(json: bool, color: ColorWhen) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
@@ -79,25 +79,25 @@ impl Output {
         }
     }
 
-    /// Whether JSON was asked for.
+    /// Returns whether JSON output was requested.
     pub(crate) fn json(self) -> bool {
         self.form == Form::Json
     }
 
-    /// Whether somebody watches standard error, so that a progress bar makes sense.
+    /// Returns whether standard error is a terminal in text mode, so that a progress bar is useful.
     pub(crate) fn watched(self) -> bool {
         self.stderr_terminal && self.form == Form::Text
     }
 
-    /// Whether standard error shows colours.
+    /// Returns whether colours are enabled for standard error.
     pub(crate) fn stderr_color(self) -> bool {
         self.stderr_color
     }
 
-    /// Writes `text` and a newline to standard output and flushes. On a terminal, long lines end between words.
+    /// Writes `text` and a newline to standard output and flushes. On a terminal, long lines wrap at word boundaries.
     ///
     /// # Errors
-    /// If standard output cannot be written; a closed pipe is a quiet end.
+    /// Fails if standard output cannot be written. A closed pipe ends the command silently.
     pub(crate) fn line(self, text: &str) -> Result<(), Failure> {
         self.put(&wrapped(&visible(text), self.width))
     }
@@ -107,46 +107,47 @@ impl Output {
         writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|error| Failure::output(&error))
     }
 
-    /// Writes `bytes` to standard output and flushes: as they are into a pipe or a file. On a terminal, control characters
-    /// other than the end of a line and the tab are shown as their numbers.
+    /// Writes `bytes` to standard output and flushes. A pipe or file receives them unmodified. On a terminal, control
+    /// characters other than newline and tab are escaped.
     ///
     /// # Errors
-    /// As [`Output::line`].
+    /// Fails like [`Output::line`].
     pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), Failure> {
         let mut out = io::stdout().lock();
         let bytes = if out.is_terminal() { for_terminal(bytes) } else { Cow::Borrowed(bytes) };
         out.write_all(&bytes).and_then(|()| out.flush()).map_err(|error| Failure::output(&error))
     }
 
-    /// Writes `value` as one JSON document: in one line into a pipe, indented on a terminal.
+    /// Writes `value` as one JSON document: on a single line to a pipe, or indented on a terminal.
     ///
     /// # Errors
-    /// As [`Output::line`].
+    /// Fails like [`Output::line`].
     pub(crate) fn document(self, value: &Value) -> Result<(), Failure> {
         let is_terminal = io::stdout().is_terminal();
         let text = if is_terminal { format!("{value:#}") } else { value.to_string() };
         self.put(&json_text(&text))
     }
 
-    /// Writes a line to standard error. It is a courtesy: if nobody can read it, nothing is lost.
+    /// Writes an informational line to standard error. Write errors are ignored.
     pub(crate) fn note(self, text: &str) {
-        // A closed standard error must not end the work that the note is about.
+        // A closed standard error must not abort the command.
         writeln!(io::stderr().lock(), "{}", wrapped(&visible(text), self.note_width)).ok();
     }
 
-    /// Writes a table with a header: aligned columns, numbers to the right. Where the terminal is too narrow, texts wrap.
+    /// Writes a table with a header, aligned columns and right-aligned numbers. Text wraps if the terminal is too
+    /// narrow.
     ///
     /// # Errors
-    /// As [`Output::line`].
+    /// Fails like [`Output::line`].
     pub(crate) fn table(self, header: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
         self.table_without(&[], header, rows)
     }
 
-    /// As [`Output::table`]; before texts wrap, the columns in `optional` are left out, one after the other, and named below
-    /// the table.
+    /// Writes a table like [`Output::table`]. If the terminal is too narrow, first omits the columns in `optional` in
+    /// order, and lists them below the table.
     ///
     /// # Errors
-    /// As [`Output::line`].
+    /// Fails like [`Output::line`].
     pub(crate) fn table_without(
         self,
         optional: &[&str],
@@ -163,11 +164,11 @@ impl Output {
         if hidden.is_empty() {
             return Ok(());
         }
-        let note = format!("not shown: {}; --json has all", hidden.join(", "));
+        let note = format!("not shown: {}; use --json to see all columns", hidden.join(", "));
         self.line(&self.paint(Tone::Faint, &note))
     }
 
-    /// The columns that fit, without as few of the optional ones as possible.
+    /// Returns the indexes of the columns to show, omitting as few optional columns as possible to fit the terminal.
     fn columns(self, optional: &[&str], header: &[&str], rows: &[Vec<String>]) -> Vec<usize> {
         let mut columns: Vec<usize> = (0..header.len()).collect();
         let Some(width) = self.width else { return columns };
@@ -184,17 +185,17 @@ impl Output {
         columns
     }
 
-    /// `text` in `tone`, for standard output.
+    /// Returns `text` styled with `tone` for standard output.
     pub(crate) fn paint(self, tone: Tone, text: &str) -> String {
         painted(self.stdout_color, tone, text)
     }
 
-    /// `text` in `tone`, for standard error.
+    /// Returns `text` styled with `tone` for standard error.
     pub(crate) fn paint_note(self, tone: Tone, text: &str) -> String {
         painted(self.stderr_color, tone, text)
     }
 
-    /// Prints a failure once, at the end: text with a hint, or a JSON object, on standard error.
+    /// Prints a command's final error to standard error, as text with a hint or as a JSON object.
     pub(crate) fn failure(self, failure: &Failure) {
         if failure.status() == Status::Ok {
             return;
@@ -206,7 +207,7 @@ impl Output {
                 "message": failure.message(),
                 "hint": failure.advice(),
             }});
-            writeln!(io::stderr().lock(), "{}", json_text(&error.to_string())).ok(); // as `note`
+            writeln!(io::stderr().lock(), "{}", json_text(&error.to_string())).ok(); // Ignored, as in `note`.
             return;
         }
         let text = message(failure.message());
@@ -228,7 +229,7 @@ impl Output {
             table.set_content_arrangement(ContentArrangement::Dynamic);
         }
         for (index, column) in table.column_iter_mut().enumerate() {
-            // A gap behind the last column would wrap.
+            // Padding after the last column would make the line wrap.
             column.set_padding((0, if index + 1 == header.len() { 0 } else { 2 }));
             let numeric = rows.iter().all(|row| row.get(index).is_some_and(|cell| numeric(cell)));
             if numeric && !rows.is_empty() {
@@ -240,22 +241,22 @@ impl Output {
         for (index, line) in table.lines().enumerate() {
             let line = line.trim_end();
             let line = if index == 0 { &self.paint(Tone::Strong, line) } else { line };
-            writeln!(text, "{line}").expect("a String takes every write");
+            writeln!(text, "{line}").expect("writing to a String cannot fail");
         }
         text.truncate(text.trim_end_matches('\n').len());
         text
     }
 }
 
-/// Spaces between two columns.
+/// Number of spaces between two columns.
 const GAP: usize = 2;
 
-/// The width of a terminal, if there is one and it says so.
+/// Returns the terminal's width, or `None` if there is no terminal or it reports no width.
 fn columns(size: Option<(Width, Height)>) -> Option<u16> {
     size.map(|(Width(columns), _)| columns).filter(|columns| *columns > 0)
 }
 
-/// Whether a cell reads as a quantity: it starts with a digit and ends with a digit or a unit.
+/// Returns whether a cell is a quantity, which starts with a digit and ends with a digit or a unit.
 fn numeric(cell: &str) -> bool {
     let mut words = cell.split(' ');
     let number = words.next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `pyralog partition`: who leads the partitions of a log, and how far their replicas are.
+//! `pyralog partition`: shows the leaders and replica lag of a log's partitions, and transfers leadership.
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{
@@ -18,7 +18,7 @@ use crate::session::Session;
 /// Runs one of the `partition` commands.
 ///
 /// # Errors
-/// If the server refuses or cannot be reached.
+/// Fails if the server rejects the request or is unreachable.
 pub(crate) fn run(session: &Session, command: &PartitionCommand) -> Result<(), Failure> {
     match command {
         PartitionCommand::List(args) => list(session, args),
@@ -88,16 +88,16 @@ fn partition_json(partition: &PartitionReplicas) -> Value {
     })
 }
 
-/// What `describe` shows of each replica.
+/// The columns that `describe` shows for each replica.
 const COLUMNS: [&str; 8] = ["NODE", "ROLE", "FIRST", "FINAL", "SYNCED", "NEXT", "BEHIND", "STATE"];
 
-/// What one of the nodes of a partition has of it.
+/// The state of a partition's replica on one node.
 struct Replica<'a> {
     node: u64,
     role: &'static str,
-    /// `None` if the node does not answer.
+    /// The state that the node reported, or `None` if it did not respond.
     known: Option<&'a ReplicaDescription>,
-    /// Records that it lacks of those that another one has.
+    /// Number of records by which this replica trails the longest replica.
     behind: u64,
 }
 
@@ -147,7 +147,7 @@ fn describe(
     ))?;
     let rows: Vec<_> = replicas.iter().map(|replica| replica_row(&cluster, replica)).collect();
     output.table(&COLUMNS, &rows)?;
-    // All have the same history, as far as they go.
+    // The epoch history of each replica is a prefix of the longest history.
     let longest = partition.replicas.iter().max_by_key(|replica| replica.epochs.len());
     let epochs = longest.map(|replica| &replica.epochs[..]).unwrap_or_default();
     if epochs.is_empty() {

@@ -1,9 +1,10 @@
-//! `pyralog produce`: lines or JSON documents from standard input or files become records.
+//! `pyralog produce`: appends lines or JSON documents from standard input or files as records.
 //!
-//! Records go to the client's batches without waiting for each other. At least every [`LOOK_EVERY`], also while the input is
-//! silent or the client's buffer full, the command looks whether a record failed or a signal came. After a failure it
-//! reads no further: there is no sense in pouring in the rest of a large file behind it. After an interruption it sends what
-//! was read. In both cases it waits for the outcome of everything that was sent and then says how much is in the log.
+//! Records are added to the client's batches without waiting for earlier acknowledgements. At least every
+//! [`LOOK_EVERY`], even while the input is idle or the client's buffer is full, the command checks for failed records
+//! and signals. After a failure it stops reading, because sending the rest of a large file would be pointless. After a
+//! signal it sends the records already read. In both cases it waits for the outcome of every sent record, and then
+//! reports how many are in the log.
 
 mod input;
 mod pace;
@@ -41,19 +42,19 @@ use record::{Layout, Parsed};
 use source::Source;
 use summary::Summary;
 
-/// Longest time between two looks at failures and signals.
+/// Maximum interval between checks for failures and signals.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Fewest records between two lines of progress: a slow pipe that runs for weeks does not fill the journal.
+/// Minimum number of records between progress lines, so that a slow pipe that runs for weeks does not fill the journal.
 const RECORDS_PER_LINE: u64 = 1024;
 
-/// How long to wait for the client when its buffer is full: a small part of what it holds is sent in that time.
+/// Backoff when the client's buffer is full. The client sends a small part of its buffer in this time.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
 
-/// Runs the command.
+/// Runs `produce`.
 ///
 /// # Errors
-/// If the input cannot be read, a record is refused, or the server cannot be reached.
+/// Fails if the input cannot be read, a record is rejected, or the server is unreachable.
 pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> {
     if args.format == InputFormat::Json
         && (args.key_field.is_some() || args.key_separator.is_some())
@@ -120,12 +121,13 @@ fn producer_config(args: &ProduceArgs) -> Result<ProducerConfig, Failure> {
     Ok(config)
 }
 
-/// The first Ctrl-C or SIGTERM asks the command to end, the second ends the process.
+/// Installs signal handlers. The first Ctrl-C or SIGTERM requests a graceful stop, and the second terminates the
+/// process.
 fn take_signals() -> Result<Shared, Failure> {
     let shared = Shared::default();
     for signal in [SIGINT, SIGTERM] {
         let (status, flag) = (Status::Interrupted as i32, &shared.interrupted);
-        // The order matters: at the first signal the flag is not yet set when this looks at it.
+        // The order matters: on the first signal, the shutdown handler must run before the flag is set.
         signal_hook::flag::register_conditional_shutdown(signal, status, Arc::clone(flag))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(flag)))
             .map_err(|error| Failure::failed(format!("cannot handle signals: {error}")))?;
@@ -137,15 +139,15 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
     Failure::failed(format!("{name}: cannot read: {error}"))
 }
 
-/// Why an input is not read to its end.
+/// The reason why an input was not read to its end.
 enum Stop {
-    /// Its last line cannot become a record.
+    /// The last line read cannot be converted into a record.
     Line(Failure),
-    /// It cannot be read on.
+    /// Reading the input failed.
     Unreadable(io::Error),
-    /// A signal came.
+    /// A signal was received.
     Interrupted,
-    /// A record was given up; [`Producer::flush`] says why.
+    /// A record could not be delivered. [`Producer::flush`] returns the cause.
     Undelivered,
 }
 
@@ -157,20 +159,20 @@ struct Work<'a> {
     progress: Progress,
     watch: Stopwatch,
     shared: Shared,
-    /// A signal came, and the user was told what happens next.
+    /// Whether a signal was received and the command has started to stop.
     is_interrupted: bool,
-    /// Records that the client took, and how many of them have no key.
+    /// Number of records that the client accepted. `keyless` counts those without a key.
     sent: u64,
     keyless: u64,
-    /// Lines that were skipped.
+    /// Number of blank lines skipped.
     blank: u64,
     remarks: Vec<String>,
-    /// Records in the log when progress was shown last.
+    /// Number of delivered records at the last progress update.
     shown: u64,
 }
 
 impl Work<'_> {
-    /// Sends every record of `source`. A failure says where reading stopped.
+    /// Sends every record of `source`. An error reports where reading stopped.
     fn pour(&mut self, source: Source, layout: &Layout) -> Result<(), Failure> {
         let name = source.name().to_owned();
         let mut lines = Lines::new(layout.line_bytes_max());
@@ -219,7 +221,7 @@ impl Work<'_> {
                 }
                 Ok(Ok(Piece::Bytes(buffer, count))) => {
                     lines.push(&buffer[..count]);
-                    // Full: there are buffers enough.
+                    // If the channel is full, the reader already has enough buffers.
                     input.spent.try_send(buffer).ok();
                     while let Some(line) = lines.next_line().map_err(bad_line)? {
                         self.take(&layout, line)?;
@@ -228,7 +230,7 @@ impl Work<'_> {
                 }
                 Ok(Err(_)) if self.is_interrupted => return Err(Stop::Interrupted),
                 Ok(Err(error)) => return Err(Stop::Unreadable(error)),
-                // Only now is it sure that everything that was read has come.
+                // Only a timeout after the interrupt guarantees that all data already read has arrived.
                 Err(RecvTimeoutError::Timeout) if was_interrupted => return Err(Stop::Interrupted),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
@@ -238,7 +240,7 @@ impl Work<'_> {
         }
     }
 
-    /// Sends the record of a line, if it is one, when its time has come.
+    /// Parses a line and sends its record, unless the line is blank. Then waits as long as `--rate` requires.
     fn take(&mut self, layout: &Layout, line: &[u8]) -> Result<(), Stop> {
         let (args, parsed) = (self.args, layout.parse(line).map_err(bad_line)?);
         let (record, own) = match &parsed {
@@ -283,7 +285,7 @@ impl Work<'_> {
         }
     }
 
-    /// Shows progress, answers an interruption, and stops if a record failed.
+    /// Updates the progress, handles an interrupt, and stops if a record has failed.
     fn look(&mut self) -> Result<(), Stop> {
         self.show();
         if self.producer.first_failure().is_some() { Err(Stop::Undelivered) } else { Ok(()) }
@@ -291,7 +293,7 @@ impl Work<'_> {
 
     fn show(&mut self) {
         let delivered = self.producer.stats().records_delivered;
-        // Of what was read, the share that is in the log.
+        // Progress is the number of bytes read, scaled by the fraction of sent records that were delivered.
         let read = u128::from(self.shared.bytes_read.load(Ordering::Relaxed));
         let done = read * u128::from(delivered) / u128::from(self.sent.max(1));
         let done = u64::try_from(done).unwrap_or(u64::MAX);
@@ -304,13 +306,14 @@ impl Work<'_> {
             self.pace = None;
             if !self.args.quiet && !self.output.json() {
                 self.output.note(
-                    "interrupted: sending what was read and waiting until it is in the log; Ctrl-C again ends at once",
+                    "interrupted: sending the records already read and waiting for their \
+                     acknowledgement; press Ctrl-C again to exit immediately",
                 );
             }
         }
     }
 
-    /// Waits for every outcome and prints what happened.
+    /// Waits for the outcome of every record and prints the summary.
     fn finish(mut self, outcome: Result<(), Failure>) -> Result<(), Failure> {
         let flushed = self.flush();
         let elapsed = self.watch.elapsed();
@@ -338,7 +341,8 @@ impl Work<'_> {
         }
     }
 
-    /// Waits for every outcome. If that takes time and a record has failed already, it says so at once.
+    /// Waits for the outcome of every record. If a record fails while others are pending, reports the failure
+    /// immediately.
     fn flush(&mut self) -> Result<(), ClientError> {
         let mut is_told = false;
         loop {
@@ -359,7 +363,7 @@ fn bad_line(problem: String) -> Stop {
     Stop::Line(Failure::failed(problem))
 }
 
-/// Failed records are a failure (1), unless not one attempt reached a server (3).
+/// Returns the error for undelivered records. The exit code is 1, or 3 if no attempt reached a server.
 fn undelivered(error: &ClientError, rest: &str) -> Failure {
     let explained = explain(error);
     let message = match error {

@@ -1,4 +1,4 @@
-//! Live progress on standard error: a bar on a terminal, a plain line every few seconds elsewhere.
+//! Shows progress on standard error: a bar on a terminal, otherwise a plain line every few seconds.
 
 pub(crate) mod interrupt;
 
@@ -11,7 +11,7 @@ use crate::output::Output;
 use crate::quantity::{bytes_human, count_human, counted, rate_human};
 use crate::stopwatch::Stopwatch;
 
-/// Progress of one piece of work, counted in records and bytes.
+/// The progress display of one operation, measured in records and bytes.
 #[derive(Debug)]
 pub(crate) struct Progress {
     output: Output,
@@ -30,8 +30,8 @@ enum Shown {
 }
 
 impl Progress {
-    /// Starts progress towards `total` (records, or bytes of input; unknown = a spinner). Nothing is
-    /// shown when `quiet` or when JSON was asked for.
+    /// Starts showing progress towards `total`, which counts records or input bytes. Shows a spinner if `total` is
+    /// `None`, and nothing if `quiet` is set or the output is JSON.
     pub(crate) fn start(output: Output, title: &str, total: Option<u64>, quiet: bool) -> Self {
         let shown = if quiet || output.json() {
             Shown::Nothing
@@ -44,7 +44,7 @@ impl Progress {
         Self { output, title: title.to_owned(), shown, watch, total, last: Duration::ZERO }
     }
 
-    /// There is more to do than was known, or less. Not for work without a total.
+    /// Updates the total. Has no effect if the display was started without a total.
     pub(crate) fn aim(&mut self, total: u64) {
         let Some(known) = &mut self.total else { return };
         *known = total;
@@ -53,7 +53,7 @@ impl Progress {
         }
     }
 
-    /// Tells where the work is: `done` towards the total, and records and bytes for the rate.
+    /// Updates the progress. `done` counts towards the total; `records` and `bytes` determine the rate.
     pub(crate) fn at(&mut self, done: u64, records: u64, bytes: u64) {
         if matches!(self.shown, Shown::Nothing) {
             return;
@@ -82,7 +82,7 @@ impl Progress {
         }
     }
 
-    /// Ends it, leaving nothing on the screen, and returns the time it took.
+    /// Clears the display and returns the elapsed time.
     pub(crate) fn finish(self) -> Duration {
         if let Shown::Bar(bar) = &self.shown {
             bar.finish_and_clear();
@@ -91,7 +91,7 @@ impl Progress {
     }
 }
 
-/// `1,200,000 records/s, 210 MB/s`.
+/// Formats the record and byte rates, such as `1,200,000 records/s, 210 MB/s`.
 pub(crate) fn rates(records: u64, bytes: u64, elapsed: Duration) -> String {
     let records = count_human(rate_human(records, elapsed));
     format!("{records} records/s, {}/s", bytes_human(rate_human(bytes, elapsed)))

@@ -1,4 +1,4 @@
-//! Worlds that are the same in every run of the tests. New ones are explored with `pyralog-sim`.
+//! Simulation runs with fixed seeds. Use `pyralog-sim` to explore new seeds.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,84 +12,87 @@ use pyralog_sim::scenario::{Fault, Scenario};
 
 use Fault::{BitRot, Kill, LostWrite, PowerLoss, Restart};
 
-/// Worlds that nobody has picked.
+/// An arbitrary range of seeds.
 const SEEDS: std::ops::Range<u64> = 1_000_000..1_000_150;
 
-/// Worlds that have shown a fault of the database or of an oracle when the code was another, and the faults that struck there
-/// if they were not those of the seed.
+/// Regression seeds that exposed a bug in the database or in an oracle. Each lists the faults to inject; an empty list
+/// means the faults that the seed selects.
 const FOUND: &[(u64, &[Fault])] = &[
-    // A session was taken from the checkpoint although its batch was lost, so a retry was no new record.
+    // A producer session was restored from the recovery checkpoint although its batch was lost, so the retry was
+    // treated as a duplicate.
     (135, &[]),
-    // A misdirected write was read as what belongs at its place.
+    // A misdirected write was accepted as the valid content of the location that it overwrote.
     (150, &[]),
-    // Damage that showed while an index was made again was skipped.
+    // Corruption that was found during an index rebuild was skipped.
     (200, &[BitRot, Restart, Kill]),
-    // The progress oracle asked for appends that their producer had given up rightly.
+    // The progress oracle required appends that their producer had correctly abandoned.
     (300, &[BitRot, LostWrite, Kill, PowerLoss]),
-    // A write that the device cut twice was given up.
+    // A write was abandoned after the device returned two short writes.
     (529, &[]),
-    // An oracle took a refused read for a report that its offsets are gone for good.
+    // An oracle treated a rejected read as a report that its offsets were permanently lost.
     (1_901, &[BitRot, Restart, Kill, PowerLoss]),
-    // A raised counter was judged by what was dealt, not by what was listed.
+    // A raised counter was checked against the issued numbers instead of the listed value.
     (2_778, &[]),
-    // A log whose creation was not answered was expected on every core.
+    // A log whose create request got no response was expected to exist on every core.
     (4_005_398, &[]),
-    // The lost header of a recycled file made the newest segment look like another's.
+    // A lost header write in a recycled file made the newest segment appear to belong elsewhere.
     (1_000_328, &[]),
-    // A change of a log's level took away what was acknowledged in memory.
+    // Changing a log's durability lost records that were acknowledged with `memory` durability.
     (1_001_210, &[]),
-    // Requests on a connection that was reset while it was made waited for their timeout.
+    // Requests waited for their timeout if their connection was reset while it was being established.
     (1_002_676, &[]),
-    // The catalog lost its last command, and a new log took over the records of the one that it had made.
+    // The catalog lost its last command, and a new log inherited the records of the log that this command had created.
     (30_000_662, &[]),
-    // The catalog oracle mixed logs from before and after damage.
+    // The catalog oracle confused logs from before and after corruption.
     (60_000_146, &[BitRot, Kill, PowerLoss, Restart]),
-    // A read from a time on skipped records of clients whose clocks differ.
+    // A read from a timestamp skipped records of clients with clock skew.
     (70_000_244, &[]),
-    // An append that was shown from memory and then refused for want of space was taken for a lie.
+    // An append that was served from memory and then rejected for lack of disk space was reported as a violation.
     (90_000_643, &[]),
-    // A block that was read ahead was answered after the low watermark had passed it.
+    // A read-ahead block was served after the low watermark had passed it.
     (700_000_431, &[]),
-    // A clock three seconds back was believed to be impossible.
+    // A clock that was three seconds behind was assumed to be impossible.
     (710_001_235, &[]),
-    // An answer that came after a disk was replaced was judged by the life after it.
+    // A response that arrived after a disk replacement was checked against the next incarnation.
     (710_002_363, &[]),
-    // Numbers that a full disk makes a counter skip were taken for lost.
+    // Numbers that a counter skips on a full disk were reported as lost.
     (710_005_605, &[]),
-    // The compaction oracle mixed records that had the same offset one after the other.
+    // The compaction oracle confused records that had held the same offset at different times.
     (59_347_091_601, &[]),
-    // A tree that could not be read at its opening was said not to exist.
+    // A Merkle tree that could not be read when it was opened was reported as nonexistent.
     (274_112_035_384, &[]),
-    // The length of a counter's file was called durable before a sync.
+    // The length of a counter's file was reported as durable before an fsync.
     (974_327_520_382, &[]),
 ];
 
-/// Clusters: one that was not picked, and those that have shown a fault when the code was another.
+/// Cluster seeds: an arbitrary seed, and regression seeds that exposed a bug.
 ///
-/// - 7: a new member that knew of no log yet said that there was none.
-/// - 14: a leader that did not serve yet described a high watermark of before.
-/// - 603: replicas whose positions were unknown were taken for equal. It loses a node with its disk.
-/// - 20038: replicas that share an object store were compared where one has no files any more.
-/// - 42045: readers saw a part of an append, because a replica had caught up so far.
-/// - 91433: files of a deleted log came back with a loss of power, and stayed.
-/// - 100077: a node that issued numbers again within its former lead knew of no new counter.
+/// - 7: a new member that had not yet learned of any log reported that none existed.
+/// - 14: a leader that was not yet serving reported a stale high watermark.
+/// - 603: replicas with unknown positions were treated as equal. This run loses a node and its disk.
+/// - 20038: replicas that share an object store were compared in a range for which one of them had no local files.
+/// - 42045: readers saw part of an append, because a replica had caught up only to the middle of it.
+/// - 91433: files of a deleted log reappeared after a power failure and were never removed.
+/// - 100077: a node that resumed issuing numbers within its earlier leadership did not know of new counters.
 const CLUSTERS: [u64; 10] = [1, 7, 14, 603, 20_038, 42_045, 70_177, 70_226, 91_433, 100_077];
 
-/// Clusters that need the whole time of their seeds to show what they have found.
+/// Cluster seeds that need their full duration to reproduce their bug.
 ///
-/// - 90383: a leader had damaged records that no other replica had, so that none could follow.
-/// - 91167: a node that stopped waited for leaders of which it could not hear any more.
+/// - 90383: a leader had corrupt records that no other replica had, so no replica could follow it.
+/// - 91167: a stopping node waited for leaders that it could no longer learn about.
 const LONG_CLUSTERS: [u64; 2] = [90_383, 91_167];
 
-/// Clusters with Kafka and Redis clients. Together they run every workload and both group protocols, on three and on five nodes.
+/// Seeds of clusters with Kafka and Redis clients. Together they cover every workload and both consumer group
+/// protocols, on three and on five nodes.
 ///
-/// - 33: a node that had just joined served clients without a login.
+/// - 33: a node that had just joined served unauthenticated clients.
 /// - 48: a fenced producer's late batch was committed by the next transaction.
 /// - 156: a node that had just started forwarded appends out of order.
-/// - 913: an idle leader whose follower refused its commit point never served a linearizable read again.
+/// - 913: an idle leader whose follower rejected its commit point never served a linearizable read again.
 const PROTOCOLS: [u64; 9] = [1, 2, 5, 6, 14, 33, 48, 156, 913];
 
-/// What a seed means to a cluster, but for a short time: it takes more than all others together.
+/// Returns the cluster scenario for `seed` with a shorter duration. At full length it would take longer than all other
+/// scenarios together.
 fn cluster(seed: u64) -> Scenario {
     Scenario { safety: Duration::from_secs(2), ..Scenario::of_cluster(seed) }
 }

@@ -6,7 +6,7 @@ use std::io::Write as _;
 /// Reports that the calling test is skipped because the machine lacks `requirement`. The caller then returns.
 ///
 /// # Panics
-/// Under `CI=true`, where a skipped test would pass unnoticed.
+/// Panics if `CI=true`, because a skipped test would go unnoticed in CI.
 pub fn skip(requirement: &str) {
     let thread = std::thread::current();
     let line = format!("SKIPPED {}: it requires {requirement}", thread.name().unwrap_or("a test"));

@@ -1,4 +1,4 @@
-//! Accounts and rights as tables and as JSON.
+//! Prints accounts and their permissions as tables or JSON.
 
 use pyralog_client::{Account, AccountKind, Grant, Quota, Timestamp};
 use pyralog_http::moment::rfc3339;
@@ -12,7 +12,8 @@ use crate::quantity::size_exact;
 use crate::session::Session;
 
 const OPEN: &str =
-    "the server has no accounts, so everybody may do everything: `pyralog user add NAME` ends that";
+    "the server has no accounts, so every client has full access: run `pyralog user add NAME` to \
+     require authentication";
 
 /// Runs `whoami`.
 pub(crate) fn whoami(session: &Session, args: &ClientArgs) -> Result<(), Failure> {
@@ -61,13 +62,13 @@ pub(super) fn kind(kind: AccountKind) -> &'static str {
     }
 }
 
-/// To the second.
+/// Formats `time` as RFC 3339, truncated to whole seconds.
 pub(super) fn moment(time: Timestamp) -> String {
     let text = rfc3339(time.get());
     text.split_once('.').map_or_else(|| text.clone(), |(seconds, _)| format!("{seconds}Z"))
 }
 
-/// One line for each grant and each limit.
+/// Prints the accounts as a table, with one line per grant or limit.
 fn table(output: Output, accounts: &[Account]) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for account in accounts {
@@ -98,7 +99,7 @@ fn document(account: &Account) -> Value {
     })
 }
 
-/// As they are typed.
+/// Formats roles and grants in command-line syntax.
 fn words(grants: &[Grant], roles: &[String]) -> Vec<String> {
     roles
         .iter()

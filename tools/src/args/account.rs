@@ -6,50 +6,50 @@ use super::ClientArgs;
 
 const GRANTS: &str = "\
 A grant is PERMISSION:SCOPE:NAME, or role:NAME. A name may end with *.
-  permissions  read, write, manage (these two, create, alter, delete), admin (also grant)
+  permissions  read, write, manage (read, write, create, alter, delete), admin (manage, grant)
   scopes       log, group, counter, transaction, schema; without a name: query, server";
 
-/// What to do with users.
+/// Subcommands of `user`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
-    /// Add a user; the first one is an admin, and closes the server to those without an account
+    /// Add a user; the first user becomes an admin and makes login mandatory for all clients
     Add(UserAddArgs),
     /// List users, roles and tokens
     List(AccountListArgs),
-    /// Give a user another password
+    /// Change a user's password
     Password(PasswordArgs),
-    /// Limit what a user may use of each node
+    /// Set a user's quotas, which apply to each node
     Limit(LimitArgs),
-    /// Say when a user or token expires
+    /// Set when a user or token expires
     Expire(ExpireArgs),
     /// Remove a user and its tokens
     Remove(AccountRemoveArgs),
-    /// On the server's machine: make a user an admin with a new password, without a login
+    /// Make a user an admin with a new password, without logging in; run it on the server's host
     Recover(RecoverArgs),
 }
 
-/// What to do with roles.
+/// Subcommands of `role`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {
     /// Add a role
     Add(RoleAddArgs),
-    /// Remove a role that no user has
+    /// Remove a role that is not assigned to any user
     Remove(AccountRemoveArgs),
 }
 
-/// What to do with tokens.
+/// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token and print it, once
+    /// Create a token and print it once
     Add(TokenAddArgs),
     /// Remove a token
     Remove(AccountRemoveArgs),
 }
 
-/// Where a new password comes from.
+/// The source of a new password.
 #[derive(Args, Debug)]
 pub(crate) struct NewPassword {
-    /// Read the password from standard input [default: make one and print it]
+    /// Read the password from standard input [default: generate one and print it]
     #[arg(long)]
     pub(crate) password_stdin: bool,
 }
@@ -65,16 +65,16 @@ Examples:
 pub(crate) struct UserAddArgs {
     /// Name of the user
     pub(crate) name: String,
-    /// What the user may do
+    /// Permissions and roles to grant to the user
     #[arg(value_name = "GRANT")]
     pub(crate) grants: Vec<String>,
-    /// After how long the user expires, or `never`
+    /// Time until the user expires, or `never`
     #[arg(long, value_name = "DURATION", default_value = "never")]
     pub(crate) expires: String,
-    /// The password.
+    /// The source of the new password.
     #[command(flatten)]
     pub(crate) password: NewPassword,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -85,7 +85,7 @@ pub(crate) struct UserAddArgs {
 Examples:
   pyralog user list --json")]
 pub(crate) struct AccountListArgs {
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -93,7 +93,7 @@ pub(crate) struct AccountListArgs {
 /// Arguments of `user password`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Connections that logged in with the old password end. Tokens stay.
+Connections that logged in with the old password are closed. Tokens remain valid.
 
 Examples:
   pyralog user password shop
@@ -101,10 +101,10 @@ Examples:
 pub(crate) struct PasswordArgs {
     /// Name of the user
     pub(crate) name: String,
-    /// The password.
+    /// The source of the new password.
     #[command(flatten)]
     pub(crate) password: NewPassword,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -112,7 +112,7 @@ pub(crate) struct PasswordArgs {
 /// Arguments of `user limit`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-What is left out stays as it is; 0 lifts a limit.
+Omitted limits are unchanged; 0 removes a limit.
 
 Examples:
   pyralog user limit shop --bytes 20MiB --requests 5000
@@ -120,19 +120,19 @@ Examples:
 pub(crate) struct LimitArgs {
     /// Name of the user
     pub(crate) name: String,
-    /// Bytes of records a second, written and read together
+    /// Maximum record bytes per second, for writes and reads combined
     #[arg(long, value_name = "SIZE")]
     pub(crate) bytes: Option<String>,
-    /// Requests a second
+    /// Maximum requests per second
     #[arg(long, value_name = "N")]
     pub(crate) requests: Option<u64>,
-    /// Connections at once; a native client needs one for each core
+    /// Maximum concurrent connections; a native client needs one per server core
     #[arg(long, value_name = "N")]
     pub(crate) connections: Option<u64>,
-    /// Bytes in the logs that the user may write to
+    /// Maximum total size of the logs that the user may write to
     #[arg(long, value_name = "SIZE")]
     pub(crate) storage: Option<String>,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -147,10 +147,10 @@ Examples:
 pub(crate) struct ExpireArgs {
     /// Name of the user or token
     pub(crate) name: String,
-    /// After how long, or `never`
+    /// Time until the user or token expires, or `never`
     #[arg(value_name = "DURATION")]
     pub(crate) after: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -163,12 +163,12 @@ Examples:
   pyralog role remove analysts
   pyralog token remove shop+ci")]
 pub(crate) struct AccountRemoveArgs {
-    /// Its name, as `pyralog user list` has it
+    /// Name of the account, as shown by `pyralog user list`
     pub(crate) name: String,
-    /// Also if it is the last user, so that everybody may do everything again
+    /// Allow removing the last user, which gives every client full access again
     #[arg(long)]
     pub(crate) open: bool,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -176,20 +176,20 @@ pub(crate) struct AccountRemoveArgs {
 /// Arguments of `user recover`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The server must run, and you must be able to write to its data directory.
+The server must be running, and you need write access to its data directory.
 
 Examples:
   pyralog user recover ann --data-dir /var/lib/pyralog")]
 pub(crate) struct RecoverArgs {
-    /// Name of the user, who is added if need be
+    /// Name of the user; it is created if it does not exist
     pub(crate) name: String,
     /// The server's data directory [setting server.data_dir]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
-    /// The password.
+    /// The source of the new password.
     #[command(flatten)]
     pub(crate) password: NewPassword,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -203,10 +203,10 @@ Examples:
 pub(crate) struct RoleAddArgs {
     /// Name of the role
     pub(crate) name: String,
-    /// What its users may do
+    /// Permissions to grant to the role's users
     #[arg(value_name = "GRANT")]
     pub(crate) grants: Vec<String>,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -214,22 +214,22 @@ pub(crate) struct RoleAddArgs {
 /// Arguments of `token add`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A token has the rights of its user. Give it in PYRALOG_TOKEN or as a Bearer token. Where a name
-and a password are wanted, they are what stands before and behind the ~.
+A token has the permissions of its user. Pass it in PYRALOG_TOKEN or as a Bearer token. If a client
+requires a user name and a password, use the parts before and after the ~.
 
 Examples:
   pyralog token add laptop
   pyralog token add ci --user shop --expires 7d")]
 pub(crate) struct TokenAddArgs {
-    /// What it is for; the token is called USER+LABEL
+    /// Label that describes the token's purpose; the token is named USER+LABEL
     pub(crate) label: String,
-    /// Whose it is [default: your own]
+    /// User who owns the token [default: the logged-in user]
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// After how long it expires, or `never`
+    /// Time until the token expires, or `never`
     #[arg(long, value_name = "DURATION", default_value = "90d")]
     pub(crate) expires: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -248,7 +248,7 @@ pub(crate) struct GrantArgs {
     /// Permissions and roles
     #[arg(value_name = "GRANT", required = true)]
     pub(crate) grants: Vec<String>,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -256,8 +256,8 @@ pub(crate) struct GrantArgs {
 /// Arguments of `login`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Asks for the password, or reads it from standard input, and keeps it in ~/.config/pyralog/logins.
-PYRALOG_USER with PYRALOG_PASSWORD, or PYRALOG_TOKEN, count before that file.
+Prompts for the password, or reads it from standard input, and saves it in ~/.config/pyralog/logins.
+PYRALOG_USER with PYRALOG_PASSWORD, or PYRALOG_TOKEN, take precedence over that file.
 
 Examples:
   pyralog login ann
@@ -265,7 +265,7 @@ Examples:
 pub(crate) struct LoginArgs {
     /// Name of the user or token
     pub(crate) name: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -277,7 +277,7 @@ Examples:
   pyralog whoami
   pyralog logout --server logs.example:7400")]
 pub(crate) struct OwnAccountArgs {
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }

@@ -6,39 +6,39 @@ use clap::{Args, Subcommand};
 
 use super::ClientArgs;
 
-/// What to do with clusters.
+/// Subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Begin a cluster with this node, which keeps its logs
+    /// Initialize a cluster with this node as its first member; existing logs are kept
     Init(ClusterInitArgs),
-    /// Make a new node of a cluster
+    /// Prepare a new node to join a cluster
     Join(ClusterJoinArgs),
-    /// Show what new nodes need to join, or replace it
+    /// Show or replace the token that new nodes need to join
     Token(ClusterTokenArgs),
     /// Show the members and their health
     Status(ClusterStatusArgs),
-    /// Have a node lead nothing, before it is stopped for a while
+    /// Move all leadership away from a node before stopping it temporarily
     Drain(ClusterNodeArgs),
-    /// Let a drained node lead again
+    /// Allow a drained node to be a leader again
     Undrain(ClusterNodeArgs),
-    /// Forget a node that will not come back
+    /// Permanently remove a node that will not return
     Remove(ClusterNodeArgs),
-    /// Continue with one node after a majority was lost for good
+    /// Recover the cluster from one node after a majority is permanently lost
     Recover(ClusterRecoverArgs),
 }
 
 /// Arguments of `cluster init`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The node must not run. Start it again afterwards with the same data directory; earlier releases refuse
-it then. Nodes talk to each other on the address of the setting cluster.listen, which other machines must
-reach.
+The node must be stopped. Restart it afterwards with the same data directory, which earlier releases
+can then no longer open. Nodes communicate on the address in the setting cluster.listen, which must
+be reachable from the other machines.
 
 Examples:
   pyralog cluster init --data-dir /var/lib/pyralog
   pyralog cluster init --set cluster.listen=10.0.0.1:7500")]
 pub(crate) struct ClusterInitArgs {
-    /// The node's data directory; made if there is none [setting server.data_dir]
+    /// The node's data directory; created if it does not exist [setting server.data_dir]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
 }
@@ -51,13 +51,13 @@ Prepares an empty data directory; start the node with `serve`.
 Examples:
   pyralog cluster join --server 10.0.0.1:7400 --token 5f0c9a --data-dir /var/lib/pyralog --set cluster.listen=10.0.0.2:7500")]
 pub(crate) struct ClusterJoinArgs {
-    /// What `pyralog cluster init` printed
+    /// The join token that `pyralog cluster init` printed
     #[arg(long, value_name = "TOKEN")]
     pub(crate) token: String,
-    /// The new node's data directory, missing or empty [setting server.data_dir]
+    /// The new node's data directory; it must be empty or not exist [setting server.data_dir]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Where to find a node of the cluster.
+    /// Options for connecting to a node of the cluster.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -65,19 +65,20 @@ pub(crate) struct ClusterJoinArgs {
 /// Arguments of `cluster token`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Run it on the machine of a member: the token is in its data directory and is never sent.
+Run this command on a member's host. The token is stored in the member's data directory and is never
+sent over the network.
 
 Examples:
   pyralog cluster token --data-dir /var/lib/pyralog
   pyralog cluster token --new --data-dir /var/lib/pyralog")]
 pub(crate) struct ClusterTokenArgs {
-    /// Make a new token; the old one ends
+    /// Generate a new token and invalidate the old one
     #[arg(long)]
     pub(crate) new: bool,
     /// The data directory of a member [setting server.data_dir]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -89,7 +90,7 @@ Examples:
   pyralog cluster status
   pyralog cluster status --json | jq '.members[] | select(.health != \"alive\")'")]
 pub(crate) struct ClusterStatusArgs {
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -103,7 +104,7 @@ Examples:
 pub(crate) struct ClusterNodeArgs {
     /// Name or id of the node
     pub(crate) node: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -111,8 +112,9 @@ pub(crate) struct ClusterNodeArgs {
 /// Arguments of `cluster recover`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Run it on the stopped survivor. Without --force it only reports what may be lost. With --force the node
-becomes the only member, and keeps its own replicas. The other nodes must never run again.
+Run this command on the surviving node while it is stopped. Without --force it only reports what may
+be lost. With --force the node becomes the only member and keeps its own replicas. The other nodes
+must never run again.
 
 Examples:
   pyralog cluster recover --data-dir /var/lib/pyralog
@@ -126,14 +128,14 @@ pub(crate) struct ClusterRecoverArgs {
     pub(crate) force: bool,
 }
 
-/// What to do with partitions.
+/// Subcommands of `partition`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PartitionCommand {
-    /// Show who leads the partitions of a log, and how far their replicas are
+    /// Show the leader and the replica lag of each partition of a log
     List(PartitionListArgs),
-    /// Show a partition in full: what each node has of it
+    /// Show the state of a partition's replica on each node
     Describe(PartitionDescribeArgs),
-    /// Have another node lead a partition
+    /// Transfer the leadership of a partition to another node
     Transfer(PartitionTransferArgs),
 }
 
@@ -146,7 +148,7 @@ Examples:
 pub(crate) struct PartitionListArgs {
     /// Name of the log
     pub(crate) log: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -154,8 +156,8 @@ pub(crate) struct PartitionListArgs {
 /// Arguments of `partition describe`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-SYNCED is on the node's stable storage, FINAL what it knows to be final. BEHIND counts the records
-that the replica lacks and another one has.
+SYNCED is the offset up to which records are on the node's stable storage. FINAL is the commit point
+known to the node. BEHIND is the number of records by which the replica trails the longest replica.
 
 Examples:
   pyralog partition describe access 3
@@ -163,9 +165,9 @@ Examples:
 pub(crate) struct PartitionDescribeArgs {
     /// Name of the log
     pub(crate) log: String,
-    /// The partition
+    /// Partition number
     pub(crate) partition: u32,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -173,7 +175,7 @@ pub(crate) struct PartitionDescribeArgs {
 /// Arguments of `partition transfer`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Clients notice nothing but a pause of some milliseconds.
+Clients notice only a pause of a few milliseconds.
 
 Examples:
   pyralog partition transfer access 3
@@ -181,12 +183,12 @@ Examples:
 pub(crate) struct PartitionTransferArgs {
     /// Name of the log
     pub(crate) log: String,
-    /// The partition
+    /// Partition number
     pub(crate) partition: u32,
-    /// Name or id of the node that shall lead it [default: another one]
+    /// Name or id of the new leader [default: a node other than the current leader]
     #[arg(long, value_name = "NODE")]
     pub(crate) to: Option<String>,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }

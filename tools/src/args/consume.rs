@@ -12,40 +12,40 @@ use super::ClientArgs;
 use crate::consume::Template;
 use crate::quantity::parse_duration;
 
-/// How `consume` writes records.
+/// The output format of `consume`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// The value and a newline, byte for byte
+    /// The unmodified value, followed by a newline
     #[default]
     Raw,
     /// One JSON object per record: partition, offset, id, time, key, value as text, headers
     Json,
-    /// The same with the value embedded as JSON where it is JSON
+    /// Like `json`, but a value that is valid JSON is embedded as JSON
     #[value(alias = "ndjson")]
     NdjsonWithMetadata,
-    /// Whatever --template says
+    /// The format given by --template
     Template,
 }
 
-/// How new what is read has to be.
+/// Options that select the consistency level of reads.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NewnessArgs {
-    /// How new what is read has to be, in a cluster
+    /// Consistency level of reads in a cluster
     #[arg(long, value_name = "LEVEL", value_enum, default_value_t)]
     read_level: ReadLevelArg,
-    /// See at least what this token names, which `produce --token` has printed, from the nearest replica that has it
+    /// Read from the nearest replica that has at least the writes covered by this token from `produce --token`
     #[arg(long, value_name = "TOKEN", conflicts_with = "read_level")]
     after: Option<SessionToken>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum ReadLevelArg {
-    /// What the leader of the partition takes for final
+    /// The records that the partition's leader considers committed
     #[default]
     Committed,
-    /// Every record that was acknowledged before
+    /// Every record that was acknowledged before the read started
     Linearizable,
-    /// What the nearest replica has; it may lack the newest records
+    /// The records on the nearest replica, which may lack the newest ones
     Eventual,
 }
 
@@ -67,41 +67,41 @@ Examples:
   pyralog consume access --from earliest > copy.log
   pyralog consume access --follow
   pyralog consume access --from last:10
-  pyralog consume access --group reports --follow            goes on where it stopped
-  pyralog consume access --group workers --split             run several: each reads its part
+  pyralog consume access --group reports --follow            resumes where it stopped
+  pyralog consume access --group workers --split             run several to share the partitions
   pyralog consume access --from 'time:1h ago' --max 100 --format json
   pyralog consume access --from time:2026-11-22T10:00:00Z
   pyralog consume access --from offset:1000 --partition 0
   pyralog consume access --template '{partition}/{offset} {value}\\n'
   pyralog consume ledger --verify every --key febf32c7eaac0bd70a0c5b67e1362e38c1409f8a03ea18c9473bfc73d1a0c7bf --trust ledger.trust
 
-It ends with 4 if what the server sends is not what it has stated in its checkpoints: docs/concepts/proofs.md.")]
+Exits with code 4 if the data that the server sends does not match its checkpoints. See docs/concepts/proofs.md.")]
 pub(crate) struct ConsumeArgs {
     /// Name of the log
     pub(crate) log: String,
-    /// Where to begin: earliest, latest, last:N (the newest N records of the log), offset:N (in each partition) or time:T
-    /// (when records were created: '1h ago', 2026-11-22, '2026-11-22 10:00' in UTC, RFC 3339, or seconds since 1970)
+    /// Start position: earliest, latest, last:N (the newest N records of the log), offset:N (in each partition) or
+    /// time:T (record create time: '1h ago', 2026-11-22, '2026-11-22 10:00' in UTC, RFC 3339, or seconds since 1970)
     /// [default: earliest, or latest with --follow]
     #[arg(long, value_name = "WHERE")]
     pub(crate) from: Option<Start>,
-    /// Go on where the last consumer of this group has stopped, and begin at --from the first time [default: earliest]. The
-    /// server keeps the positions, see `pyralog group`
+    /// Resume from the committed offsets of this consumer group; a new group starts at --from [default: earliest]. The
+    /// server stores the offsets, see `pyralog group`
     #[arg(long, short = 'g', value_name = "NAME")]
     pub(crate) group: Option<String>,
-    /// Split the partitions with the other members of the group: consumers with --split, callers over HTTP, and clients of
-    /// Kafka with group.protocol=consumer. Implies --follow
+    /// Share the partitions with the other members of the group: consumers with --split, HTTP clients, and Kafka
+    /// clients with group.protocol=consumer. Implies --follow
     #[arg(long, requires = "group", conflicts_with_all = ["partition", "trust"])]
     pub(crate) split: bool,
     /// Read these partitions only (repeatable)
     #[arg(long, short = 'p', value_name = "N", value_delimiter = ',')]
     pub(crate) partition: Vec<u32>,
-    /// Wait for new records instead of stopping at the end; Ctrl-C stops it
+    /// Wait for new records instead of stopping at the end; press Ctrl-C to stop
     #[arg(long, short = 'F')]
     pub(crate) follow: bool,
     /// Stop after this many records
     #[arg(long, short = 'n', value_name = "RECORDS")]
     pub(crate) max: Option<u64>,
-    /// How records are written
+    /// Output format of the records
     #[arg(
         long,
         short = 'f',
@@ -111,37 +111,39 @@ pub(crate) struct ConsumeArgs {
         default_value_if("template", clap::builder::ArgPredicate::IsPresent, "template")
     )]
     pub(crate) format: OutputFormat,
-    /// Text per record with {partition} {offset} {id} {time} {time_ms} {key} {value} {size}; \n, \t
-    /// and \\ are escapes, {{ is a brace
+    /// Output template for each record, with {partition} {offset} {id} {time} {time_ms} {key} {value} {size}; \n, \t
+    /// and \\ are escapes, {{ is a literal brace
     #[arg(long, value_name = "TEXT", required_if_eq("format", "template"))]
     pub(crate) template: Option<Template>,
-    /// Check that what is read is in the Merkle tree of the log: every batch before it is written, which holds back what no
-    /// checkpoint covers yet, or one of N batches afterwards; the log needs --integrity
+    /// Verify records against the log's Merkle tree. `every` checks each batch before output, so records wait until a
+    /// checkpoint covers them; `sampled` checks one in N batches after output. Requires a log created with --integrity
     #[arg(long, value_name = "off|sampled[:N]|every", default_value = "off", value_parser = verify, hide_default_value = true)]
     pub(crate) verify: Verify,
-    /// Public key that must have signed, as `pyralog key` shows it on the server; several if it was changed. Without one the
-    /// first that is seen is believed
+    /// Public key that must have signed the checkpoints, as shown by `pyralog key` on the server; repeat the flag if
+    /// the key has changed. By default the first key seen is trusted
     #[arg(long, value_name = "HEX")]
     pub(crate) key: Vec<String>,
-    /// File that remembers what was believed, so that a log is refused that was rolled back or forked since; made if it is
-    /// not there
+    /// File that stores the accepted checkpoints, so that a log that is later rolled back or forked is rejected;
+    /// created if it does not exist
     #[arg(long, value_name = "FILE")]
     pub(crate) trust: Option<PathBuf>,
-    /// Refuse a log whose newest checkpoint is older, at least 1min: its end may be withheld
+    /// Reject a log whose newest checkpoint is older than this (at least 1min), because its newest records may be
+    /// withheld
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) max_staleness: Option<Duration>,
-    /// How new what is read has to be.
+    /// The consistency level of reads.
     #[command(flatten)]
     pub(crate) newness: NewnessArgs,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
 
-/// Batches of which `--verify sampled` takes one: a server that alters a hundred is found two times out of three.
+/// By default, `--verify sampled` checks one in this many batches. A server that alters 100 batches is then detected
+/// about two times out of three.
 const SAMPLED_ONE_OF_DEFAULT: u32 = 100;
 
-/// What `--verify` takes.
+/// Parses the value of `--verify`.
 fn verify(text: &str) -> Result<Verify, String> {
     match text.split_once(':') {
         None if text == "off" => Ok(Verify::Off),
@@ -149,7 +151,8 @@ fn verify(text: &str) -> Result<Verify, String> {
         None if text == "sampled" => Ok(Verify::Sampled(SAMPLED_ONE_OF_DEFAULT)),
         Some(("sampled", number)) => match number.parse() {
             Ok(one_of) if (1..=SAMPLED_ONE_OF_MAX).contains(&one_of) => Ok(Verify::Sampled(one_of)),
-            _ => Err(format!("one of 1 to {SAMPLED_ONE_OF_MAX} batches, such as sampled:20")),
+            _ => Err(format!("expected N from 1 to {SAMPLED_ONE_OF_MAX} to check one in N batches, such as \
+                 sampled:20")),
         },
         _ => Err("expected off, sampled, sampled:N or every".to_owned()),
     }

@@ -5,16 +5,16 @@ use pyralog_http::start::Start;
 
 use super::ClientArgs;
 
-/// What to do with consumer groups.
+/// Subcommands of `group`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// List the groups, the logs that they read, and how far they are behind
+    /// List consumer groups with their logs and lag
     List(GroupListArgs),
-    /// Show up to where a group has read each partition, and who reads it
+    /// Show a group's committed offset and consumer for each partition
     Describe(GroupNameArgs),
-    /// Set where a group goes on
+    /// Reset the committed offsets of a group
     Reset(GroupResetArgs),
-    /// Forget a group: the next consumer of it begins anew
+    /// Delete a group; its next consumer starts without committed offsets
     Delete(GroupNameArgs),
 }
 
@@ -25,7 +25,7 @@ Examples:
   pyralog group list
   pyralog group list --json | jq '.[] | select(.lag > 1000)'")]
 pub(crate) struct GroupListArgs {
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -33,7 +33,7 @@ pub(crate) struct GroupListArgs {
 /// Arguments of `group describe` and `group delete`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A group exists once a consumer has joined it: consume LOG --group NAME, or a client of Kafka.
+A group exists once a consumer has joined it, with consume LOG --group NAME or as a Kafka client.
 
 Examples:
   pyralog group describe reports
@@ -41,7 +41,7 @@ Examples:
 pub(crate) struct GroupNameArgs {
     /// Name of the group
     pub(crate) name: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -49,7 +49,7 @@ pub(crate) struct GroupNameArgs {
 /// Arguments of `group reset`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A consumer of the group that still runs ends. Start it again afterwards.
+A running consumer of the group exits. Restart it afterwards.
 
 Examples:
   pyralog group reset reports access --to earliest
@@ -58,15 +58,15 @@ Examples:
 pub(crate) struct GroupResetArgs {
     /// Name of the group
     pub(crate) name: String,
-    /// The log that it reads
+    /// Name of the log that the group reads
     pub(crate) log: String,
-    /// Where it goes on, as `pyralog consume --from`
+    /// Position to resume from, in the syntax of `pyralog consume --from`
     #[arg(long, value_name = "WHERE")]
     pub(crate) to: Start,
-    /// Only these partitions (repeatable)
+    /// Reset only these partitions (repeatable)
     #[arg(long, short = 'p', value_name = "N", value_delimiter = ',')]
     pub(crate) partition: Vec<u32>,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }

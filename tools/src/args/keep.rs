@@ -1,4 +1,4 @@
-//! Arguments of the commands that keep data safe: `inspect`, `backup`, `restore`.
+//! Arguments of the data protection commands: `inspect`, `backup` and `restore`.
 
 use std::path::PathBuf;
 
@@ -16,23 +16,23 @@ Examples:
   pyralog inspect /var/lib/pyralog/logs/1/0/00000000000000000000.seg --batches
   pyralog inspect /var/lib/pyralog --repair
 
-Reads only, with ordinary reads, and without --repair writes nothing: it may run beside a server, and says so where
-files change while it reads. It ends with 1 if something is damaged.")]
+Without --repair, the command uses ordinary reads and writes nothing. It can run while a server is
+running, and reports files that change while it reads them. Exits with code 1 if it finds corruption.")]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub(crate) struct InspectArgs {
     /// A segment file, the directory of a partition, or a whole data directory
     pub(crate) path: PathBuf,
-    /// Read everything and check every checksum
+    /// Read all data and verify every checksum
     #[arg(long)]
     pub(crate) verify: bool,
     /// Print a line for each batch; implies --verify
     #[arg(long)]
     pub(crate) batches: bool,
-    /// Make indexes and checkpoints again and move what is damaged to quarantine, as a recovery that
-    /// reads everything would; refused while a server has the directory
+    /// Rebuild indexes and recovery checkpoints and quarantine corrupt data, like a recovery with a full scan; fails
+    /// while a server is using the directory
     #[arg(long, conflicts_with = "batches")]
     pub(crate) repair: bool,
-    /// Do not ask before a repair
+    /// Do not prompt for confirmation before a repair
     #[arg(long, requires = "repair")]
     pub(crate) yes: bool,
 }
@@ -49,38 +49,38 @@ Examples:
   pyralog backup /srv/backup/orders --log orders --log payments
   pyralog backup verify /srv/backup/pyralog
 
-A second backup into the same directory copies only what is new; one that was cut short goes on where it
-was. Files never change once they are complete, so `cp -al DIR DIR.monday` keeps a state for the price of
-its names."
+A later backup into the same directory copies only new data, and an interrupted backup resumes where
+it stopped. Complete files never change, so `cp -al DIR DIR.monday` takes a snapshot that costs only
+hard links."
 )]
 pub(crate) struct BackupArgs {
-    /// What else to do with a backup
+    /// Optional subcommand
     #[command(subcommand)]
     pub(crate) command: Option<BackupCommand>,
-    /// Directory of the backup, made if missing
+    /// Directory of the backup; created if it does not exist
     #[arg(required = true)]
     pub(crate) dir: Option<PathBuf>,
-    /// Only these logs (repeatable); others in the directory stay as they were
+    /// Back up only these logs (repeatable); other logs in the directory are unchanged
     #[arg(long, value_name = "NAME")]
     pub(crate) log: Vec<String>,
-    /// Remove files of records, and of logs, that the server has deleted since
+    /// Remove the files of records and logs that the server has since deleted
     #[arg(long)]
     pub(crate) prune: bool,
-    /// Do not copy the accounts, which takes admin:server; those in the directory stay as they were
+    /// Skip the accounts, whose backup requires admin:server; accounts already in the directory are unchanged
     #[arg(long)]
     pub(crate) no_accounts: bool,
-    /// Show no progress
+    /// Do not show progress
     #[arg(long, short = 'q')]
     pub(crate) quiet: bool,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
 
-/// What to do with a backup.
+/// Subcommands of `backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Check every byte of a backup, without a server
+    /// Verify every byte of a backup, without a server
     #[command(after_help = "\
 Examples:
   pyralog backup verify /srv/backup/pyralog
@@ -97,12 +97,13 @@ Examples:
 Examples:
   pyralog restore /srv/backup/pyralog --data-dir /var/lib/pyralog
 
-The directory must be empty or missing. Records keep offsets, times and ids, batches every byte; the
-cluster gets a new id, so that no client takes it for the one that it knew.")]
+The data directory must be empty or not exist. Records keep their offsets, timestamps and ids, and
+batches are restored byte for byte. The cluster gets a new id, so that clients do not mistake it for
+the original cluster.")]
 pub(crate) struct RestoreArgs {
     /// Directory of the backup
     pub(crate) dir: PathBuf,
-    /// The data directory to make
+    /// The data directory to create
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
 }

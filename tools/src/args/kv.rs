@@ -11,18 +11,18 @@ use super::log::millis;
 use super::{ClientArgs, DurabilityArg};
 use crate::quantity::parse_size;
 
-/// What to do with key-value spaces.
+/// Subcommands of `kv`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
-    /// Create a space
+    /// Create a key-value space
     Create(KvCreateArgs),
-    /// Change the memory, eviction, time to live or database of a space
+    /// Change the memory limit, eviction policy, time to live or Redis database number of a space
     #[command(after_help = "\
 Examples:
   pyralog kv alter default --memory 8GiB --evict lfu
   pyralog kv alter sessions --ttl none")]
     Alter(KvAlterArgs),
-    /// List the spaces
+    /// List the key-value spaces
     #[command(after_help = "Examples:\n  pyralog kv list\n  pyralog kv list --json")]
     List(ClientArgs),
     /// Print the value of a key
@@ -31,35 +31,35 @@ Examples:
   pyralog kv get sessions 7f3a
   pyralog kv get sessions 7f3a --json | jq .version
 
-Prints the value and a newline, byte for byte. Ends with exit code 5 if the key is not there.")]
+Prints the unmodified value and a newline. Exits with code 5 if the key does not exist.")]
     Get(KvKeyArgs),
-    /// Give a key a value
+    /// Set the value of a key
     Put(KvPutArgs),
     /// Delete a key
     #[command(after_help = "\
 Examples:
   pyralog kv del sessions 7f3a
 
-Ends with exit code 5 if the key is not there. `log delete` deletes a whole space.")]
+Exits with code 5 if the key does not exist. To delete a whole space, use `log delete`.")]
     Del(KvKeyArgs),
-    /// Print the keys, in no order
+    /// Print the keys, in no particular order
     #[command(after_help = "Examples:\n  pyralog kv scan sessions --prefix user:")]
     Scan(KvPrefixArgs),
-    /// Show keys, memory, hits and evictions
+    /// Show the key count, memory usage, hits and evictions
     #[command(after_help = "Examples:\n  pyralog kv stats sessions")]
     Stats(KvSpaceArgs),
-    /// Print the keys that are set or go, until Ctrl-C
+    /// Print keys as they are set or removed, until Ctrl-C
     #[command(after_help = "Examples:\n  pyralog kv watch sessions --prefix user:")]
     Watch(KvPrefixArgs),
 }
 
-/// A space, and where it is.
+/// The name of a key-value space and the options for connecting to its server.
 #[derive(Args, Debug)]
 pub(crate) struct KvSpaceArgs {
-    /// Name of the space
+    /// Name of the key-value space
     #[arg(value_name = "SPACE")]
     pub(crate) name: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -67,19 +67,20 @@ pub(crate) struct KvSpaceArgs {
 /// Arguments of `kv alter`.
 #[derive(Args, Debug)]
 pub(crate) struct KvAlterArgs {
-    /// Most memory of its keys, overhead included [of a new space: 1GiB]
+    /// Memory limit of the space, including overhead [default for a new space: 1GiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) memory: Option<u64>,
-    /// Which keys go when it is full: none, the least recent, the least frequent, or those that expire first [of a new space: refuse]
+    /// Eviction policy for a full space: refuse (evict nothing), lru (least recently used), lfu (least frequently used)
+    /// or ttl (earliest expiry) [default for a new space: refuse]
     #[arg(long, value_name = "HOW", value_parser = PossibleValuesParser::new(Eviction::ALL.map(Eviction::word)).map(eviction))]
     pub(crate) evict: Option<Eviction>,
-    /// Time to live of keys that are written without one, or `none`
+    /// Default time to live for keys that are written without one, or `none`
     #[arg(long, value_name = "DURATION", value_parser = millis_or_none)]
     pub(crate) ttl: Option<u64>,
-    /// The number by which clients of Redis select it; they begin in 0
+    /// Database number with which Redis clients select the space; clients start in database 0
     #[arg(long, value_name = "N")]
     pub(crate) database: Option<u16>,
-    /// Which space.
+    /// The key-value space.
     #[command(flatten)]
     pub(crate) space: KvSpaceArgs,
 }
@@ -96,18 +97,19 @@ Examples:
   pyralog kv create sessions --durability synced --database 0
   pyralog kv create jobs --durability written --partitions 1 --database 1
 
-A space is a log of the same name: `log delete` deletes it, and grants name it as log:NAME.")]
+A space is a log of the same name: `log delete` deletes it, and grants refer to it as log:NAME.")]
 pub(crate) struct KvCreateArgs {
-    /// When a change is acknowledged; with `memory` the space is empty after a restart
+    /// Durability level at which a change is acknowledged; with `memory` the space is empty after a restart
     #[arg(long, short = 'd', value_name = "LEVEL", value_enum, default_value = "memory")]
     pub(crate) durability: DurabilityArg,
-    /// Partitions, fixed for good; keys of a transaction or script must be in one [default: one for each core]
+    /// Number of partitions, which cannot be changed later; all keys of a transaction or script must be in one
+    /// partition [default: one per core]
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) partitions: Option<u32>,
-    /// Encrypt its log at rest, under this master key of the server
+    /// Encrypt the space's log at rest with this master key of the server
     #[arg(long, value_name = "KEY")]
     pub(crate) encrypt: Option<String>,
-    /// What can be changed later.
+    /// The settings that `kv alter` can change later.
     #[command(flatten)]
     pub(crate) rest: KvAlterArgs,
 }
@@ -115,7 +117,7 @@ pub(crate) struct KvCreateArgs {
 /// Arguments of `kv get` and `kv del`.
 #[derive(Args, Debug)]
 pub(crate) struct KvKeyArgs {
-    /// Which space.
+    /// The key-value space.
     #[command(flatten)]
     pub(crate) space: KvSpaceArgs,
     /// The key
@@ -130,15 +132,15 @@ Examples:
   pyralog kv put pages index < index.html
   pyralog kv put locks nightly mine --if-version 0")]
 pub(crate) struct KvPutArgs {
-    /// Which key.
+    /// The key-value space and the key.
     #[command(flatten)]
     pub(crate) at: KvKeyArgs,
-    /// The value [default: standard input, byte for byte]
+    /// The value [default: standard input, unmodified]
     pub(crate) value: Option<OsString>,
-    /// Time to live [default: that of the space]
+    /// Time to live [default: the space's time to live]
     #[arg(long, value_name = "DURATION", value_parser = millis)]
     pub(crate) ttl: Option<u64>,
-    /// Only if the key has this version, as `kv get --json` shows it; 0 if it must not be there
+    /// Write only if the key has this version, as shown by `kv get --json`; 0 means that the key must not exist
     #[arg(long, value_name = "N")]
     pub(crate) if_version: Option<u64>,
 }
@@ -146,10 +148,10 @@ pub(crate) struct KvPutArgs {
 /// Arguments of `kv scan` and `kv watch`.
 #[derive(Args, Debug)]
 pub(crate) struct KvPrefixArgs {
-    /// Only keys that begin with this
+    /// Include only keys with this prefix
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(crate) prefix: OsString,
-    /// Which space.
+    /// The key-value space.
     #[command(flatten)]
     pub(crate) space: KvSpaceArgs,
 }

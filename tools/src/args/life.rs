@@ -1,4 +1,4 @@
-//! Arguments about how long the records of a log live.
+//! Arguments that control the lifecycle of a log's records.
 
 use clap::{Args, ValueEnum};
 use pyralog_client::{Integrity, LogChanges};
@@ -6,46 +6,46 @@ use pyralog_client::{Integrity, LogChanges};
 use super::log::Switch;
 use crate::quantity::parse_size;
 
-/// Retention, compaction and tiers, for `log create` and `log alter`.
+/// Retention, compaction and tiering options of `log create` and `log alter`.
 #[derive(Args, Debug, Default)]
 pub(crate) struct LifeArgs {
-    /// Close a segment at this age, however small it is
+    /// Close a segment when it reaches this age, regardless of its size
     #[arg(long, value_name = "DURATION|none", value_parser = millis_or_none)]
     pub(crate) segment_age: Option<u64>,
-    /// Drop segments whose newest record is older than this
+    /// Delete segments whose newest record is older than this
     #[arg(long, value_name = "DURATION|none", value_parser = millis_or_none)]
     pub(crate) retention: Option<u64>,
-    /// Drop the oldest segments of a partition beyond so many bytes
+    /// Delete the oldest segments when a partition exceeds this size
     #[arg(long, value_name = "SIZE|none", value_parser = size_or_none)]
     pub(crate) retention_size: Option<u64>,
-    /// Drop the local file of a segment of this age that is in the object store
+    /// Delete the local file of a segment at this age, if the segment is in the object store
     #[arg(long, value_name = "DURATION|none", value_parser = millis_or_none)]
     pub(crate) local_retention: Option<u64>,
-    /// Drop the oldest local files that are in the object store, beyond so many bytes of a partition
+    /// Delete the oldest local files that are in the object store when a partition's local data exceeds this size
     #[arg(long, value_name = "SIZE|none", value_parser = size_or_none)]
     pub(crate) local_retention_size: Option<u64>,
-    /// Keep only the newest record of each key; what has gone to the object store is not compacted any more
+    /// Keep only the newest record of each key; segments in the object store are no longer compacted
     #[arg(long, value_name = "on|off", value_enum)]
     pub(crate) compact: Option<Switch>,
     /// Do not compact records younger than this
     #[arg(long, value_name = "DURATION|none", value_parser = millis_or_none)]
     pub(crate) compaction_lag: Option<u64>,
-    /// Keep a tombstone for at least so long
+    /// Keep tombstones for at least this long
     #[arg(long, value_name = "DURATION|none", value_parser = millis_or_none)]
     pub(crate) tombstone_retention: Option<u64>,
-    /// Move closed segments to the object store of the server, after which they are not compacted any more
+    /// Move closed segments to the server's object store, where they are no longer compacted
     #[arg(long, value_name = "on|off", value_enum)]
     pub(crate) tiered: Option<Switch>,
 }
 
-/// What can be proven of the records of a log.
+/// The integrity level of a log, which determines the proofs available for its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum IntegrityArg {
-    /// Nothing beyond checksums
+    /// Checksums only
     None,
     /// A Merkle tree over the batches
     Hash,
-    /// The tree, and checkpoints signed by the node
+    /// A Merkle tree, and checkpoints signed by the node
     Signed,
 }
 
@@ -60,7 +60,7 @@ impl From<IntegrityArg> for Integrity {
 }
 
 impl LifeArgs {
-    /// `changes` and what was given.
+    /// Returns `changes` with the lifecycle fields set from these arguments.
     pub(crate) fn changing(&self, changes: LogChanges) -> LogChanges {
         let on = |switch: Option<Switch>| switch.map(|switch| switch == Switch::On);
         LogChanges {
@@ -78,12 +78,12 @@ impl LifeArgs {
     }
 }
 
-/// Whole milliseconds from a text such as `7d`; `none` is zero, which is no bound.
+/// Parses a duration such as `7d` into whole milliseconds. `none` returns zero, which means unlimited.
 pub(super) fn millis_or_none(text: &str) -> Result<u64, String> {
     if text == "none" { Ok(0) } else { super::log::millis(text) }
 }
 
-/// Bytes from a text such as `64GiB`; `none` is zero, which is no bound.
+/// Parses a size such as `64GiB` into bytes. `none` returns zero, which means unlimited.
 fn size_or_none(text: &str) -> Result<u64, String> {
     match text {
         "none" => Ok(0),

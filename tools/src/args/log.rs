@@ -6,7 +6,7 @@ use super::life::{IntegrityArg, LifeArgs};
 use super::{ClientArgs, DurabilityArg, NewnessArgs};
 use crate::quantity::{parse_duration, parse_size};
 
-/// What to do with logs.
+/// Subcommands of `log`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
     /// Create a log
@@ -15,13 +15,13 @@ pub(crate) enum LogCommand {
     List(ListArgs),
     /// Show one log and its partitions
     Describe(DescribeArgs),
-    /// Print the newest record with a key, of a log that indexes its keys
+    /// Print the newest record with a given key; the log must have a key index
     Get(GetArgs),
     /// Change settings of a log
     Alter(AlterArgs),
     /// Remove the oldest records of a partition
     Truncate(TruncateArgs),
-    /// Let the server read closed segments again, to find damage
+    /// Make the server reread closed segments to detect corruption
     Scrub(ScrubArgs),
     /// Delete a log and its data
     Delete(DeleteArgs),
@@ -41,60 +41,61 @@ Examples:
 pub(crate) struct CreateArgs {
     /// Name of the log: letters, digits, '.', '_' and '-'
     pub(crate) name: String,
-    /// Partitions: how many cores can work on it at once [default: the server's setting logs.partitions]
+    /// Number of partitions, which limits how many cores can work on the log in parallel [default: the server's setting
+    /// logs.partitions]
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) partitions: Option<u32>,
-    /// When an append is acknowledged [default: the server's setting logs.durability]
+    /// Durability level at which an append is acknowledged [default: the server's setting logs.durability]
     #[arg(long, short = 'd', value_name = "LEVEL", value_enum)]
     pub(crate) durability: Option<DurabilityArg>,
-    /// Keep it in memory only; the oldest records are dropped when --max-bytes is reached
+    /// Keep the log in memory only; the oldest records are dropped when --max-bytes is reached
     #[arg(long)]
     pub(crate) memory: bool,
-    /// Most bytes of records each partition of a memory log keeps
+    /// Maximum record bytes per partition of an in-memory log
     #[arg(long, value_name = "SIZE", requires = "memory", value_parser = parse_size)]
     pub(crate) max_bytes: Option<u64>,
-    /// Drop records of a memory log after this time
+    /// Drop the records of an in-memory log after this time
     #[arg(long, value_name = "DURATION", requires = "memory", value_parser = millis)]
     pub(crate) ttl: Option<u64>,
-    /// Size of the files a partition is cut into [default: the server's setting logs.segment_bytes]
+    /// Size of a partition's segment files [default: the server's setting logs.segment_bytes]
     #[arg(long, value_name = "SIZE", conflicts_with = "memory", value_parser = parse_size)]
     pub(crate) segment_size: Option<u64>,
-    /// Index keys, so that `log get` finds the newest record with a key without a scan
+    /// Maintain a key index, so that `log get` finds the newest record of a key without a scan
     #[arg(long)]
     pub(crate) key_index: bool,
-    /// Encrypt its records at rest, under this master key of the server; fixed for good
+    /// Encrypt the records at rest with this master key of the server; encryption cannot be turned on or off later
     #[arg(long, value_name = "KEY", conflicts_with = "memory")]
     pub(crate) encrypt: Option<String>,
-    /// Nodes of the cluster that keep it.
+    /// Replication options.
     #[command(flatten, next_help_heading = "Replicas")]
     pub(crate) replicas: ReplicaArgs,
-    /// How long its records live.
-    #[command(flatten, next_help_heading = "Life of records")]
+    /// Retention, compaction and tiering options.
+    #[command(flatten, next_help_heading = "Record lifecycle")]
     pub(crate) life: LifeArgs,
-    /// What can be proven of its records; fixed for good
+    /// Integrity level, which determines the proofs available for the records; cannot be changed later
     #[arg(
         long,
         value_name = "LEVEL",
         value_enum,
         default_value = "none",
-        help_heading = "Life of records"
+        help_heading = "Record lifecycle"
     )]
     pub(crate) integrity: IntegrityArg,
-    /// Succeed if a log of that name exists already
+    /// Succeed if a log with this name already exists
     #[arg(long)]
     pub(crate) if_not_exists: bool,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
 
-/// How many nodes of a cluster keep a log.
+/// The replication factor and write quorum of a log.
 #[derive(Args, Debug)]
 pub(crate) struct ReplicaArgs {
-    /// Nodes that keep each partition [default of a new log: 3, or all if there are fewer]
+    /// Number of replicas of each partition [default for a new log: 3, or all nodes if there are fewer]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) replicas: Option<u32>,
-    /// How many of them must have a record before it is acknowledged [default: more than half]
+    /// Number of replicas that must have a record before it is acknowledged [default: a majority]
     #[arg(long, value_name = "N", requires = "replicas", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) quorum: Option<u32>,
 }
@@ -105,18 +106,17 @@ pub(crate) struct ReplicaArgs {
 Examples:
   pyralog log list
   pyralog log list --prefix web. --json
-  pyralog log list --all                  with the internal logs of the server
+  pyralog log list --all                  include the server's internal logs
 
-RATE is what was appended per second in the last minute or two. A number after ≤ is a bound: \
-compaction has not counted the records yet.")]
+RATE is the append rate per second over the last one to two minutes. A number after ≤ is an upper bound, because compaction has not counted the records yet.")]
 pub(crate) struct ListArgs {
-    /// Only logs whose name starts with this
+    /// List only logs whose name starts with this prefix
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Internal logs as well: their names begin with '_'
+    /// Include internal logs, whose names start with '_'
     #[arg(long, short = 'a')]
     pub(crate) all: bool,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -130,7 +130,7 @@ Examples:
 pub(crate) struct DescribeArgs {
     /// Name of the log
     pub(crate) name: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -143,31 +143,31 @@ Examples:
   pyralog log get users alice --json | jq -r .id
   pyralog log get users alice --partition 3   if producers choose partitions themselves
 
-Prints the value and a newline, byte for byte. Ends with exit code 5 if no record has the key, or
-if the newest one has no value, which marks it as deleted. It takes the server's word for both, also
-of a log with proofs: docs/concepts/proofs.md.")]
+Prints the unmodified value and a newline. Exits with code 5 if no record has the key, or if the
+newest record is a tombstone, which marks the key as deleted. Neither result is verified, even for a
+log with proofs. See docs/concepts/proofs.md.")]
 pub(crate) struct GetArgs {
-    /// Name of the log; it must index its keys
+    /// Name of the log, which must have a key index
     pub(crate) log: String,
     /// The key, as text
     pub(crate) key: String,
-    /// Look in this partition instead of the one that the key belongs to
+    /// Search this partition instead of the one that the key maps to
     #[arg(long, short = 'p', value_name = "N")]
     pub(crate) partition: Option<u32>,
-    /// How new the record has to be.
+    /// The consistency level of the read.
     #[command(flatten)]
     pub(crate) newness: NewnessArgs,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
 
-/// On or off.
+/// The value of an `on|off` flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Switch {
-    /// From now on
+    /// Enable the setting
     On,
-    /// Not any more
+    /// Disable the setting
     Off,
 }
 
@@ -184,41 +184,39 @@ Examples:
   pyralog log alter access --partitions 8
   pyralog log alter access --replicas 3
 
-With more partitions, many keys belong to another one, so a reader may see new records of a key \
-before its older ones. Logs with an index of keys or compaction refuse. An earlier release of \
-Pyralog cannot open the data directory afterwards."
+Adding partitions maps many keys to a different partition, so a reader may see new records of a key before its older ones. Partitions cannot be added to a log with a key index or compaction. After partitions are added, an earlier release of Pyralog cannot open the data directory."
 )]
 pub(crate) struct AlterArgs {
     /// Name of the log
     pub(crate) name: String,
-    /// How many partitions it shall have: more than now, and never fewer again
+    /// New number of partitions; it can only be increased
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) partitions: Option<u32>,
-    /// When an append is acknowledged, from now on
+    /// Durability level at which future appends are acknowledged
     #[arg(long, short = 'd', value_name = "LEVEL", value_enum)]
     pub(crate) durability: Option<DurabilityArg>,
-    /// Most bytes of records each partition of a memory log keeps
+    /// Maximum record bytes per partition of an in-memory log
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) max_bytes: Option<u64>,
-    /// Drop records of a memory log after this time
+    /// Drop the records of an in-memory log after this time
     #[arg(long, value_name = "DURATION", value_parser = millis)]
     pub(crate) ttl: Option<u64>,
-    /// Size of segment files made from now on
+    /// Size of new segment files
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) segment_size: Option<u64>,
-    /// Whether keys are indexed
+    /// Enable or disable the key index
     #[arg(long, value_name = "on|off", value_enum)]
     pub(crate) key_index: Option<Switch>,
-    /// Put an encrypted log under another master key; no record is written again
+    /// Switch an encrypted log to another master key; no records are rewritten
     #[arg(long, value_name = "KEY")]
     pub(crate) encrypt: Option<String>,
-    /// Nodes of the cluster that keep it.
+    /// Replication options.
     #[command(flatten, next_help_heading = "Replicas")]
     pub(crate) replicas: ReplicaArgs,
-    /// How long its records live.
-    #[command(flatten, next_help_heading = "Life of records")]
+    /// Retention, compaction and tiering options.
+    #[command(flatten, next_help_heading = "Record lifecycle")]
     pub(crate) life: LifeArgs,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -227,18 +225,18 @@ pub(crate) struct AlterArgs {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  pyralog log delete access        asks first
+  pyralog log delete access        prompts for confirmation
   pyralog log delete access --yes  for scripts")]
 pub(crate) struct DeleteArgs {
     /// Name of the log
     pub(crate) name: String,
-    /// Do not ask; needed when standard input is not a terminal
+    /// Do not prompt for confirmation; required when standard input is not a terminal
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
-    /// Succeed if there is no log of that name
+    /// Succeed if the log does not exist
     #[arg(long)]
     pub(crate) if_exists: bool,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -246,24 +244,24 @@ pub(crate) struct DeleteArgs {
 /// Arguments of `log truncate`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Whole segments are removed from the disk at once; what is left before the offset cannot be read any more.
+Whole segments are deleted from disk immediately. Any remaining records before the offset can no longer be read.
 
 Examples:
-  pyralog log truncate access --before 1000                      asks first
+  pyralog log truncate access --before 1000                      prompts for confirmation
   pyralog log truncate orders --partition 3 --before 1000 --yes  for scripts")]
 pub(crate) struct TruncateArgs {
     /// Name of the log
     pub(crate) name: String,
-    /// First offset that stays
+    /// First offset to keep
     #[arg(long, short = 'b', value_name = "OFFSET")]
     pub(crate) before: u64,
-    /// Partition; needed if the log has several
+    /// Partition to truncate; required if the log has more than one
     #[arg(long, short = 'p', value_name = "N")]
     pub(crate) partition: Option<u32>,
-    /// Do not ask; needed when standard input is not a terminal
+    /// Do not prompt for confirmation; required when standard input is not a terminal
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -271,8 +269,8 @@ pub(crate) struct TruncateArgs {
 /// Arguments of `log scrub`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The server reads at the pace of its background work (setting housekeeping.io_bytes_per_second). Ends
-with exit code 4 if something is damaged.
+The server reads at the rate of its background work (setting housekeeping.io_bytes_per_second).
+Exits with code 4 if the server finds corruption.
 
 Examples:
   pyralog log scrub access
@@ -280,15 +278,15 @@ Examples:
 pub(crate) struct ScrubArgs {
     /// Name of the log
     pub(crate) name: String,
-    /// Only this partition [default: all of them]
+    /// Scrub only this partition [default: all partitions]
     #[arg(long, short = 'p', value_name = "N")]
     pub(crate) partition: Option<u32>,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
 
-/// Whole milliseconds from a text such as `1h`, at least one.
+/// Parses a duration such as `1h` into whole milliseconds. The result must be at least 1.
 pub(super) fn millis(text: &str) -> Result<u64, String> {
     let duration = parse_duration(text).map_err(|error| error.to_string())?;
     match u64::try_from(duration.as_millis()) {

@@ -1,4 +1,4 @@
-//! Arguments of the commands that run or look after a server.
+//! Arguments of the commands that run or maintain a server.
 
 use std::path::PathBuf;
 
@@ -17,45 +17,45 @@ Examples:
   pyralog serve --role obelisk --data-dir /var/lib/pyralog-ids --set ids.slots=512-1023
   pyralog serve --config pyralog.toml --set observability.log_format=json
 
-Ctrl-C or SIGTERM drains and closes cleanly; a second one stops at once.")]
+Ctrl-C or SIGTERM drains the server and shuts it down cleanly; a second signal stops it immediately.")]
 pub(crate) struct ServeArgs {
-    /// Where data is kept, made if missing [setting server.data_dir]
+    /// Data directory; created if it does not exist [setting server.data_dir]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
-    /// Address of the native protocol; port 0 takes free ports [setting server.listen]
+    /// Listen address for the native protocol; port 0 picks free ports [setting server.listen]
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) listen: Option<String>,
-    /// Address of metrics, health and records over HTTP, or `off` [setting http.listen]
+    /// HTTP listen address for metrics, health checks and records, or `off` [setting http.listen]
     #[arg(long, value_name = "IP:PORT|off")]
     pub(crate) http: Option<String>,
-    /// Address for clients of Kafka, or `off` [setting kafka.listen]
+    /// Listen address for Kafka clients, or `off` [setting kafka.listen]
     #[arg(long, value_name = "IP:PORT|off")]
     pub(crate) kafka: Option<String>,
-    /// Address for clients of Redis, or `off` [setting redis.listen]
+    /// Listen address for Redis clients, or `off` [setting redis.listen]
     #[arg(long, value_name = "IP:PORT|off")]
     pub(crate) redis: Option<String>,
-    /// Serve other machines over HTTP and as clients of Kafka or Redis without accounts and TLS [setting server.insecure]
+    /// Allow HTTP, Kafka and Redis clients on other machines without accounts and TLS [setting server.insecure]
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// Executors, 0 for one per processor [setting server.shards]
+    /// Number of shards (executors), or 0 for one per CPU [setting server.shards]
     #[arg(long, value_name = "N")]
     pub(crate) shards: Option<String>,
-    /// Keep everything in memory and write nothing [setting server.memory_only]
+    /// Keep all data in memory and write nothing to disk [setting server.memory_only]
     #[arg(long, conflicts_with = "data_dir")]
     pub(crate) memory_only: bool,
-    /// Bytes of records that a memory-only server keeps [setting server.max_memory]
+    /// Maximum record bytes that a memory-only server keeps [setting server.max_memory]
     #[arg(long, value_name = "SIZE")]
     pub(crate) max_memory: Option<String>,
-    /// What this node is for: all, pyramid or obelisk [setting server.role]
+    /// Role of this node: all, pyramid or obelisk [setting server.role]
     #[arg(long, value_name = "ROLE")]
     pub(crate) role: Option<String>,
     /// Name of this node [setting server.node_name]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// error, warn, info, debug or trace [setting observability.log_level]
+    /// Log level: error, warn, info, debug or trace [setting observability.log_level]
     #[arg(long, value_name = "LEVEL")]
     pub(crate) log_level: Option<String>,
-    /// text or json [setting observability.log_format]
+    /// Log format: text or json [setting observability.log_format]
     #[arg(long, value_name = "FORMAT")]
     pub(crate) log_format: Option<String>,
     /// Write the bound addresses as JSON to this file once the server is ready
@@ -75,7 +75,7 @@ pub(crate) struct QuickstartArgs {
     /// Run three nodes, and kill one of them while records are written
     #[arg(long)]
     pub(crate) cluster: bool,
-    /// Records to ingest (about 180 bytes each)
+    /// Number of records to ingest (about 180 bytes each)
     #[arg(
         long,
         short = 'n',
@@ -84,7 +84,7 @@ pub(crate) struct QuickstartArgs {
         value_parser = clap::value_parser!(u64).range(1..=QUICKSTART_RECORDS_MAX)
     )]
     pub(crate) records: u64,
-    /// Partitions of the log
+    /// Number of partitions of the log
     #[arg(
         long,
         short = 'p',
@@ -93,19 +93,19 @@ pub(crate) struct QuickstartArgs {
         value_parser = clap::value_parser!(u32).range(1..=i64::from(QUICKSTART_PARTITIONS_MAX))
     )]
     pub(crate) partitions: u32,
-    /// When an append is acknowledged
+    /// Durability level at which an append is acknowledged
     #[arg(long, short = 'd', value_name = "LEVEL", value_enum, default_value = "synced")]
     pub(crate) durability: DurabilityArg,
-    /// Seed of the access log: the same seed gives the same bytes
+    /// Seed for the generated access log; the same seed produces the same bytes
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) seed: u64,
-    /// Executors, 0 for one per processor (with --cluster: one per node)
+    /// Number of shards (executors), or 0 for one per CPU (with --cluster: one per node)
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=256))]
     pub(crate) shards: u16,
-    /// Where to make the temporary directory [default: the system's]
+    /// Parent of the temporary directory [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Keep the data directory and say where it is
+    /// Keep the data directory and print its path
     #[arg(long)]
     pub(crate) keep: bool,
 }
@@ -117,7 +117,7 @@ Examples:
   pyralog doctor
   pyralog doctor --data-dir /var/lib/pyralog --json")]
 pub(crate) struct DoctorArgs {
-    /// Directory to probe; it, or the nearest parent that exists [setting server.data_dir]
+    /// Directory to probe; if it does not exist, its nearest existing parent is probed [setting server.data_dir]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
     /// Do not write anything: skips the direct I/O and latency probes
@@ -125,21 +125,21 @@ pub(crate) struct DoctorArgs {
     pub(crate) read_only: bool,
 }
 
-/// What to do with settings.
+/// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Print every setting at its default, commented, as a TOML file
+    /// Print a commented TOML file with the default of every setting
     #[command(after_help = "\
 Examples:
   pyralog config print-default > pyralog.toml")]
     PrintDefault(PrintDefaultArgs),
-    /// Print the effective settings and where each of them comes from
+    /// Print the effective settings and the source of each
     #[command(after_help = "\
 Examples:
   pyralog config show --config pyralog.toml
   pyralog config show --set server.shards=2 --json")]
     Show,
-    /// Check a settings file, also against this machine
+    /// Validate a settings file, including whether it suits this machine
     Validate(ValidateArgs),
 }
 
@@ -173,7 +173,7 @@ Examples:
   pyralog completions zsh > ~/.zfunc/_pyralog
   pyralog completions fish > ~/.config/fish/completions/pyralog.fish")]
 pub(crate) struct CompletionsArgs {
-    /// The shell
+    /// The shell to generate completions for
     #[arg(value_enum)]
     pub(crate) shell: clap_complete::Shell,
 }

@@ -12,39 +12,39 @@ use crate::limits::RATE_RECORDS_MAX;
 use crate::produce::Charset;
 use crate::quantity::{parse_duration, parse_size};
 
-/// How the input of `produce` is cut into records.
+/// The input format of `produce`, which determines how the input is split into records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum InputFormat {
-    /// One record per line, taken as it is, without the newline
+    /// One record per line, unmodified and without the newline
     #[default]
     Lines,
-    /// One JSON document per line, checked; blank lines are skipped
+    /// One JSON document per line, validated; blank lines are skipped
     Ndjson,
     /// The output of `consume --format json`: keeps keys, headers, tombstones and create times
     Json,
 }
 
-/// How batches are compressed.
+/// The compression codec for batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Compression {
-    /// Not at all
+    /// No compression
     #[default]
     None,
-    /// LZ4: cheap
+    /// LZ4: low CPU cost
     Lz4,
-    /// Zstandard: smaller
+    /// Zstandard: smaller batches
     Zstd,
 }
 
-/// Which replicas have a record when its append is acknowledged.
+/// The replicas that must have a record before its append is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum AcksArg {
-    /// The leader alone: the record is lost if another node takes over too soon
+    /// Only the leader: the record is lost if a failover happens before it is replicated
     Leader,
-    /// The write quorum of the log: the record survives the leader
+    /// The log's write quorum: the record survives the loss of the leader
     #[default]
     Quorum,
-    /// The write quorum, and every other replica that keeps up
+    /// The write quorum and every other in-sync replica
     All,
 }
 
@@ -60,7 +60,7 @@ impl From<AcksArg> for Acks {
 
 /// Arguments of `produce`.
 #[derive(Args, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "each field is an independent flag")]
 #[command(after_help = "\
 Examples:
   pyralog produce access access.log access.log.1
@@ -74,32 +74,32 @@ Examples:
 pub(crate) struct ProduceArgs {
     /// Name of the log
     pub(crate) log: String,
-    /// Files to read, one after the other; none or '-' is standard input
+    /// Files to read, in order; no file or '-' means standard input
     pub(crate) files: Vec<PathBuf>,
-    /// How the input is cut into records
+    /// Input format, which determines how the input is split into records
     #[arg(long, short = 'f', value_name = "FORMAT", value_enum, default_value_t)]
     pub(crate) format: InputFormat,
-    /// Take the key from this field of each JSON document, for example user.id; digits stay as they are written
+    /// Take the key from this field of each JSON document, for example user.id; numbers are used exactly as written
     #[arg(long, value_name = "PATH", conflicts_with = "key_separator")]
     pub(crate) key_field: Option<KeyPath>,
-    /// Take the key from the start of each line, up to this text; \t is a tab, \x1f the character with that number. Blank lines are
-    /// skipped
+    /// Take the key from the start of each line, up to this separator; \t is a tab, and \x1f is the character with that
+    /// hexadecimal code. Blank lines are skipped
     #[arg(long, value_name = "TEXT", value_parser = separator)]
     pub(crate) key_separator: Option<String>,
-    /// A line with nothing after the separator deletes its key: the record has no value, instead of an empty one
+    /// Write a tombstone, which deletes the key, instead of an empty value if a line has nothing after the separator
     #[arg(long, short = 'Z', requires = "key_separator")]
     pub(crate) tombstones: bool,
-    /// Values are text: store them without blank lines and without the carriage returns and byte order mark of a Windows file
+    /// Treat values as text: skip blank lines, and remove the carriage returns and byte order mark of a Windows file
     #[arg(long)]
     pub(crate) text: bool,
-    /// What the input is written in, for example windows-1252; it is stored as text in UTF-8. UTF-16 and gzip or Zstandard data
-    /// are recognised without it; 'none' takes every byte as it is
+    /// Character encoding of the input, for example windows-1252; the text is stored as UTF-8. UTF-16, gzip and
+    /// Zstandard input is detected automatically; 'none' leaves all bytes unchanged
     #[arg(long, value_name = "NAME")]
     pub(crate) encoding: Option<Charset>,
-    /// Give every record this header; can be repeated. Without '=' it has no value
+    /// Add this header to every record (repeatable); without '=' the header has no value
     #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(String, Option<String>)>,
-    /// Append to this partition instead of choosing by key, or by batch without a key
+    /// Append to this partition [default: chosen by key, or per batch for records without a key]
     #[arg(long, short = 'p', value_name = "N")]
     pub(crate) partition: Option<u32>,
     /// Send at most this many records per second
@@ -109,36 +109,38 @@ pub(crate) struct ProduceArgs {
         value_parser = clap::value_parser!(u64).range(1..=RATE_RECORDS_MAX)
     )]
     pub(crate) rate: Option<u64>,
-    /// When an append is acknowledged [default: what the log says]
+    /// Durability level at which an append is acknowledged [default: the log's durability]
     #[arg(long, short = 'd', value_name = "LEVEL", value_enum)]
     pub(crate) durability: Option<DurabilityArg>,
-    /// Which replicas must have a record when its append is acknowledged
+    /// Replicas that must have a record before its append is acknowledged
     #[arg(long, value_name = "REPLICAS", value_enum, default_value_t)]
     pub(crate) acks: AcksArg,
-    /// Print a token of what was written instead of a summary: `consume --after` and `log get --after` see at least that
+    /// Print a session token instead of a summary; pass it to `consume --after` or `log get --after` to read these
+    /// writes
     #[arg(long)]
     pub(crate) token: bool,
-    /// Bytes gathered for a partition before they are sent
+    /// Bytes to buffer per partition before a batch is sent
     #[arg(long, value_name = "SIZE", default_value = "1MiB", value_parser = parse_size)]
     pub(crate) batch_bytes: u64,
-    /// How long a record may wait for others to fill a batch
+    /// Maximum time that a record waits for its batch to fill
     #[arg(long, value_name = "DURATION", default_value = "5ms", value_parser = parse_duration)]
     pub(crate) linger: Duration,
-    /// How long to keep trying to deliver a record, for example while the server restarts [default: --timeout if given, else 60s]
+    /// Maximum time to retry the delivery of a record, for example while the server restarts [default: --timeout if
+    /// given, else 60s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) delivery_timeout: Option<Duration>,
-    /// How batches are compressed
+    /// Compression codec for batches
     #[arg(long, short = 'z', value_name = "CODEC", value_enum, default_value_t)]
     pub(crate) compression: Compression,
-    /// No progress and no summary; errors are still printed
+    /// Do not print progress or a summary; errors are still printed
     #[arg(long, short = 'q')]
     pub(crate) quiet: bool,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
 
-/// A separator as people type it: shells hand `\t` over as two characters.
+/// Parses a key separator and expands `\t` and `\xNN`, because shells pass these escapes through unchanged.
 fn separator(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("expected at least one character".to_owned());
@@ -160,7 +162,7 @@ fn separator(text: &str) -> Result<String, String> {
     Ok(separator + rest)
 }
 
-/// A header as `curl` and `kcat` take it.
+/// Parses a header of the form `NAME=VALUE` or `NAME`, in the style of `curl` and `kcat`.
 fn header(text: &str) -> Result<(String, Option<String>), String> {
     let (name, value) = match text.split_once('=') {
         Some((name, value)) => (name, Some(value.to_owned())),

@@ -10,22 +10,22 @@ use super::ClientArgs;
 use crate::limits::{COUNTER_VALUE_MAX, IDS_MAX, NUMBERS_MAX};
 use crate::quantity::parse_duration;
 
-/// What to do with ids.
+/// Subcommands of `id`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum IdCommand {
-    /// Issue ids that no other program has or will get
+    /// Issue unique ids
     Next(IdNextArgs),
-    /// Take ids apart: time, slot and sequence; asks no server
+    /// Decode ids into time, slot and sequence, without a server
     Decode(IdDecodeArgs),
 }
 
-/// How an id is written.
+/// The output format of an id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum IdFormat {
-    /// 13 characters that sort as the numbers do
+    /// 13 characters that sort in the same order as the numbers
     #[default]
     Text,
-    /// A decimal number of 64 bits
+    /// A 64-bit decimal number
     Number,
 }
 
@@ -35,11 +35,11 @@ pub(crate) enum IdFormat {
 Examples:
   pyralog id next
   pyralog id next -n 1000 --format number
-  pyralog id next --server ids-a:7400,ids-b:7400   asks one, and another if that is slow or gone
+  pyralog id next --server ids-a:7400,ids-b:7400   tries the other server if one is slow or down
 
-Ids rise within a slot only: there is no order between nodes. A lost answer loses its ids.")]
+Ids increase only within a slot; they are not ordered across nodes. If a response is lost, its ids are skipped.")]
 pub(crate) struct IdNextArgs {
-    /// How many, one a line
+    /// Number of values to issue, printed one per line
     #[arg(
         long,
         short = 'n',
@@ -48,10 +48,10 @@ pub(crate) struct IdNextArgs {
         value_parser = clap::value_parser!(u32).range(1..=i64::from(IDS_MAX))
     )]
     pub(crate) count: u32,
-    /// How they are written
+    /// Output format of the ids
     #[arg(long, short = 'f', value_name = "FORMAT", value_enum, default_value_t)]
     pub(crate) format: IdFormat,
-    /// Where to find servers.
+    /// Options for connecting to the servers.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -63,43 +63,43 @@ Examples:
   pyralog id decode 0DV3QY9J80G00
   pyralog id decode 499979331575808001 --json
 
-13 characters are read as the text form, anything else as a number.")]
+An id of 13 characters is parsed as the text form; any other id is parsed as a number.")]
 pub(crate) struct IdDecodeArgs {
-    /// Ids, as text or as number
+    /// Ids to decode, in text or numeric form
     #[arg(required = true, value_name = "ID")]
     pub(crate) ids: Vec<ScarabId>,
 }
 
-/// What to do with counters.
+/// Subcommands of `obelisk`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ObeliskCommand {
     /// Create a counter; its first number is 1
     Create(CounterCreateArgs),
     /// List counters
     List(CounterListArgs),
-    /// Print the last number issued, and issue none
+    /// Print the last issued number without issuing a new one
     Get(CounterGetArgs),
-    /// Issue numbers that no other program has or will get
+    /// Issue unique numbers from a counter
     Next(CounterNextArgs),
-    /// Show how a counter stands, or what the node issues ids from
+    /// Show the state of a counter or of the node's id generator
     Stat(CounterStatArgs),
-    /// Go on above a value, for example after restoring a backup
+    /// Make a counter continue above a value, for example after restoring a backup
     Raise(CounterRaiseArgs),
 }
 
-/// What a counter does before a number leaves it.
+/// The durability mode of a counter, which determines what is persisted before a number is issued.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum CounterModeArg {
-    /// From a durable reservation: none repeats, a crash skips at most one block
+    /// Issue from a durable reservation: numbers never repeat, and a crash skips at most one block
     #[default]
     Reserve,
-    /// Synced for each request: none repeats, none is skipped but with a lost answer
+    /// Sync for each request: numbers never repeat, and are skipped only if a response is lost
     Always,
-    /// The same, with one sync for all requests that wait
+    /// Like `always`, but with one sync for all waiting requests
     Group,
-    /// Synced in the background: a crash REPEATS numbers
+    /// Sync in the background: a crash REPEATS numbers
     UnsafeInterval,
-    /// Kept in memory: begins again with every start
+    /// Keep the counter in memory: it resets at every server start
     Memory,
 }
 
@@ -123,21 +123,21 @@ Examples:
   pyralog obelisk create invoices --mode always
   pyralog obelisk create visits --mode reserve --block 1000000
 
-A counter lives on the server that it was created on. Mode, block and interval are fixed.
-To create one that is there with the same configuration changes nothing.")]
+A counter is stored on the server where it was created. Its mode, block and interval cannot be
+changed. Creating a counter that already exists with the same configuration has no effect.")]
 pub(crate) struct CounterCreateArgs {
     /// Name of the counter: letters, digits, '.', '_' and '-'
     pub(crate) name: String,
-    /// What it does before a number leaves it
+    /// Durability mode of the counter
     #[arg(long, short = 'm', value_name = "MODE", value_enum, default_value_t)]
     pub(crate) mode: CounterModeArg,
-    /// Numbers that one reservation adds, with --mode reserve [default: 65536]
+    /// Count of numbers in each reservation, with --mode reserve [default: 65536]
     #[arg(long, value_name = "N")]
     pub(crate) block: Option<u64>,
-    /// Time between two syncs, with --mode unsafe-interval [default: 100ms]
+    /// Time between syncs, with --mode unsafe-interval [default: 100ms]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) interval: Option<Duration>,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -149,10 +149,10 @@ Examples:
   pyralog obelisk list
   pyralog obelisk list shop. --json")]
 pub(crate) struct CounterListArgs {
-    /// Only counters whose name starts with this
+    /// List only counters whose name starts with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -164,11 +164,11 @@ Examples:
   pyralog obelisk get orders
   pyralog obelisk get orders --json
 
-0 before the first number. After a restart it is the highest number that may have been issued.")]
+Prints 0 if no number has been issued. After a restart, prints the highest number that may have been issued.")]
 pub(crate) struct CounterGetArgs {
     /// Name of the counter
     pub(crate) name: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -180,11 +180,11 @@ Examples:
   pyralog obelisk next orders
   pyralog obelisk next orders -n 100 --json
 
-A lost answer has used its numbers up; asking again gives others.")]
+If a response is lost, its numbers are skipped; a retry returns different numbers.")]
 pub(crate) struct CounterNextArgs {
     /// Name of the counter
     pub(crate) name: String,
-    /// How many, one a line
+    /// Number of values to issue, printed one per line
     #[arg(
         long,
         short = 'n',
@@ -193,7 +193,7 @@ pub(crate) struct CounterNextArgs {
         value_parser = clap::value_parser!(u32).range(1..=i64::from(NUMBERS_MAX))
     )]
     pub(crate) count: u32,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -206,20 +206,20 @@ Examples:
   pyralog obelisk stat --http 10.0.0.7:7480
   pyralog obelisk stat --data-dir /mnt/disk-of-the-dead-node --json
 
-Without a name it shows what the node issues ids from. --data-dir reads the high-water mark of ids
-off a disk, also while no server runs there: the mark is what ids.not_before must be set to on
-the server that takes its slots over.")]
+Without a name, shows the state of the node's id generator. --data-dir reads the high-water mark of
+ids from disk, even if no server is running. Set ids.not_before to this mark on the server that
+takes over the node's slots.")]
 pub(crate) struct CounterStatArgs {
-    /// Name of the counter; without it, the node's ids
+    /// Name of the counter; omit it to show the node's id generator
     #[arg(conflicts_with_all = ["http", "data_dir"])]
     pub(crate) name: Option<String>,
-    /// Where a running server tells about its ids [default: setting http.listen]
+    /// HTTP address of the running server whose id generator to show [default: setting http.listen]
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "data_dir")]
     pub(crate) http: Option<String>,
-    /// Read the high-water mark of ids from this data directory and ask no server
+    /// Read the high-water mark of ids from this data directory instead of contacting a server
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -230,14 +230,14 @@ pub(crate) struct CounterStatArgs {
 Examples:
   pyralog obelisk raise orders 200000   the next number is 200001
 
-Pass a value at least as high as any number issued. A counter that is above it stays where it is.")]
+Pass a value at least as high as any issued number. A counter that is already higher is unchanged.")]
 pub(crate) struct CounterRaiseArgs {
     /// Name of the counter
     pub(crate) name: String,
-    /// No number up to this one is issued any more
+    /// The counter will issue only numbers greater than this value
     #[arg(value_parser = clap::value_parser!(u64).range(1..=COUNTER_VALUE_MAX))]
     pub(crate) value: u64,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }

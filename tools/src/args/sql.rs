@@ -1,17 +1,18 @@
-//! Arguments of `sql`, which another program reads.
+//! Arguments of `sql`, which are passed on to `pyralog-query`.
 
 use std::ffi::OsString;
 
 use clap::Args;
 
-/// The help of that program, which has a test that keeps it as it is: it is shown also where the program is missing.
+/// A copy of the help text of `pyralog-query`, so that the help is available even if that program is not installed. A
+/// test of `pyralog-query` keeps the copy up to date.
 const HELP: &str = include_str!("sql.txt");
 
 /// Arguments of `sql`.
 #[derive(Args, Debug)]
 #[command(override_help = HELP, after_help = HELP)]
 pub(crate) struct SqlArgs {
-    /// What `pyralog-query` is started with
+    /// Arguments to pass to `pyralog-query`
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENTS")]
     pub(crate) words: Vec<OsString>,
 }

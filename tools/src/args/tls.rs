@@ -6,18 +6,18 @@ use clap::{Args, Subcommand, value_parser};
 
 use crate::limits::AUTHORITY_DAYS;
 
-/// The commands about certificates.
+/// Subcommands of `tls`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TlsCommand {
-    /// Make an authority and the certificate of this server, or renew the certificate
+    /// Create a certificate authority and this server's certificate, or renew the certificate
     Init(TlsInitArgs),
-    /// Write a client certificate, with which a user needs no password
+    /// Issue a client certificate that lets a user log in without a password
     Issue(TlsIssueArgs),
-    /// Show the certificate of this server: its names, expiry and authority
+    /// Show this server's certificate: its names, expiry and certificate authority
     Show(TlsShowArgs),
 }
 
-/// Which server a command about certificates is for.
+/// The data directory of the server that a `tls` command applies to.
 #[derive(Args, Debug)]
 pub(crate) struct TlsPlaceArgs {
     /// Data directory of the server, which may be running [setting server.data_dir]
@@ -33,19 +33,18 @@ Examples:
   pyralog tls init --host logs.example.org --host 203.0.113.7 --data-dir /var/lib/pyralog
   pyralog tls init --authority ./tls-of-first-node
 
-The certificate is also valid for this machine's name and addresses, and keeps the names of the one that it renews. A running \
-server uses it within a second. From then on, clients on other machines must use TLS.")]
+The certificate is also valid for this machine's host name and addresses. A renewed certificate keeps its previous names. A running server loads the certificate within a second. From then on, clients on other machines must use TLS.")]
 pub(crate) struct TlsInitArgs {
-    /// A further name or address by which clients reach this server (repeatable)
+    /// Additional host name or address that clients use to reach this server (repeatable)
     #[arg(long, value_name = "NAME_OR_IP", value_delimiter = ',')]
     pub(crate) host: Vec<String>,
-    /// Use the authority of another node: a folder with copies of its ca.pem and ca.key
+    /// Use another node's certificate authority: a directory with copies of its ca.pem and ca.key
     #[arg(long, value_name = "DIR")]
     pub(crate) authority: Option<PathBuf>,
-    /// How long the certificate is valid; Apple's systems refuse more than the default
+    /// Validity of the certificate in days; Apple systems reject more than the default
     #[arg(long, value_name = "N", default_value_t = 825, value_parser = value_parser!(u64).range(1..=AUTHORITY_DAYS))]
     pub(crate) days: u64,
-    /// Which server.
+    /// The server's data directory.
     #[command(flatten)]
     pub(crate) place: TlsPlaceArgs,
 }
@@ -57,17 +56,17 @@ Examples:
   pyralog tls issue alice
   pyralog tls issue billing --out ./secrets --days 90
 
-It writes USER.pem and USER.key. The holder of the key is that user until the certificate expires.")]
+Writes USER.pem and USER.key. Anyone with the key can log in as that user until the certificate expires.")]
 pub(crate) struct TlsIssueArgs {
-    /// The account that the certificate stands for
+    /// The account that the certificate authenticates
     pub(crate) user: String,
-    /// Folder for the two files
+    /// Output directory for the certificate and the key
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub(crate) out: PathBuf,
-    /// How long the certificate is valid
+    /// Validity of the certificate in days
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = value_parser!(u64).range(1..=AUTHORITY_DAYS))]
     pub(crate) days: u64,
-    /// Which server.
+    /// The server's data directory.
     #[command(flatten)]
     pub(crate) place: TlsPlaceArgs,
 }
@@ -79,7 +78,7 @@ Examples:
   pyralog tls show
   pyralog tls show --data-dir /var/lib/pyralog --json")]
 pub(crate) struct TlsShowArgs {
-    /// Which server.
+    /// The server's data directory.
     #[command(flatten)]
     pub(crate) place: TlsPlaceArgs,
 }

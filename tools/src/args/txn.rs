@@ -4,12 +4,12 @@ use clap::{Args, Subcommand};
 
 use super::ClientArgs;
 
-/// What to do with transactions.
+/// Subcommands of `txn`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TxnCommand {
-    /// List the transactions that readers wait for
+    /// List the open transactions, which block readers
     List(TxnListArgs),
-    /// Abort a transaction, and refuse its producer from then on
+    /// Abort a transaction and fence its producer
     Abort(TxnAbortArgs),
 }
 
@@ -20,10 +20,10 @@ Examples:
   pyralog txn list
   pyralog txn list --all --json")]
 pub(crate) struct TxnListArgs {
-    /// Also producers without an open transaction
+    /// Include producers without an open transaction
     #[arg(long)]
     pub(crate) all: bool,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }
@@ -31,14 +31,14 @@ pub(crate) struct TxnListArgs {
 /// Arguments of `txn abort`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A transaction is aborted by itself when it takes longer than its producer has said. Its records are never read.
+A transaction is aborted automatically when it exceeds the timeout set by its producer. Its records are never read.
 
 Examples:
   pyralog txn abort payments-1")]
 pub(crate) struct TxnAbortArgs {
     /// The transactional id of the producer
     pub(crate) id: String,
-    /// Where to find a server.
+    /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
 }

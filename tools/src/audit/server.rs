@@ -1,4 +1,4 @@
-//! A partition of a server that runs, as an auditor asks it.
+//! The auditor's data source for a partition on a running server.
 
 use std::ops::Range;
 
@@ -13,22 +13,22 @@ use pyralog_log::proof::auditor::{Read, Source};
 use crate::connect::explain;
 use crate::exit::Failure;
 
-/// One partition of a server.
+/// Reads batches, checkpoints and proofs of one partition from a server.
 #[derive(Debug)]
 pub(super) struct Served<'c> {
     client: &'c Client,
     log: &'c str,
     partition: PartitionId,
     reader: StoredReader,
-    /// Why the tree grows no more, if the server says so.
+    /// The reason why the Merkle tree has stalled, if the server reports one.
     pub(super) fault: Option<String>,
 }
 
 impl<'c> Served<'c> {
-    /// The partition.
+    /// Opens a reader for `partition` of `log`.
     ///
     /// # Errors
-    /// If the server does not answer, or has no such log.
+    /// Fails if the server does not respond or the log does not exist.
     pub(super) fn new(
         client: &'c Client,
         log: &'c str,
@@ -48,7 +48,7 @@ impl Source for Served<'_> {
         let state = state.map_err(|error| explain(&error))?;
         self.fault = state.fault;
         if state.checkpoint.is_some() && state.signed.is_none() {
-            return Err(Failure::failed("the server shows a checkpoint that it has not signed"));
+            return Err(Failure::failed("the server returned an unsigned checkpoint"));
         }
         Ok(state.signed)
     }
@@ -57,7 +57,8 @@ impl Source for Served<'_> {
         self.reader.seek(from);
         match self.reader.next() {
             Ok(Stored::Batches(batches)) => Ok(Read::Batches(batches.bytes.to_vec())),
-            // Beyond the end it is the end; before the beginning, records were removed.
+            // An offset below the low watermark means that records were removed. An offset past the end is treated as
+            // the end of the log.
             Ok(Stored::OutOfRange { low, .. }) if low > from => Ok(Read::Removed { low }),
             Ok(Stored::End | Stored::OutOfRange { .. }) => Ok(Read::End),
             Ok(Stored::Damaged { next, .. }) => Ok(Read::Damaged { next }),
@@ -71,7 +72,7 @@ impl Source for Served<'_> {
         let (mut leaf, mut leaves) = (range.start, Vec::new());
         while number < end {
             let count = (end - number).min(MERKLE_NODES_READ_MAX as u64);
-            let count = u32::try_from(count).expect("it is at most MERKLE_NODES_READ_MAX");
+            let count = u32::try_from(count).expect("the count is at most MERKLE_NODES_READ_MAX");
             let read = self.client.read_tree(self.log, self.partition, (number, count));
             let nodes = read.map_err(|error| explain(&error))?.nodes;
             if nodes.is_empty() {
@@ -95,7 +96,8 @@ impl Source for Served<'_> {
     ) -> Result<Option<ConsistencyProof>, Failure> {
         match self.client.prove_consistency(self.log, self.partition, (first, second)) {
             Ok(proof) => Ok(Some(proof)),
-            // It is wanted for evidence only: a server that refuses it does not silence the alarm.
+            // The proof is only needed as evidence, so a server must not be able to suppress the alarm by rejecting the
+            // request.
             Err(ClientError::Server(_)) => Ok(None),
             Err(error) => Err(explain(&error)),
         }

@@ -1,4 +1,5 @@
-//! What an auditor keeps between two runs: per partition its last checkpoint and an entry per batch.
+//! The state that an auditor persists between runs: for each partition, the last signed checkpoint and one entry per
+//! batch.
 //!
 //! ```text
 //! DIR/<cluster>-<log id>-<partition>.entries   56 bytes per batch: leaf 32, records u64, digest 16
@@ -6,8 +7,8 @@
 //! DIR/lock                                     held by the auditor that runs
 //! ```
 //!
-//! Entries are synced before the checkpoint that they have the root of is put in place, so the checkpoint is the one word on
-//! how many count.
+//! The entries are synced before the checkpoint that covers them is written, so the checkpoint alone determines how
+//! many entries are valid.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -26,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::exit::Failure;
 use crate::limits::LOCK_BYTES_MAX;
 
-/// Longest state of a partition, in bytes: a checkpoint as digits and a name.
+/// Maximum size of a partition's state file, in bytes. The file holds a hex-encoded checkpoint and a log name.
 const STATE_BYTES_MAX: u64 = 16 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -34,58 +35,58 @@ const STATE_BYTES_MAX: u64 = 16 << 10;
 struct StateFile {
     log: String,
     batches: u64,
-    /// Signed checkpoint as digits, in pieces of 32 bytes.
+    /// The signed checkpoint in hex, split into chunks of 32 bytes.
     checkpoint: Vec<String>,
 }
 
-/// What is kept of a partition.
+/// The saved audit state of one partition.
 #[derive(Debug)]
 pub(super) struct State {
     entries: PathBuf,
     file: PathBuf,
     log: String,
-    /// Entries that are in the file.
+    /// Number of entries already written to the entries file.
     saved: usize,
-    /// The checkpoint that is.
+    /// The checkpoint that was last saved.
     last: Option<SignedCheckpoint>,
 }
 
-/// The last checkpoint, and the batches below it.
+/// The last checkpoint, and the entries of the batches that it covers.
 type Remembered = (SignedCheckpoint, Vec<Entry>);
 
-/// A partition that was audited before.
+/// A previously audited partition.
 #[derive(Clone, Debug)]
 pub(super) struct Audited {
-    /// What its checkpoint is about.
+    /// The cluster, log and partition of the saved checkpoint.
     pub(super) subject: Subject,
-    /// What its log was called.
+    /// The name of the log at the time of the audit.
     pub(super) log: String,
-    /// The offsets that it covered.
+    /// The end offset of the audited range.
     pub(super) end: Offset,
-    /// Where it is remembered.
+    /// The path of the state file.
     pub(super) file: PathBuf,
 }
 
-/// Makes the directory if needed, and keeps other auditors out of it: two would write over each other.
+/// Creates the state directory if needed and locks it, because two auditors would overwrite each other's files.
 ///
 /// # Errors
-/// If it cannot be made, or another auditor holds it.
+/// Fails if the directory cannot be created or another auditor holds the lock.
 pub(super) fn lock(directory: &Path) -> Result<FileLock, Failure> {
     blocking::create_dir_all(directory).map_err(|error| failed(directory, &error))?;
     let path = directory.join("lock");
     match blocking::lock(&path, LOCK_BYTES_MAX).map_err(|error| failed(&path, &error))? {
         Locking::Taken(lock) => Ok(lock),
         Locking::Held { .. } => Err(Failure::failed(format!(
-            "another audit with the state {} is running",
+            "another audit is running with the state directory {}",
             directory.display()
         ))),
     }
 }
 
-/// Every partition that is remembered in `directory`.
+/// Returns every partition that has a saved state in `directory`.
 ///
 /// # Errors
-/// If it cannot be read, or a state is damaged.
+/// Fails if the directory cannot be read or a state file is corrupt.
 pub(super) fn audited(directory: &Path) -> Result<Vec<Audited>, Failure> {
     let entries = blocking::list_dir(directory).map_err(|error| failed(directory, &error))?;
     let mut found = Vec::new();
@@ -99,13 +100,13 @@ pub(super) fn audited(directory: &Path) -> Result<Vec<Audited>, Failure> {
     Ok(found)
 }
 
-/// Whether a file is called as that of a partition is.
+/// Returns whether `name` has the form of a partition's state file name.
 fn is_state(name: &str) -> bool {
     let ids = name.strip_suffix(".json").map(|ids| ids.split('-').map(str::parse::<u64>));
     ids.is_some_and(|ids| ids.flatten().count() == 3)
 }
 
-/// The name of the log, the batches and the checkpoint that a file says, or `None` without one.
+/// Reads the log name, batch count and checkpoint from a state file. Returns `None` if the file does not exist.
 fn read_state(path: &Path) -> Result<Option<(String, u64, SignedCheckpoint)>, Failure> {
     let Some(text) = read_small(path)? else { return Ok(None) };
     let file: StateFile = serde_json::from_str(&text).map_err(|_| damaged(path))?;
@@ -114,10 +115,10 @@ fn read_state(path: &Path) -> Result<Option<(String, u64, SignedCheckpoint)>, Fa
 }
 
 impl State {
-    /// The state of a partition in `directory`, and what is in it.
+    /// Opens the state of a partition in `directory`, and returns it with the saved checkpoint and entries, if any.
     ///
     /// # Errors
-    /// If it is there and cannot be used.
+    /// Fails if the state exists but is unreadable or corrupt.
     pub(super) fn open(
         directory: &Path,
         subject: Subject,
@@ -145,15 +146,15 @@ impl State {
         Ok((state, Some((checkpoint, entries))))
     }
 
-    /// The file with the checkpoint.
+    /// Returns the path of the file that holds the checkpoint.
     pub(super) fn file(&self) -> &Path {
         &self.file
     }
 
-    /// Keeps what an auditor remembers now, unless it is kept already: it is on stable storage then.
+    /// Durably saves the auditor's checkpoint and entries, unless this checkpoint is already saved.
     ///
     /// # Errors
-    /// If it cannot be written; the old state is kept then.
+    /// Fails if a file cannot be written. The previous state then remains valid.
     pub(super) fn save(
         &mut self,
         last: &SignedCheckpoint,
@@ -168,7 +169,7 @@ impl State {
         let write = || {
             let mut file =
                 OpenOptions::new().write(true).create(true).truncate(false).open(&self.entries)?;
-            // What an earlier run left behind its checkpoint is written over.
+            // An earlier run may have left entries beyond its checkpoint, so they are overwritten.
             file.set_len(start)?;
             file.seek(SeekFrom::Start(start))?;
             file.write_all(&new)?;
@@ -180,16 +181,17 @@ impl State {
             batches: entries.len() as u64,
             checkpoint: last.encode().chunks(32).map(hex).collect(),
         };
-        let text = serde_json::to_string_pretty(&file).expect("texts and numbers are always JSON");
+        let text = serde_json::to_string_pretty(&file).expect("strings and numbers always serialize to JSON");
         replace(&self.file, text.as_bytes())?;
         (self.saved, self.last) = (entries.len(), Some(*last));
         Ok(())
     }
 
-    /// Writes the evidence of an alarm beside the state, and says where; `None` if it has none.
+    /// Writes the evidence of an alarm next to the state file and returns its path, or `None` if the alarm has no
+    /// evidence.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Fails if the evidence file cannot be written.
     pub(super) fn save_evidence(&self, alarm: &Alarm) -> Result<Option<PathBuf>, Failure> {
         let Some(evidence) = &alarm.evidence else { return Ok(None) };
         let bytes = evidence.encode();
@@ -201,20 +203,20 @@ impl State {
 }
 
 fn blake3_of(bytes: &[u8]) -> Hash {
-    let (hash, _) = pyralog_log::proof::notary::hash_of(bytes).expect("memory can be read");
+    let (hash, _) = pyralog_log::proof::notary::hash_of(bytes).expect("reading from a byte slice cannot fail");
     Hash::new(hash)
 }
 
-/// The checkpoint of these pieces.
+/// Decodes a signed checkpoint from its hex chunks.
 fn decode(pieces: &[String]) -> Option<SignedCheckpoint> {
     let hashes: Option<Vec<Hash>> = pieces.iter().map(|piece| Hash::from_hex(piece)).collect();
     let bytes: Vec<u8> = hashes?.iter().flat_map(|hash| *hash.as_bytes()).collect();
     SignedCheckpoint::decode(&bytes).ok()
 }
 
-const _: () = assert!(CHECKPOINT_BYTES.is_multiple_of(32), "a checkpoint is whole pieces");
+const _: () = assert!(CHECKPOINT_BYTES.is_multiple_of(32), "a checkpoint must split into whole 32-byte chunks");
 
-/// The text of a short file, or `None` without one.
+/// Reads a small text file. Returns `None` if it does not exist.
 fn read_small(path: &Path) -> Result<Option<String>, Failure> {
     let mut text = String::new();
     let opened = OpenOptions::new().read(true).open(path);
@@ -225,7 +227,7 @@ fn read_small(path: &Path) -> Result<Option<String>, Failure> {
     }
 }
 
-/// The first `count` entries of the file, or `None` if there are fewer.
+/// Reads the first `count` entries of the file. Returns `None` if it has fewer.
 fn read_entries(path: &Path, count: u64) -> Result<Option<Vec<Entry>>, Failure> {
     let bytes = count.saturating_mul(ENTRY_BYTES as u64);
     let mut content = Vec::new();
@@ -238,7 +240,7 @@ fn read_entries(path: &Path, count: u64) -> Result<Option<Vec<Entry>>, Failure> 
     }
 }
 
-/// Puts `bytes` in place at once: after a crash the file is old or new.
+/// Atomically replaces the file with `bytes`. After a crash it has either the old or the new content.
 fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let staged = path.with_extension("new");
     let write = || {
@@ -254,10 +256,10 @@ fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     write().map_err(|error| failed(path, &error))
 }
 
-/// What is remembered is not what was written.
+/// Returns the error for a corrupt state file.
 pub(super) fn damaged(path: &Path) -> Failure {
-    Failure::failed(format!("{} is damaged", path.display())).hint(
-        "restore it from a backup, or audit from the beginning into another directory with --state",
+    Failure::failed(format!("{} is corrupt", path.display())).hint(
+        "restore the file from a backup, or start a new audit in another --state directory",
     )
 }
 

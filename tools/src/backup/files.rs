@@ -1,7 +1,8 @@
-//! Files of batches: sealed batches one after another, as the server has them, and nothing else.
+//! Batch files, which contain only consecutive sealed batches in the server's stored form.
 //!
-//! `logs/<log id>/<partition>/<first>-<next>.batches` is complete and never changes. `<first>.part` is being written; what a
-//! crash has left of it is used up to its last whole batch. So there is no list of what was done: names and content tell.
+//! `logs/<log id>/<partition>/<first>-<next>.batches` is complete and immutable. `<first>.part` is being written; after
+//! a crash it is reused up to its last complete batch. No progress record is needed, because the file names and
+//! contents show what was copied.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, ErrorKind, Read, Write};
@@ -17,22 +18,22 @@ use super::manifest::{BatchFile, to_hex};
 use crate::exit::Failure;
 use crate::limits::READ_BYTES;
 
-/// The directory of a partition in a backup.
+/// Returns the directory of a partition in a backup.
 pub(crate) fn folder(dir: &Path, log: u64, partition: u32) -> PathBuf {
     dir.join("logs").join(log.to_string()).join(partition.to_string())
 }
 
-/// Name of a complete file.
+/// Returns the name of a complete batch file.
 pub(crate) fn name(first: u64, next: u64) -> String {
     format!("{first:020}-{next:020}.batches")
 }
 
-/// The offsets in the name of a complete file.
+/// Parses the offset range from the name of a complete batch file.
 pub(super) fn parse_name(name: &str) -> Option<(u64, u64)> {
     parse_range(name, ".batches")
 }
 
-/// The two numbers in a name that ends so.
+/// Parses a file name of the form `<first>-<next>` followed by `ending`.
 pub(super) fn parse_range(name: &str, ending: &str) -> Option<(u64, u64)> {
     let (first, next) = name.strip_suffix(ending)?.split_once('-')?;
     let number = |text: &str| {
@@ -42,30 +43,30 @@ pub(super) fn parse_range(name: &str, ending: &str) -> Option<(u64, u64)> {
     Some((number(first)?, number(next)?))
 }
 
-/// Name of a file that is being written.
+/// Returns the name of a batch file that is still being written.
 pub(super) fn part_name(first: u64) -> String {
     format!("{first:020}.part")
 }
 
-/// The batches of a file one after another, each checked.
+/// Reads and verifies the batches of a file in order.
 pub(crate) struct Batches {
     path: PathBuf,
     file: BufReader<File>,
     bytes: Vec<u8>,
 }
 
-/// The next thing in a file.
+/// The result of reading the next batch from a file.
 pub(crate) enum Found<'a> {
-    /// A sound batch.
+    /// A valid batch.
     Batch(BatchHeader, &'a [u8]),
-    /// The file ends, whole.
+    /// The file ends at a batch boundary.
     End,
-    /// What follows is no sound batch, and why.
+    /// The next bytes are not a valid batch, for the given reason.
     Broken(String),
 }
 
 impl Batches {
-    /// Opens the file.
+    /// Opens the batch file at `path`.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let file = OpenOptions::new()
             .read(true)
@@ -75,12 +76,12 @@ impl Batches {
         Ok(Self { path: path.to_owned(), file, bytes: Vec::new() })
     }
 
-    /// The next batch.
+    /// Reads and verifies the next batch.
     pub(crate) fn next(&mut self) -> Result<Found<'_>, Failure> {
         match self.fill(0, HEADER_BYTES)? {
             0 => return Ok(Found::End),
             HEADER_BYTES => {}
-            _ => return Ok(Found::Broken("the file ends within a batch".to_owned())),
+            _ => return Ok(Found::Broken("the file ends in the middle of a batch".to_owned())),
         }
         let total = match BatchHeader::parse(&self.bytes) {
             Ok(header) => header.total_len(),
@@ -88,7 +89,7 @@ impl Batches {
         };
         assert!(total <= BATCH_BYTES_MAX, "a parsed header is within the limit");
         if self.fill(HEADER_BYTES, total)? < total {
-            return Ok(Found::Broken("the file ends within a batch".to_owned()));
+            return Ok(Found::Broken("the file ends in the middle of a batch".to_owned()));
         }
         match Batch::parse(&self.bytes).and_then(Batch::verify) {
             Ok(batch) if batch.header().header_crc != 0 => {
@@ -99,7 +100,8 @@ impl Batches {
         }
     }
 
-    /// Reads up to `to` bytes of the batch; returns how many are there.
+    /// Reads bytes `from..to` of the batch into the buffer. Returns the position reached, which is less than `to` if
+    /// the file ends early.
     fn fill(&mut self, from: usize, to: usize) -> Result<usize, Failure> {
         self.bytes.resize(to, 0);
         let mut at = from;
@@ -115,19 +117,19 @@ impl Batches {
     }
 }
 
-/// What a file holds, up to its end or its first fault.
+/// A summary of a batch file, up to its end or its first error.
 pub(super) struct Walked {
     pub(super) file: BatchFile,
     pub(super) last: Option<String>,
     pub(super) fault: Option<String>,
 }
 
-/// Walks through a file whose first batch covers from `first`.
+/// Scans and verifies a batch file whose first batch covers the offsets from `first`.
 pub(super) fn walk(path: &Path, first: u64) -> Result<Walked, Failure> {
     walk_each(path, first, &mut |_, _| {})
 }
 
-/// The same, and shows each batch that is as it must be.
+/// Scans a batch file like `walk`, and calls `each` for every valid batch.
 pub(super) fn walk_each(
     path: &Path,
     first: u64,
@@ -142,7 +144,7 @@ pub(super) fn walk_each(
             Found::Batch(header, bytes) => {
                 if !continues(&header, gathered.next) {
                     break Some(format!(
-                        "a batch from {} where {} comes next",
+                        "a batch starts at offset {}, but offset {} was expected",
                         header.owner.base_offset, gathered.next
                     ));
                 }
@@ -154,13 +156,13 @@ pub(super) fn walk_each(
     Ok(Walked { file: gathered.file(), last: gathered.last.clone(), fault })
 }
 
-/// Whether a batch comes next where everything before `next` is there. What compaction has left may account for offsets before
-/// it that were copied while they were there.
+/// Returns whether a batch directly follows a file that covers all offsets before `next`. A compacted batch may also
+/// cover earlier offsets, whose records were copied before compaction removed them.
 pub(super) fn continues(header: &BatchHeader, next: u64) -> bool {
     header.covered_from().get() <= next && next <= header.owner.base_offset.get()
 }
 
-/// What has come into a file so far.
+/// The running totals and hash of the batches in a file.
 #[derive(Debug)]
 struct Gathered {
     first: u64,
@@ -197,7 +199,7 @@ impl Gathered {
     }
 }
 
-/// A file that is being written.
+/// A batch file that is being written.
 #[derive(Debug)]
 pub(super) struct Part {
     folder: PathBuf,
@@ -207,7 +209,7 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Begins a file with the batch that covers from `first`.
+    /// Creates a file whose first batch covers the offsets from `first`.
     pub(super) fn create(folder: &Path, first: u64) -> Result<Self, Failure> {
         let path = folder.join(part_name(first));
         let file =
@@ -216,7 +218,7 @@ impl Part {
         Ok(Self { folder: folder.to_owned(), path, file, gathered: Gathered::new(first) })
     }
 
-    /// Goes on with what a backup that was cut short has left: up to its last whole batch.
+    /// Reopens the file of an interrupted backup, and truncates it after its last complete batch.
     pub(super) fn resume(folder: &Path, first: u64) -> Result<Self, Failure> {
         let path = folder.join(part_name(first));
         let mut gathered = Gathered::new(first);
@@ -233,39 +235,39 @@ impl Part {
         Ok(Self { folder: folder.to_owned(), path, file, gathered })
     }
 
-    /// Where it lies.
+    /// Returns the path of the file.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Offset from which it has everything.
+    /// Returns the first offset that the file covers.
     pub(super) const fn first(&self) -> u64 {
         self.gathered.first
     }
 
-    /// Offset after its last record.
+    /// Returns the offset after the file's last record.
     pub(super) const fn next(&self) -> u64 {
         self.gathered.next
     }
 
-    /// The header of its last batch, in hex.
+    /// Returns the header of the file's last batch, in hex.
     pub(super) fn last(&self) -> Option<&str> {
         self.gathered.last.as_deref()
     }
 
-    /// Its length.
+    /// Returns the length of the file, in bytes.
     pub(super) const fn bytes(&self) -> u64 {
         self.gathered.bytes
     }
 
-    /// Takes the next batch.
+    /// Appends a batch to the file.
     pub(super) fn push(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), Failure> {
         self.file.write_all(bytes).map_err(|error| failed("write", &self.path, &error))?;
         self.gathered.note(header, bytes);
         Ok(())
     }
 
-    /// Completes it: on stable storage, under its name. `None` if nothing was put into it.
+    /// Syncs the file and renames it to its final name. If the file is empty, deletes it and returns `None`.
     pub(super) fn finish(self) -> Result<Option<(BatchFile, String)>, Failure> {
         let write = |error: &std::io::Error| failed("write", &self.path, error);
         let Some(last) = self.gathered.last.clone() else {
@@ -280,17 +282,17 @@ impl Part {
     }
 }
 
-/// Offset `raw`, for messages and requests.
+/// Converts `raw` to an `Offset`, for messages and requests.
 pub(super) const fn offset(raw: u64) -> Offset {
     Offset::new(raw)
 }
 
-/// The failure of a call on a file.
+/// Returns the error for a failed file operation.
 pub(crate) fn failed(what: &str, path: &Path, error: &std::io::Error) -> Failure {
     let failure = Failure::failed(format!("cannot {what} {}: {error}", path.display()));
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-            failure.hint("free some space and run the command again: it goes on where it was")
+            failure.hint("free some disk space and run the command again: it resumes where it stopped")
         }
         _ => failure,
     }

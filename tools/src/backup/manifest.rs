@@ -1,4 +1,5 @@
-//! The manifest of a backup: what it holds and the BLAKE3 of every file, written last and at once.
+//! The manifest of a backup, which lists its contents and the BLAKE3 hash of every file. It is written last, and
+//! atomically.
 //!
 //! ```text
 //! PYRALOG-BACKUP 2
@@ -6,8 +7,8 @@
 //! blake3 <64 hex digits, of everything before this line>
 //! ```
 //!
-//! What it does not name is no part of the backup. How a log is configured stands in it as the command of the catalog that
-//! creates it, so that a backup is read by whoever reads a catalog of its time.
+//! Files that the manifest does not list are not part of the backup. A log's configuration is stored as the catalog
+//! command that creates the log, so any release that can read a catalog of the same age can read the backup.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -26,26 +27,26 @@ use serde::{Deserialize, Serialize};
 use crate::exit::{Failure, Status};
 use crate::limits::BACKUP_MANIFEST_BYTES_MAX;
 
-/// Its name in the directory of a backup.
+/// The file name of the manifest in a backup directory.
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 
 const FIRST_LINE: &str = "PYRALOG-BACKUP 2";
-/// The version without accounts and replica counts.
+/// The first line of format version 1, which has no accounts or replica counts.
 const FIRST_LINE_1: &str = "PYRALOG-BACKUP 1";
 
 /// The content of a manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Manifest {
-    /// The cluster whose logs these are.
+    /// The id of the cluster that was backed up.
     pub(crate) cluster: u64,
-    /// When the backup began, by the server's clock: microseconds since the Unix epoch.
+    /// The start time of the backup on the server's clock, in microseconds since the Unix epoch.
     pub(crate) taken_us: i64,
-    /// Ids with this time, in milliseconds since the Unix epoch, or an earlier one may have been dealt.
+    /// Ids with a timestamp up to and including this one may have been issued, in milliseconds since the Unix epoch.
     pub(crate) ids_until_ms: u64,
-    /// The logs, by id.
+    /// The logs, sorted by id.
     pub(crate) logs: Vec<LogBackup>,
-    /// The counters, by name.
+    /// The counters, sorted by name.
     pub(crate) counters: Vec<CounterBackup>,
     /// The catalog commands that add the accounts, in hex and in order. `None` if the accounts were not copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -56,9 +57,9 @@ pub(crate) struct Manifest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Replication {
-    /// The replicas of each partition.
+    /// The number of replicas of each partition.
     pub(crate) replicas: u32,
-    /// The write quorum among them.
+    /// The number of replicas in the write quorum.
     pub(crate) quorum: u32,
 }
 
@@ -69,17 +70,17 @@ impl Replication {
     }
 }
 
-/// A log.
+/// The backup of one log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LogBackup {
-    /// Its id in that cluster.
+    /// The log's id in the backed-up cluster.
     pub(crate) id: u64,
-    /// Its name.
+    /// The name on the server.
     pub(crate) name: String,
-    /// The command of the catalog that creates it, in hex.
+    /// The catalog command that creates the log, in hex.
     pub(crate) create: String,
-    /// Its replica count, if it has several replicas.
+    /// The replica count, if the log has several replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replication: Option<Replication>,
     /// The partitions that were unavailable. The backup has only what an earlier run had copied of them.
@@ -89,46 +90,46 @@ pub(crate) struct LogBackup {
     pub(crate) partitions: Vec<PartitionBackup>,
 }
 
-/// A partition.
+/// The backup of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PartitionBackup {
-    /// Its number.
+    /// The partition number.
     pub(crate) partition: u32,
-    /// Oldest offset of it.
+    /// The oldest offset in the backup.
     pub(crate) low: u64,
     /// The offset after the last record.
     pub(crate) high: u64,
-    /// Files, in order of offset. Together with `holes` they cover everything from `low` to `high`.
+    /// The batch files, in offset order. Together with `holes` they cover all offsets from `low` to `high`.
     pub(crate) files: Vec<BatchFile>,
-    /// Offsets that the server could not read, half-open, in order.
+    /// The half-open offset ranges that the server could not read, in order.
     pub(crate) holes: Vec<(u64, u64)>,
-    /// Header of the last batch in the files, in hex, by which a later backup knows that it goes on with the same log.
+    /// The header of the last copied batch, in hex. A later backup uses it to check that it continues the same log.
     pub(crate) last: Option<String>,
-    /// The Merkle tree, of a log with proofs that has made a checkpoint.
+    /// The Merkle tree, if the log has proofs and the partition has a checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tree: Option<TreeBackup>,
 }
 
-/// The tree of a partition.
+/// The backup of a partition's Merkle tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TreeBackup {
-    /// The checkpoint of the server, in hex: with its signature, or without one if the log is not `signed`.
+    /// The server's checkpoint, in hex. It includes the signature only if the log is `signed`.
     pub(crate) checkpoint: String,
-    /// Files of nodes: all of the tree of the checkpoint, in the order of their numbers.
+    /// The files that hold all nodes of the checkpoint's tree, ordered by node number.
     pub(crate) files: Vec<NodeFile>,
 }
 
-/// A file of nodes.
+/// A file of Merkle tree nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeFile {
-    /// Number of its first node.
+    /// The number of the file's first node.
     pub(crate) first: u64,
-    /// Number after that of its last node.
+    /// The number of the file's last node, plus one.
     pub(crate) next: u64,
-    /// BLAKE3 of it, in hex.
+    /// The BLAKE3 hash of the file, in hex.
     pub(crate) blake3: String,
 }
 
@@ -136,39 +137,40 @@ pub(crate) struct NodeFile {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BatchFile {
-    /// Offset of the first record, or of the first that its first batch covers.
+    /// The offset of the first record, or the first offset that the first batch covers.
     pub(crate) first: u64,
-    /// Offset after the last record.
+    /// The offset after the last record.
     pub(crate) next: u64,
-    /// Its length.
+    /// The length of the file, in bytes.
     pub(crate) bytes: u64,
-    /// Records in it.
+    /// The number of records in the file.
     pub(crate) records: u64,
-    /// BLAKE3 of it, in hex.
+    /// The BLAKE3 hash of the file, in hex.
     pub(crate) blake3: String,
 }
 
-/// A counter, by value.
+/// The backup of a counter: its configuration and value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct CounterBackup {
-    /// Its name.
+    /// The name on the server.
     pub(crate) name: String,
-    /// Name of its mode.
+    /// The name of the counter's mode.
     pub(crate) mode: String,
-    /// Numbers that a reservation takes.
+    /// The count of numbers in each reservation.
     pub(crate) block: u64,
-    /// Milliseconds between extensions.
+    /// The interval between syncs in `unsafe-interval` mode, in milliseconds.
     pub(crate) interval_ms: u32,
-    /// No number above it was dealt when the backup ended.
+    /// An upper bound on the numbers that had been issued when the backup ended.
     pub(crate) value: u64,
 }
 
 impl Manifest {
-    /// Reads the manifest in `dir`; `None` if there is none, because no backup was ever completed there.
+    /// Reads the manifest in `dir`. Returns `None` if it does not exist, which means that no backup was ever completed
+    /// there.
     ///
     /// # Errors
-    /// If it cannot be read, or is not what was written.
+    /// Fails if the manifest cannot be read or is corrupt.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, Failure> {
         let path = dir.join(MANIFEST_NAME);
         match blocking::read_start(&path, BACKUP_MANIFEST_BYTES_MAX + 1) {
@@ -180,10 +182,10 @@ impl Manifest {
         }
     }
 
-    /// Replaces the manifest in `dir`, durably and at once.
+    /// Atomically and durably replaces the manifest in `dir`.
     ///
     /// # Errors
-    /// If it cannot be written; then the old one is there.
+    /// Fails if the manifest cannot be written. The previous manifest then remains.
     pub(crate) fn write(&self, dir: &Path) -> Result<(), Failure> {
         let bytes = self.encode();
         if bytes.len() > BACKUP_MANIFEST_BYTES_MAX {
@@ -191,7 +193,7 @@ impl Manifest {
                 "the manifest would have {} bytes, more than {BACKUP_MANIFEST_BYTES_MAX}",
                 bytes.len()
             ))
-            .hint("a new directory begins with few and long files"));
+            .hint("back up into a new directory, which starts with fewer and larger files"));
         }
         let path = dir.join(MANIFEST_NAME);
         blocking::write_atomic(&path, "manifest.new", &bytes)
@@ -221,9 +223,9 @@ impl Manifest {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let text = std::str::from_utf8(bytes).map_err(|_| "it is not text".to_owned())?;
+        let text = std::str::from_utf8(bytes).map_err(|_| "the file is not UTF-8 text".to_owned())?;
         if bytes.len() > BACKUP_MANIFEST_BYTES_MAX {
-            return Err(format!("it is longer than {BACKUP_MANIFEST_BYTES_MAX} bytes"));
+            return Err(format!("the file is longer than {BACKUP_MANIFEST_BYTES_MAX} bytes"));
         }
         let first = text.lines().next().unwrap_or_default();
         if first != FIRST_LINE && first != FIRST_LINE_1 {
@@ -231,29 +233,29 @@ impl Manifest {
                 Some(version) => {
                     format!("version {version} is unknown: use the build that wrote it")
                 }
-                None => "it is no manifest of a backup".to_owned(),
+                None => "the file is not a backup manifest".to_owned(),
             });
         }
         let end = text.trim_end_matches('\n').rfind('\n').map_or(0, |at| at + 1);
         let said = text[end..].trim_end().strip_prefix("blake3 ").unwrap_or_default();
         if said != blake3::hash(&bytes[..end]).to_hex().as_str() {
-            return Err("its BLAKE3 does not match: it was damaged, or changed by hand".to_owned());
+            return Err("the BLAKE3 hash does not match: the file is corrupt or was edited".to_owned());
         }
         let manifest: Self = serde_json::from_str(&text[FIRST_LINE.len() + 1..end])
             .map_err(|error| error.to_string())?;
         manifest.check().map(|()| manifest)
     }
 
-    /// Whether what it says can be.
+    /// Checks that the manifest is internally consistent.
     fn check(&self) -> Result<(), String> {
         if !self.logs.windows(2).all(|pair| pair[0].id < pair[1].id) {
-            return Err("its logs are not in order".to_owned());
+            return Err("the logs are not sorted by id".to_owned());
         }
         let mut names = BTreeSet::new();
         for log in &self.logs {
             log.check()?;
             if !names.insert(&log.name) {
-                return Err(format!("two of its logs are called {}", log.name));
+                return Err(format!("two logs are named {}", log.name));
             }
             for partition in &log.partitions {
                 partition.check(self.cluster, log.id).map_err(|problem| {
@@ -268,16 +270,16 @@ impl Manifest {
     /// Returns the changes that add the accounts.
     ///
     /// # Errors
-    /// If an entry is not such a change.
+    /// Fails if an entry is not a valid command that adds an account.
     pub(crate) fn account_changes(&self) -> Result<Vec<ChangeAccount>, String> {
         let change = |hex: &String| match from_hex(hex).map(|bytes| catalog::decode(&bytes)) {
             Some(Ok(catalog::Command::Account(change @ ChangeAccount::Add(..)))) => Ok(change),
-            _ => Err("one of its accounts is malformed".to_owned()),
+            _ => Err("an account entry is malformed".to_owned()),
         };
         self.accounts.iter().flatten().map(change).collect()
     }
 
-    /// Bytes and records of all files.
+    /// Returns the total bytes and records of all batch files.
     pub(crate) fn totals(&self) -> (u64, u64) {
         let partitions = self.logs.iter().flat_map(|log| &log.partitions);
         let files = partitions.flat_map(|partition| &partition.files);
@@ -288,7 +290,7 @@ impl Manifest {
 }
 
 impl LogBackup {
-    /// Whether it has the name and the partitions of the log that its command makes.
+    /// Checks that the name and the partitions match the log's create command.
     fn check(&self) -> Result<(), String> {
         let (LogEntry { name, config, .. }, _) = self.creation()?;
         let count = match config.storage {
@@ -297,19 +299,20 @@ impl LogBackup {
         };
         if name != self.name || !self.partitions.iter().map(|one| one.partition).eq(0..count) {
             return Err(format!(
-                "log {} is not the one of its configuration: `{name}` with {count} partitions",
+                "log {} does not match its configuration, which describes `{name}` with {count} \
+                 partitions",
                 self.name
             ));
         }
         Ok(())
     }
 
-    /// The command that creates it.
+    /// Decodes the create command into the log's catalog entry and wrapped encryption key.
     ///
     /// # Errors
-    /// If it is not one of this log.
+    /// Fails if the command is malformed or does not create this log.
     pub(crate) fn creation(&self) -> Result<(LogEntry, Option<WrappedKey>), String> {
-        let wrong = || format!("log {} has no sound configuration", self.name);
+        let wrong = || format!("log {} has an invalid configuration", self.name);
         let bytes = from_hex(&self.create).ok_or_else(wrong)?;
         match catalog::decode(&bytes) {
             Ok(command) => command.creation(LogId::new(self.id)).ok_or_else(wrong),
@@ -317,7 +320,7 @@ impl LogBackup {
         }
     }
 
-    /// Its configuration as a key-value space, if it is one.
+    /// Returns the log's key-value space configuration, or `None` if the log is not a key-value space.
     pub(crate) fn space(&self) -> Option<SpaceConfig> {
         match catalog::decode(&from_hex(&self.create)?) {
             Ok(catalog::Command::CreateSpace(_, config)) => Some(config),
@@ -327,16 +330,17 @@ impl LogBackup {
 }
 
 impl PartitionBackup {
-    /// Files and holes cover everything from the low watermark to the high one, once, and the tree is of this partition.
+    /// Checks that the files and holes cover all offsets from the low to the high watermark, and that the Merkle tree
+    /// belongs to this partition.
     fn check(&self, cluster: u64, log: u64) -> Result<(), String> {
         if let Some(tree) = &self.tree {
             let of = tree.check()?;
             if (of.cluster, of.log.get(), of.partition.get()) != (cluster, log, self.partition) {
-                return Err("the tree is that of another partition".to_owned());
+                return Err("the Merkle tree belongs to another partition".to_owned());
             }
             if of.end_offset.get() > self.high {
                 let (end, high) = (of.end_offset, self.high);
-                return Err(format!("the tree ends at offset {end} and the records at {high}"));
+                return Err(format!("the Merkle tree ends at offset {end}, but the records end at {high}"));
             }
         }
         let files = self.files.iter().map(|file| (file.first, file.next));
@@ -345,75 +349,76 @@ impl PartitionBackup {
         let mut at = ranges.first().map_or(self.low, |(first, _)| (*first).min(self.low));
         for (first, next) in ranges {
             if first > at || next <= first {
-                return Err(format!("offsets from {at} to {first} are nowhere"));
+                return Err(format!("offsets from {at} to {first} are missing"));
             }
             at = at.max(next);
         }
         if at < self.high || self.low > self.high {
-            return Err(format!("offsets from {at} to {} are nowhere", self.high));
+            return Err(format!("offsets from {at} to {} are missing", self.high));
         }
         Ok(())
     }
 }
 
 impl TreeBackup {
-    /// What the server stated of it; a signature is checked.
+    /// Decodes the server's checkpoint, and verifies its signature if it has one.
     ///
     /// # Errors
-    /// If it is no sound checkpoint.
+    /// Fails if the checkpoint is malformed or its signature is invalid.
     pub(crate) fn checkpoint(&self) -> Result<Checkpoint, String> {
-        let bytes = from_hex(&self.checkpoint).ok_or("the checkpoint is no hex")?;
+        let bytes = from_hex(&self.checkpoint).ok_or("the checkpoint is not valid hex")?;
         if bytes.len() == CHECKPOINT_BYTES {
             let signed = SignedCheckpoint::decode(&bytes).map_err(|error| error.to_string())?;
             return Ok(*signed.checkpoint());
         }
         let statement = bytes.as_slice().try_into();
-        let statement = statement.map_err(|_| "the checkpoint has another length".to_owned())?;
+        let statement = statement.map_err(|_| "the checkpoint has an invalid length".to_owned())?;
         Checkpoint::decode(statement).map_err(|error| error.to_string())
     }
 
-    /// The files have all nodes of the tree of the checkpoint, once and in order. Returns the checkpoint.
+    /// Checks that the files hold every node of the checkpoint's tree exactly once and in order. Returns the
+    /// checkpoint.
     fn check(&self) -> Result<Checkpoint, String> {
         let checkpoint = self.checkpoint()?;
         if checkpoint.tree_size > checkpoint.end_offset.get() {
-            return Err("the tree has more batches than records".to_owned());
+            return Err("the Merkle tree has more batches than records".to_owned());
         }
         let mut at = 0;
         for file in &self.files {
             if file.first != at || file.next <= at {
-                return Err(format!("node {at} of the tree is nowhere, or twice"));
+                return Err(format!("node {at} of the Merkle tree is missing or duplicated"));
             }
             at = file.next;
         }
         if checkpoint.tree_size > 1 << 62 || at != nodes_before(checkpoint.tree_size) {
-            return Err(format!("the tree of the checkpoint has not {at} nodes"));
+            return Err(format!("the files have {at} nodes, which does not match the checkpoint's tree size"));
         }
         Ok(checkpoint)
     }
 }
 
 impl CounterBackup {
-    /// Its mode.
+    /// Returns the counter's mode.
     ///
     /// # Errors
-    /// If there is no mode of that name.
+    /// Fails if the mode name is unknown.
     pub(crate) fn mode(&self) -> Result<CounterMode, String> {
         let named = CounterMode::NAMES.iter().find(|(_, name)| *name == self.mode);
         named.map(|(mode, _)| *mode).ok_or_else(|| format!("mode {} is unknown", self.mode))
     }
 }
 
-/// Bytes as hex digits.
+/// Encodes bytes as hex digits.
 pub(crate) fn to_hex(bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     let mut text = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
-        write!(text, "{byte:02x}").expect("a String takes every write");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
     }
     text
 }
 
-/// The bytes of hex digits.
+/// Decodes hex digits into bytes. Returns `None` if `text` is not valid hex.
 pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes();
     if !digits.len().is_multiple_of(2) {

@@ -1,4 +1,4 @@
-//! Finds out what a backup can copy: the grants of its account, and the logs, counters and accounts of the server.
+//! Determines what a backup can copy: checks the account's grants, and lists the server's logs, counters and accounts.
 //!
 //! Listings show only what an account may see, so a backup that trusted them would look complete and prune the rest. The grants are
 //! therefore checked first. A node without a quorum is backed up from its own copy of the catalog and from its own replicas.
@@ -24,14 +24,15 @@ use crate::exit::Failure;
 use crate::log_command::describe_available;
 use crate::stopwatch::{Stopwatch, pause};
 
-/// Time between two requests about a log that is being created or deleted, which takes some milliseconds.
+/// Backoff between requests that describe a log while it is being created or deleted, which takes a few milliseconds.
 const DESCRIBE_RETRY: Duration = Duration::from_millis(20);
 
-/// The server, as the account of a backup sees it.
+/// The server to back up, as seen by the account that runs the backup.
 pub(super) struct Source<'c> {
     pub(super) connected: &'c Connected,
     pub(super) rights: Rights,
-    /// All logs; `None` if the server is too old to export them, or the account may read only some.
+    /// The exported list of all logs. `None` if the server is too old to export it, or the account may read only some
+    /// logs.
     exported: Option<CatalogExport>,
 }
 
@@ -40,16 +41,17 @@ pub(super) struct SourceLog {
     pub(super) description: LogDescription,
     pub(super) space: Option<SpaceConfig>,
     pub(super) replication: Option<Replication>,
-    /// By partition, the low and the high watermark; `None` if the partition is unavailable.
+    /// The low and high watermark of each partition, or `None` for an unavailable partition.
     pub(super) watermarks: Vec<Option<(u64, u64)>>,
-    /// Records that a node without a quorum stores beyond the commit point that it knows, and so does not serve.
+    /// Number of records that a node without a quorum stores beyond its known commit point, and therefore does not
+    /// serve.
     pub(super) unconfirmed: u64,
 }
 
-/// Returns the rights of the account.
+/// Checks that the account has the grants that the backup needs, and returns its rights.
 ///
 /// # Errors
-/// With the missing grants, if the backup would be incomplete.
+/// Fails with a list of the missing grants if the backup would be incomplete.
 pub(super) fn require_grants(client: &Client, args: &BackupArgs) -> Result<Rights, Failure> {
     let rights = match client.rights() {
         Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Rights::of_everybody(),
@@ -102,7 +104,7 @@ impl<'c> Source<'c> {
         self.exported.as_ref().is_some_and(|it| it.is_isolated)
     }
 
-    /// Returns the wanted logs, or all, with the watermarks that the backup goes by.
+    /// Returns the logs in `wanted`, or all logs if it is empty, with the watermarks that bound the backup.
     pub(super) fn logs(&self, wanted: &[String]) -> Result<Vec<SourceLog>, Failure> {
         let exported = self.exported.as_ref().map(|it| &it.logs);
         let names: BTreeSet<String> = match exported {
@@ -111,7 +113,7 @@ impl<'c> Source<'c> {
             None => {
                 let listed =
                     self.connected.client.list_logs("").map_err(|error| explain(&error))?;
-                // Only an admin's listing has the log of committed offsets.
+                // Only an admin's listing includes the log of committed offsets.
                 listed.into_iter().map(|log| log.name).chain([POSITIONS_LOG.to_owned()]).collect()
             }
         };
@@ -128,12 +130,12 @@ impl<'c> Source<'c> {
             if log.is_none() && !wanted.is_empty() {
                 return Err(explain(&ClientError::UnknownLog { name }));
             }
-            logs.extend(log); // None: deleted since it was listed.
+            logs.extend(log); // `None`: deleted since it was listed.
         }
         Ok(logs)
     }
 
-    /// Completes the description that the leaders of a log gave.
+    /// Builds a `SourceLog` from the description that the log's leaders returned.
     fn led(
         &self,
         log: LogDescription,
@@ -146,7 +148,8 @@ impl<'c> Source<'c> {
             let text =
                 format!("{} partition {} has failed on the server", log.name, failed.partition);
             return Err(Failure::failed(text)
-                .hint("`pyralog log describe` shows it; a backup without it would look whole"));
+                .hint("see `pyralog log describe`; a backup without this partition would wrongly \
+                     appear complete"));
         }
         let (space, replication) = match exported.filter(|it| it.description.id == log.id) {
             Some(it) => (it.space, Replication::of(it.replicas, it.quorum)),
@@ -166,7 +169,7 @@ impl<'c> Source<'c> {
         log: &LogDescription,
     ) -> Result<(Option<SpaceConfig>, Option<Replication>), ClientError> {
         let client = &self.connected.client;
-        // Only logs that are compacted or in memory can be spaces.
+        // Only compacted or in-memory logs can be key-value spaces.
         let may_be_space = log.config.compaction.is_on || log.config.storage == LogStorage::Memory;
         let spaces = may_be_space.then(|| client.list_spaces()).transpose()?;
         let space = spaces.into_iter().flatten().find(|it| it.log == log.id).map(|it| it.config);
@@ -189,7 +192,7 @@ impl<'c> Source<'c> {
         ))
     }
 
-    /// Requests the watermarks of a log from the replicas that are left.
+    /// Requests the watermarks of a log from the remaining replicas.
     fn local(&self, log: &ExportedLog) -> Result<SourceLog, ClientError> {
         let (client, description) =
             (self.connected.client.with_read_level(ReadLevel::Eventual), log.description.clone());
@@ -218,7 +221,8 @@ impl<'c> Source<'c> {
         Ok(SourceLog { description, space: log.space, replication, watermarks, unconfirmed })
     }
 
-    /// Returns the log of a name, if there is one. While it is being created or deleted, the server cannot describe it: that is over soon.
+    /// Describes the log `name`, or returns `None` if it does not exist. Retries during the short time in which the log
+    /// is being created or deleted and the server cannot describe it.
     pub(super) fn describe(&self, name: &str) -> Result<Option<LogDescription>, Failure> {
         let watch = Stopwatch::start();
         loop {
@@ -240,7 +244,7 @@ impl<'c> Source<'c> {
         }
     }
 
-    /// Requests the watermarks of the available partitions of a log that has unavailable ones.
+    /// Requests the watermarks of the available partitions of a partly unavailable log.
     fn available_watermarks(
         &self,
         log: &LogDescription,
@@ -276,7 +280,7 @@ impl<'c> Source<'c> {
                 .into_iter()
                 .map(|it| backup(it.name, it.config, it.durable.max(it.last)))
                 .collect()),
-            // A node of this role has no counters.
+            // A node with this role has no counters.
             Err(error) if error.code() == Some(ErrorCode::WrongRole) => Ok(Vec::new()),
             Err(error) => Err(explain(&error)),
         }

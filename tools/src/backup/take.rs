@@ -1,7 +1,7 @@
-//! Taking a backup: what a partition has between its low and its high watermark, as the server sends it.
+//! Copies the batches between a partition's low and high watermark into a backup, exactly as the server sends them.
 //!
-//! Each partition is consistent up to the high watermark that it had when the backup began. Its batches are fetched one
-//! answer at a time and appended to a file, so memory is bounded whatever the server holds.
+//! Each partition is consistent up to the high watermark that it had when the backup started. Batches are fetched one
+//! response at a time and appended to a file, so memory use does not depend on the size of the log.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ use crate::exit::Failure;
 use crate::limits::BACKUP_FILE_BYTES;
 use crate::progress::Progress;
 
-/// A partition of the server, when the backup began.
+/// A partition to back up, with its watermarks at the start of the backup.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) log: u64,
@@ -28,45 +28,45 @@ pub(super) struct Target {
     pub(super) partition: u32,
     pub(super) low: u64,
     pub(super) high: u64,
-    /// What a former backup has is of no use if there are new records.
+    /// Whether the previous backup must be discarded if the partition has new records.
     pub(super) is_copied_whole: bool,
-    /// Its batches are kept encrypted.
+    /// Whether the batches are copied in encrypted form.
     pub(super) is_encrypted: bool,
-    /// Without a leader, any replica is read.
+    /// Whether the partition has a leader. If not, any replica is read.
     pub(super) has_leader: bool,
 }
 
-/// What has been copied, by all partitions.
+/// Totals of the data copied from all partitions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Copied {
     pub(super) records: u64,
     pub(super) bytes: u64,
-    /// Records that were there already.
+    /// Number of records that the backup already contained.
     pub(super) kept: u64,
-    /// Largest time of an id of a record, in milliseconds since the Unix epoch.
+    /// The latest timestamp of any copied record id, in milliseconds since the Unix epoch.
     pub(super) id_ms: u64,
 }
 
-/// What has been copied so far, and where that is shown.
+/// The running totals of a backup and its progress display.
 pub(super) struct Tally {
     pub(super) copied: Copied,
     pub(super) progress: Progress,
 }
 
-/// A partition that is being copied.
+/// The state of copying one partition.
 struct Copying<'a> {
     target: &'a Target,
     folder: PathBuf,
     reader: StoredReader,
     backup: PartitionBackup,
-    /// The files of the last backup: they stay as they are until the next manifest is written.
+    /// The offset ranges of the previous backup's files, which must not change until the next manifest is written.
     named: Vec<(u64, u64)>,
     part: Option<Part>,
-    /// Everything before it is in files, or a hole, or below the low watermark.
+    /// The next offset to copy. Every earlier offset is in a file, in a hole, or below the low watermark.
     position: u64,
 }
 
-/// Copies what is missing of a partition.
+/// Copies the records of a partition that the backup does not have yet.
 pub(super) fn partition(
     client: &Client,
     target: &Target,
@@ -87,10 +87,10 @@ pub(super) fn partition(
     if !target.has_leader {
         reader.read_any_replica();
     }
-    // Logs are copied one after another: this one may have been deleted since it was described, and its name been taken.
+    // Logs are copied sequentially, so this log may have been deleted and its name reused since it was described.
     if reader.log().1.get() != target.log {
-        return Err(Failure::failed(format!("another log is called {} now", target.name))
-            .hint("run the command again: it copies the log that has the name now"));
+        return Err(Failure::failed(format!("{} has been replaced by another log with the same name", target.name))
+            .hint("run the command again to back up the new log"));
     }
     let files = known.into_iter().flat_map(|known| &known.files);
     let named = files.map(|file| (file.first, file.next)).collect();
@@ -107,21 +107,21 @@ pub(super) fn partition(
 }
 
 impl PartitionBackup {
-    /// The offset up to which it has everything, if it has anything.
+    /// Returns the offset after the last file or hole, or `None` if the backup has neither.
     fn end(&self) -> Option<u64> {
         let files = self.files.iter().map(|file| file.next);
         files.chain(self.holes.iter().map(|(_, next)| *next)).max()
     }
 }
 
-/// What is in the folder of a partition: the files that the manifest knows, those that a backup which was cut short has
-/// completed after them, and the one that it was writing.
+/// Scans a partition's backup directory. Returns the files in the manifest, the later files that an interrupted backup
+/// completed, and the partial file that it was writing.
 fn found(
     folder: &std::path::Path,
     known: Option<&PartitionBackup>,
 ) -> Result<(PartitionBackup, Option<Part>), Failure> {
     let entries = blocking::list_dir(folder).map_err(|error| failed("read", folder, &error))?;
-    // The tree is taken apart from the records.
+    // The Merkle tree is copied separately from the records.
     let mut backup = PartitionBackup { tree: None, ..known.cloned().unwrap_or_default() };
     let is_there = |file: &BatchFile| {
         let name = name(file.first, file.next);
@@ -129,8 +129,9 @@ fn found(
     };
     if let Some(lost) = backup.files.iter().find(|file| !is_there(file)) {
         let name = name(lost.first, lost.next);
-        return Err(Failure::failed(format!("{} is missing or has another length", folder.join(name).display()))
-            .hint("the backup was changed by hand: `pyralog backup verify` says what is left of it; begin a new directory"));
+        return Err(Failure::failed(format!("{} is missing or has the wrong length", folder.join(name).display()))
+            .hint("the backup was modified externally: run `pyralog backup verify` to see what is \
+                 intact, and back up into a new directory"));
     }
     let mut names: Vec<(u64, u64)> =
         entries.iter().filter_map(|entry| parse_name(&entry.name)).collect();
@@ -138,7 +139,7 @@ fn found(
     for (first, next) in names {
         let end = backup.end();
         if end.is_some_and(|end| first != end) {
-            continue; // Below what the manifest knows, or not next: of no use.
+            continue; // Already covered, or not contiguous.
         }
         let path = folder.join(name(first, next));
         let walked = walk(&path, first)?;
@@ -165,7 +166,8 @@ fn found(
 }
 
 impl Copying<'_> {
-    /// Goes on behind what is there, if it is of the same history, or begins at the low watermark.
+    /// Resumes after the existing backup if it has the same history as the server's log. If it cannot be continued,
+    /// starts at the low watermark.
     fn go_on_from(&mut self, end: Option<u64>) -> Result<(), Failure> {
         let Some(end) = end else { return Ok(()) };
         if end > self.target.high {
@@ -175,7 +177,7 @@ impl Copying<'_> {
             )));
         }
         if end <= self.target.low {
-            // Everything that is there has been deleted on the server, and maybe more.
+            // The server has deleted every record in the backup, and possibly later ones.
             return self.begin_anew(self.target.low);
         }
         let has_common = match self.last_header()? {
@@ -190,10 +192,11 @@ impl Copying<'_> {
         Ok(())
     }
 
-    /// Lets go of everything, because records between it and what the server has now are gone.
+    /// Discards the copied data and restarts at `low`, because records between the backup and the server's remaining
+    /// data were deleted.
     fn begin_anew(&mut self, low: u64) -> Result<(), Failure> {
         if let Some(part) = self.part.take() {
-            part.finish()?; // A file that no manifest names.
+            part.finish()?; // No manifest will list this file.
         }
         let partition = self.target.partition;
         self.backup = PartitionBackup { partition, ..PartitionBackup::default() };
@@ -202,44 +205,45 @@ impl Copying<'_> {
         Ok(())
     }
 
-    /// The header of the last batch that is there.
+    /// Returns the header of the last copied batch.
     fn last_header(&self) -> Result<Option<BatchHeader>, Failure> {
         let last = self.part.as_ref().and_then(Part::last).or(self.backup.last.as_deref());
         let Some(last) = last else { return Ok(None) };
         let bytes = from_hex(last).filter(|bytes| bytes.len() == HEADER_BYTES);
         let header = bytes.and_then(|bytes| BatchHeader::parse(&bytes).ok());
         header.map(Some).ok_or_else(|| {
-            Failure::failed("the manifest names a last batch that is none")
-                .hint("begin a new directory")
+            Failure::failed("the manifest has an invalid header for the last batch")
+                .hint("back up into a new directory")
         })
     }
 
-    /// Compares the newest batch that both sides have. Compaction may have removed our last batch, so that is an earlier one.
-    /// False if there is none any more.
+    /// Compares the newest batch that both the backup and the server have. This is an earlier batch if compaction has
+    /// removed the backup's last one. Returns `false` if no common batch remains.
     ///
     /// # Errors
-    /// If the server has another batch there: its history is not the one of the backup.
+    /// Fails if the server has a different batch at that offset, which means that its history differs from the
+    /// backup's.
     fn compare(&mut self, last: BatchHeader) -> Result<bool, Failure> {
         let (mut ours, mut at) = (last, last.next_offset().get() - 1);
         if at < self.target.low {
-            return Ok(true); // What follows it is damaged there, and was when it was copied.
+            return Ok(true); // The later offsets were already corrupt when copied.
         }
         while at >= self.target.low {
             self.reader.seek(offset(at));
             let stored = self.reader.next().map_err(|error| explain(&error))?;
-            let Stored::Batches(stored) = stored else { return Ok(true) }; // Deleted meanwhile, or damaged there.
+            let Stored::Batches(stored) = stored else { return Ok(true) }; // Since deleted, or corrupt.
             let mut items = Items::new(&stored.bytes).batches();
             let theirs = items.find_map(|batch| {
                 let header = *batch.ok()?.header();
                 (header.next_offset().get() > at).then_some(header)
             });
-            let other = || self.differs(&format!("offset {at} holds another record on the server"));
+            let other = || self.differs(&format!("offset {at} holds a different record on the server"));
             let theirs = theirs.ok_or_else(other)?;
             if theirs.owner.base_offset.get() <= at {
                 let is_same = identity(&theirs, at) == identity(&ours, at);
                 return if is_same { Ok(true) } else { Err(other()) };
             }
-            // Nothing is left between the end of the batch before and this one.
+            // Compaction has removed all records between the end of the previous batch and this batch.
             let Some(before) = theirs.covered_from().get().checked_sub(1) else { return Ok(false) };
             at = before.min(at);
             let Some(header) = self.header_at(at)? else { return Ok(false) };
@@ -248,7 +252,7 @@ impl Copying<'_> {
         Ok(false)
     }
 
-    /// The header of the batch with this offset, if it is there.
+    /// Returns the header of the copied batch that contains offset `at`, if there is one.
     fn header_at(&self, at: u64) -> Result<Option<BatchHeader>, Failure> {
         let file = self.backup.files.iter().find(|file| (file.first..file.next).contains(&at));
         let named = file.map(|file| (self.folder.join(name(file.first, file.next)), file.first));
@@ -266,13 +270,13 @@ impl Copying<'_> {
 
     fn differs(&self, how: &str) -> Failure {
         Failure::failed(format!(
-            "the history of {} partition {} is another one: {how}",
+            "the history of {} partition {} differs from the backup: {how}",
             self.target.name, self.target.partition
         ))
-        .hint("the server was put back to an older state, or is another one: begin a new directory, and keep this one")
+        .hint("the server was rolled back or is a different server: keep this directory, and back up into a new one")
     }
 
-    /// Takes the next answer of the server.
+    /// Reads and processes the server's next response.
     fn step(&mut self, copied: &mut Copied) -> Result<(), Failure> {
         match self.reader.next().map_err(|error| explain(&error))? {
             Stored::Batches(stored) => {
@@ -287,10 +291,11 @@ impl Copying<'_> {
             Stored::Damaged { next, .. } if next.get() <= self.position => {
                 let Target { name, partition, .. } = self.target;
                 Err(Failure::failed(format!(
-                    "{name} partition {partition} cannot be read from offset {} on, and the server does not say how far",
+                    "{name} partition {partition} cannot be read from offset {}, and the server \
+                     does not report where the corruption ends",
                     self.position
                 ))
-                .hint("a segment file on its disk is probably not the one that was written there: put the right one back"))
+                .hint("a segment file on the server's disk was probably replaced by another file: restore the original file"))
             }
             Stored::Damaged { first, next } => {
                 self.complete()?;
@@ -301,20 +306,21 @@ impl Copying<'_> {
                 Ok(())
             }
             Stored::OutOfRange { low, high } if low.get() > self.position => {
-                // Retention was faster than we are: nothing of what we have is left there.
+                // Retention has overtaken the backup, so the server no longer has any of the copied records.
                 self.begin_anew(low.min(high).get())
             }
             Stored::OutOfRange { high, .. } => {
-                Err(self.differs(&format!("it ends at offset {high} now")))
+                Err(self.differs(&format!("the partition now ends at offset {high}")))
             }
-            Stored::End => Err(self.differs(&format!("it ends at offset {} now", self.position))),
+            Stored::End => Err(self.differs(&format!("the partition now ends at offset {}", self.position))),
         }
     }
 
     fn take(&mut self, batch: &Batch<'_>, copied: &mut Copied) -> Result<(), Failure> {
         let header = *batch.header();
         let next = header.next_offset().get();
-        // The first batch of an answer may be known, and the last ones may have come after the backup began.
+        // The first batch of a response may already be copied, and the last batches may have been appended after the
+        // backup started.
         if next <= self.position || self.position >= self.target.high {
             return Ok(());
         }
@@ -325,7 +331,7 @@ impl Copying<'_> {
             self.complete()?;
         }
         let base = header.owner.base_offset.get();
-        // Only the first batch of all may hold records before the position.
+        // Only the very first batch may contain records before `position`.
         if base >= self.position && !continues(&header, self.position) {
             self.complete()?;
             let found = header.covered_from().get();
@@ -344,7 +350,7 @@ impl Copying<'_> {
         Ok(())
     }
 
-    /// Completes the file that is being written.
+    /// Finishes the partial file and adds it to the backup.
     fn complete(&mut self) -> Result<(), Failure> {
         if let Some(part) = &self.part
             && part.bytes() > 0
@@ -352,10 +358,10 @@ impl Copying<'_> {
         {
             let path = self.folder.join(name(part.first(), part.next()));
             return Err(Failure::failed(format!(
-                "{} is there, of an earlier state of the log",
+                "{} already exists and belongs to an earlier state of the log",
                 path.display()
             ))
-            .hint("begin a new directory: the files of a backup never change"));
+            .hint("back up into a new directory, because backup files are never modified"));
         }
         if let Some(part) = self.part.take()
             && let Some((file, last)) = part.finish()?
@@ -366,12 +372,12 @@ impl Copying<'_> {
         Ok(())
     }
 
-    /// What the manifest says of it.
+    /// Finishes the copy and returns the partition's manifest entry.
     fn finish(mut self) -> Result<PartitionBackup, Failure> {
         self.complete()?;
         let Self { mut backup, target, position, .. } = self;
         backup.partition = target.partition;
-        // Retention may have passed what the partition was when the backup began: then it is empty.
+        // If retention has passed the high watermark from the start of the backup, the partition's backup is empty.
         backup.high = target.high.max(position);
         backup.low = match backup.files.first() {
             Some(first) => target.low.max(first.first),
@@ -383,7 +389,7 @@ impl Copying<'_> {
     }
 }
 
-/// By what the record at `offset` of a batch is known: compaction changes none of it.
+/// Returns the fields that identify the record at `offset` in a batch. Compaction changes none of them.
 fn identity(header: &BatchHeader, offset: u64) -> (u64, i64, Option<u64>, Option<u64>) {
     let owner = header.owner;
     let index = offset - owner.base_offset.get();
@@ -394,7 +400,7 @@ fn identity(header: &BatchHeader, offset: u64) -> (u64, i64, Option<u64>, Option
     (owner.epoch.get(), owner.append_time.get(), id, session)
 }
 
-/// The time of the last id of a batch, in milliseconds since the Unix epoch; 0 without ids.
+/// Returns the timestamp of a batch's last id, in milliseconds since the Unix epoch, or 0 if the batch has no ids.
 fn last_id_ms(header: &BatchHeader) -> u64 {
     if header.owner.scarab_base == 0 {
         return 0;
@@ -431,7 +437,7 @@ mod tests {
         (server, client)
     }
 
-    /// Makes the log `events` with one record; returns its id.
+    /// Creates the log `events` with one record, and returns its id.
     fn make(client: &Client) -> u64 {
         let config = LogConfig {
             partitions: 1,

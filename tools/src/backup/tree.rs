@@ -1,7 +1,7 @@
-//! The Merkle trees of logs with proofs: their nodes in files, and what shows that they are those that the server has stated.
+//! Copies the Merkle trees of logs with proofs into node files, and verifies the nodes against the server's checkpoint.
 //!
-//! Retention removes records, never what was said about them: nodes of batches that are gone cannot be made again. So a backup
-//! keeps all nodes of a tree, of which the server only ever appends more. Each backup adds one file.
+//! Retention removes records but never tree nodes, and the nodes of deleted batches cannot be recomputed. A backup
+//! therefore keeps all nodes of a tree. The server only appends nodes, so each backup adds one file.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -26,27 +26,27 @@ use crate::connect::explain;
 use crate::exit::Failure;
 use crate::limits::READ_BYTES;
 
-/// Name of a file of nodes that is being written; one that a crash has left is written anew.
+/// Name of the node file that is being written. A file left by a crash is overwritten.
 const STAGED_NAME: &str = "nodes.part";
 
-/// Name of a complete file of nodes.
+/// Returns the name of a complete node file.
 pub(crate) fn name(first: u64, next: u64) -> String {
     format!("{first:020}-{next:020}.nodes")
 }
 
-/// Whether a file is a complete one of nodes.
+/// Returns whether `name` is the name of a complete node file.
 pub(super) fn is_name(name: &str) -> bool {
     parse_range(name, ".nodes").is_some()
 }
 
-/// What the server has said of a tree, of which nodes are to be taken.
+/// The server's checkpoint of the Merkle tree whose nodes are to be copied.
 pub(super) struct Stated {
     checkpoint: Checkpoint,
     bytes: Vec<u8>,
 }
 
 impl Stated {
-    /// The newest checkpoint, and why the tree stands still, if it does.
+    /// Returns the newest checkpoint, and the reason why the tree has stalled, if it has.
     pub(super) fn of(state: TreeState) -> (Option<Self>, Option<String>) {
         let stated = state.checkpoint.map(|checkpoint| {
             let signed = state.signed.map(|signed| signed.encode().to_vec());
@@ -56,21 +56,23 @@ impl Stated {
         (stated, state.fault)
     }
 
-    /// Whether it is about a partition of this log: the name may have been given to another.
+    /// Returns whether the checkpoint belongs to `log`. The name alone is not enough, because another log may have
+    /// reused it.
     pub(super) fn is_about(&self, log: &LogDescription, cluster: u64) -> bool {
         (self.checkpoint.cluster, self.checkpoint.log) == (cluster, log.id)
     }
 
-    /// The offset after the last record of it.
+    /// Returns the offset after the last record that the checkpoint covers.
     pub(super) fn end(&self) -> u64 {
         self.checkpoint.end_offset.get()
     }
 }
 
-/// Copies the nodes that are missing up to the tree that was stated.
+/// Copies the nodes of the checkpoint's tree that the backup does not have yet.
 ///
 /// # Errors
-/// If they do not lead from the known tree to that one, the server does not send them, or they cannot be written.
+/// Fails if the nodes do not extend the backed-up tree to the checkpoint's tree, the server does not send them, or they
+/// cannot be written.
 pub(super) fn take(
     client: &Client,
     target: &Target,
@@ -82,10 +84,11 @@ pub(super) fn take(
     remove_unnamed(folder, &files)?;
     let differs = |how: &str| {
         Failure::failed(format!(
-            "the tree of {} partition {} is another one: {how}",
+            "the Merkle tree of {} partition {} is inconsistent: {how}",
             target.name, target.partition
         ))
-        .hint("the server shows another history than it has signed: keep this directory, and begin a new one")
+        .hint("the server's history differs from the history that it signed: keep this directory, \
+             and back up into a new one")
     };
     let before = match known {
         Some(known) => known.checkpoint().map_err(Failure::failed)?.tree_size,
@@ -93,7 +96,7 @@ pub(super) fn take(
     };
     let size = stated.checkpoint.tree_size;
     if size < before {
-        return Err(differs(&format!("it had {before} batches and has {size} now")));
+        return Err(differs(&format!("the tree had {before} batches and now has {size}")));
     }
     let mut growth = Regrowth::behind(frontier(folder, &files, before)?);
     let (first, next) = (nodes_before(before), nodes_before(size));
@@ -102,11 +105,11 @@ pub(super) fn take(
     while growth.next_number() < next {
         let at = growth.next_number();
         let count = (next - at).min(MERKLE_NODES_READ_MAX as u64);
-        let count = u32::try_from(count).expect("a limit of nodes is small");
+        let count = u32::try_from(count).expect("the node count limit fits in a u32");
         let read = client.read_tree(&target.name, partition, (at, count));
         let nodes = read.map_err(|error| explain(&error))?.nodes;
         if nodes.is_empty() {
-            return Err(differs(&format!("it ends at node {at} of {next}")));
+            return Err(differs(&format!("the tree ends at node {at} of {next}")));
         }
         for node in &nodes {
             growth.take(*node).map_err(|error| differs(&error.to_string()))?;
@@ -115,7 +118,7 @@ pub(super) fn take(
     }
     let grown = growth.finish().map_err(|error| differs(&error.to_string()))?;
     if grown.root() != stated.checkpoint.tree() {
-        return Err(differs("its nodes do not lead to the root of its checkpoint"));
+        return Err(differs("the nodes do not match the checkpoint's root hash"));
     }
     if first < next {
         files.push(writer.finish(folder, first, next)?);
@@ -125,7 +128,7 @@ pub(super) fn take(
     Ok(TreeBackup { checkpoint: to_hex(&stated.bytes), files })
 }
 
-/// Removes files of nodes that a backup which was cut short has left.
+/// Removes the node files that an interrupted backup left behind.
 fn remove_unnamed(folder: &Path, files: &[NodeFile]) -> Result<(), Failure> {
     let named: BTreeSet<String> = files.iter().map(|file| name(file.first, file.next)).collect();
     let entries = blocking::list_dir(folder).map_err(|error| failed("read", folder, &error))?;
@@ -144,13 +147,13 @@ fn remove(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// The right edge of a tree whose nodes are in files.
+/// Reads the frontier (right edge) of a tree from its node files.
 fn frontier(folder: &Path, files: &[NodeFile], size: u64) -> Result<Frontier, Failure> {
     let mut peaks = Vec::new();
     for id in cover(0..size) {
         let number = id.number();
         let file = files.iter().find(|file| (file.first..file.next).contains(&number));
-        let file = file.expect("the files of a manifest have all nodes of its checkpoint");
+        let file = file.expect("a manifest's files contain all nodes of its checkpoint");
         let path = folder.join(name(file.first, file.next));
         let read = || {
             let mut opened = OpenOptions::new().read(true).open(&path)?;
@@ -160,10 +163,10 @@ fn frontier(folder: &Path, files: &[NodeFile], size: u64) -> Result<Frontier, Fa
         };
         peaks.push(read().map_err(|error| failed("read", &path, &error))?);
     }
-    Ok(Frontier::from_peaks(size, peaks).expect("as many peaks as the size has"))
+    Ok(Frontier::from_peaks(size, peaks).expect("the number of peaks matches the tree size"))
 }
 
-/// A file of nodes that is being written.
+/// A node file that is being written.
 struct Writer {
     path: PathBuf,
     file: BufWriter<std::fs::File>,
@@ -185,7 +188,7 @@ impl Writer {
         self.file.write_all(&bytes).map_err(|error| failed("write", &self.path, &error))
     }
 
-    /// Completes it: on stable storage, under its name.
+    /// Syncs the file and renames it to its final name.
     fn finish(mut self, folder: &Path, first: u64, next: u64) -> Result<NodeFile, Failure> {
         let path = self.path;
         let mut complete = || {
@@ -199,18 +202,18 @@ impl Writer {
     }
 }
 
-/// The tree of a partition of a backup, read once from its first node to its last, beside the batches.
+/// Verifies a partition's backed-up Merkle tree against its batches, reading the nodes once from first to last.
 pub(super) struct Check {
     folder: PathBuf,
     checkpoint: Checkpoint,
-    /// The files that are not read to their end, the next one last.
+    /// The unread node files, in reverse order.
     files: Vec<NodeFile>,
     reading: Option<(NodeFile, BufReader<std::fs::File>, blake3::Hasher)>,
     growth: Regrowth,
     leaf: Option<GrownLeaf>,
 }
 
-/// What is wrong with a tree: the file that is, and how.
+/// A verification error: the path of the affected file and a description.
 pub(super) type Fault = (PathBuf, String);
 
 impl Check {
@@ -221,10 +224,11 @@ impl Check {
         Ok(Self { folder, checkpoint, files, reading: None, growth, leaf: None })
     }
 
-    /// Whether a batch is the one in the tree; what lies behind the tree is in none yet.
+    /// Checks that a batch matches its leaf in the tree. Batches after the end of the tree have no leaf yet and are
+    /// accepted.
     pub(super) fn batch(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), Fault> {
         let (base, next) = (header.owner.base_offset, header.next_offset());
-        // The tree has what readers get, and only the server can decrypt.
+        // The tree covers the decrypted batches that readers receive, and only the server can decrypt.
         if base >= self.checkpoint.end_offset || header.body_kind == BodyKind::Encrypted {
             return Ok(());
         }
@@ -233,15 +237,15 @@ impl Check {
                 break;
             }
         }
-        let hash = batch_hash(bytes).expect("a batch that was checked");
+        let hash = batch_hash(bytes).expect("the batch was already verified");
         let ours = GrownLeaf { offsets: base..next, node: leaf(hash, next.since(base)) };
         if self.leaf.as_ref() == Some(&ours) {
             return Ok(());
         }
-        Err((self.folder.clone(), format!("the batch at offset {base} is not the one in the tree")))
+        Err((self.folder.clone(), format!("the batch at offset {base} does not match the Merkle tree")))
     }
 
-    /// Reads the nodes that no batch has asked for, and compares the root.
+    /// Reads the remaining nodes and compares the root with the checkpoint.
     pub(super) fn finish(mut self) -> Result<(), Fault> {
         while self.advance()? {}
         let folder = self.folder;
@@ -249,10 +253,10 @@ impl Check {
         if grown.root() == self.checkpoint.tree() {
             return Ok(());
         }
-        Err((folder, "the nodes do not lead to the root of the checkpoint".to_owned()))
+        Err((folder, "the nodes do not match the checkpoint's root hash".to_owned()))
     }
 
-    /// Takes nodes up to the next leaf; false at the end of the tree.
+    /// Reads nodes up to the next leaf. Returns `false` at the end of the tree.
     fn advance(&mut self) -> Result<bool, Fault> {
         while let Some(node) = self.next()? {
             let taken = self.growth.take(node);
@@ -291,7 +295,7 @@ impl Check {
                 && hash.finalize().to_hex().as_str() == file.blake3;
             self.reading = None;
             if !sound {
-                return Err((path, "its content is another one".to_owned()));
+                return Err((path, "the content does not match the manifest".to_owned()));
             }
         }
     }

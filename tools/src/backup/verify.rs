@@ -1,4 +1,4 @@
-//! `pyralog backup verify`: every byte of a backup, without a server.
+//! `pyralog backup verify`: verifies every byte of a backup, without a server.
 
 use std::path::{Path, PathBuf};
 
@@ -12,13 +12,13 @@ use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
 use crate::quantity::{bytes_human, counted};
 
-/// A file that is not what it was: its log and partition, where it lies, and what is wrong.
+/// A corrupt file: its log, partition, path and a description of the problem.
 type Problem = (String, u32, PathBuf, String);
 
-/// Runs the command.
+/// Runs `backup verify`.
 ///
 /// # Errors
-/// If there is no backup, or anything in it is not as the manifest says (exit code 4).
+/// Fails if `dir` holds no backup, or with exit code 4 if any file does not match the manifest.
 pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
     let (manifest, problems) = read(dir)?;
     let (bytes, records) = manifest.totals();
@@ -59,10 +59,10 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
     super::require_all_partitions(&manifest)
 }
 
-/// The manifest of a backup of which every byte was checked.
+/// Verifies every byte of a backup and returns its manifest.
 ///
 /// # Errors
-/// As for [`run`]; what is damaged has been named.
+/// Fails like [`run`], after printing the corrupt files.
 pub(crate) fn verified(output: Output, dir: &Path) -> Result<Manifest, Failure> {
     let (manifest, problems) = read(dir)?;
     if !output.json() {
@@ -74,7 +74,7 @@ pub(crate) fn verified(output: Output, dir: &Path) -> Result<Manifest, Failure> 
 fn read(dir: &Path) -> Result<(Manifest, Vec<Problem>), Failure> {
     let Some(manifest) = Manifest::read(dir)? else {
         return Err(Failure::failed(format!("{} holds no complete backup", dir.display()))
-            .hint("`pyralog backup DIR` goes on with one that was cut short"));
+            .hint("run `pyralog backup DIR` to resume an interrupted backup"));
     };
     let mut problems = Vec::new();
     for log in &manifest.logs {
@@ -106,11 +106,12 @@ fn verdict(problems: &[Problem]) -> Result<(), Failure> {
     }
     let files = counted(problems.len() as u64, "damaged file");
     Err(Failure::new(Status::VerificationFailed, format!("the backup has {files}"))
-        .hint("a backup does not mend what it has: make a new one in another directory while the server has the records"))
+        .hint("a backup does not repair existing files: back up into a new directory while the \
+             server still has the records"))
 }
 
-/// What is wrong with the files of a partition: that they are not the same bytes, that a batch is not sound, that the tree is not
-/// the one that was stated, or not that of the batches. Of the tree one fault is told.
+/// Returns the problems in a partition's files: changed content, invalid batches, or a Merkle tree that does not match
+/// its checkpoint or the batches. At most one problem is reported for the tree.
 fn check_partition(folder: &Path, partition: &PartitionBackup) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut tree = partition.tree.as_ref().map(|tree| Check::new(folder.to_owned(), tree));
@@ -136,11 +137,11 @@ fn check_partition(folder: &Path, partition: &PartitionBackup) -> Vec<Fault> {
     faults
 }
 
-/// Whether a file is what the manifest says.
+/// Checks that a scanned file matches its manifest entry.
 fn compare(walked: &Walked, file: &BatchFile) -> Result<(), String> {
     match &walked.fault {
         Some(fault) => Err(format!("after offset {}: {fault}", walked.file.next)),
-        None if walked.file != *file => Err("its content is another one".to_owned()),
+        None if walked.file != *file => Err("the content does not match the manifest".to_owned()),
         None => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! The forms in which `consume` writes a record.
+//! The output formats of `consume`.
 
 pub(crate) use pyralog_http::json_record::OutRecord;
 use pyralog_http::json_record::{JsonValue, write_record};
@@ -6,21 +6,21 @@ use pyralog_http::json_record::{JsonValue, write_record};
 use super::template::Template;
 use crate::args::OutputFormat;
 
-/// Writes records in one form.
+/// Formats records for output.
 #[derive(Clone, Debug)]
 pub(crate) enum Formatter {
-    /// Value and newline.
+    /// The value, followed by a newline.
     Raw,
-    /// A JSON object, the value as text.
+    /// A JSON object with the value as text.
     Json,
-    /// A JSON object, the value embedded if it is JSON.
+    /// A JSON object with the value embedded as JSON if it is valid JSON.
     JsonEmbedded,
-    /// A template.
+    /// A user-defined template.
     Template(Template),
 }
 
 impl Formatter {
-    /// The writer of `format`. `template` is there if the format asks for it: clap sees to that.
+    /// Returns the formatter for `format`. clap ensures that `template` is set if the format requires it.
     pub(crate) fn new(format: OutputFormat, template: Option<Template>) -> Self {
         match (format, template) {
             (OutputFormat::Template, Some(template)) => Self::Template(template),
@@ -30,7 +30,7 @@ impl Formatter {
         }
     }
 
-    /// Appends `record` to `out`. A null value is an empty line in the raw form.
+    /// Appends `record` to `out`. In the raw format, a null value is an empty line.
     pub(crate) fn write(&self, record: &OutRecord<'_>, out: &mut Vec<u8>) {
         match self {
             Self::Raw => {

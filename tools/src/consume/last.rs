@@ -1,8 +1,8 @@
-//! Where the newest records of a log begin.
+//! Finds the offsets at which the newest records of a log start.
 //!
-//! `last:10` means the ten records that were appended last, whatever partitions they are in, as `tail` shows ten lines of a
-//! file. Offsets do not tell: partitions are of different lengths, and compaction leaves gaps. So the newest records of each
-//! partition are looked at, and of all these the newest count.
+//! `last:10` means the ten most recently appended records across all partitions, like `tail` for a file. Offsets cannot
+//! identify them, because partitions differ in length and compaction leaves gaps. This module therefore reads the
+//! newest records of each partition and selects the newest among them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -12,13 +12,14 @@ use pyralog_client::{
     ClientError, ConsumerConfig, Offset, OnOutOfRange, PartitionId, StartFrom, Stop, Timestamp,
 };
 
-/// How much further is looked back when fewer records are left than were looked for.
+/// Factor by which the scanned offset range grows when it holds fewer records than requested.
 const SPAN_GROWTH: u64 = 8;
 
-/// Where to begin in each of the partitions to read the newest `count` records; all partitions if none is named.
+/// Returns the start offset in each partition for reading the newest `count` records. An empty `partitions` means all
+/// partitions.
 ///
 /// # Errors
-/// If the log or one of the partitions is not there, or cannot be read.
+/// Fails if the log or one of the partitions does not exist or cannot be read.
 pub(crate) fn starts(
     client: &Client,
     log: &str,
@@ -45,7 +46,7 @@ pub(crate) fn starts(
     Ok(starts)
 }
 
-/// The last `count` records of a partition: when they were appended, and their offsets.
+/// Returns the append times and offsets of the last `count` records of a partition.
 fn tail(
     client: &Client,
     log: &str,
@@ -76,7 +77,7 @@ fn read(
         from: StartFrom::Offset(from),
         partitions: vec![partition],
         stop: Stop::AtEnd,
-        // Retention may be quicker.
+        // Retention may delete the start offset before it is read.
         on_out_of_range: OnOutOfRange::Earliest,
         ..ConsumerConfig::default()
     };
@@ -86,7 +87,7 @@ fn read(
         match consumer.next() {
             Ok(None) => return Ok(records),
             Ok(Some(batch)) => {
-                // A clock that was set back does not change the order within a partition.
+                // The running maximum preserves the order within a partition even if the clock was set back.
                 latest = latest.max(batch.append_time());
                 for record in batch.records() {
                     records.push_back((latest, record.offset));
@@ -95,7 +96,7 @@ fn read(
                     }
                 }
             }
-            // `consume` meets the same damage when it reads on from there, and reports it.
+            // `consume` hits the same corruption when it reads this range, and reports it then.
             Err(error) => consumer.skip(&error).map_err(|_| error)?,
         }
     }

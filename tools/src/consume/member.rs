@@ -1,4 +1,4 @@
-//! What `consume --group` adds: positions that are committed behind what was written.
+//! Offset commits for `consume --group`. An offset is committed only after its records were written to the output.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,57 +15,61 @@ use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
 use crate::stopwatch::Stopwatch;
 
-/// Time between two commits: what a crash repeats at most, beside what is on its way. Each is a write to the server's disk.
+/// Interval between offset commits. A crash redelivers at most the records of one interval, plus those in flight. Each
+/// commit is a write to the server's disk.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The group that a consumer reads for.
+/// A consumer's membership in its consumer group.
 pub(super) struct Member {
     inner: GroupMember,
-    /// Up to where records were written to the output successfully.
+    /// For each partition, the offset up to which records were successfully written to the output.
     written: BTreeMap<PartitionId, Offset>,
     committed: Stopwatch,
-    /// The last commit found no server that takes it.
+    /// Whether the last commit failed because no server was available.
     is_behind: bool,
     output: Output,
 }
 
 impl Member {
-    /// Says what is worth knowing about the group.
+    /// Wraps a joined member, and prints a note if the log was replaced, the group was taken over, or its offsets were
+    /// set back.
     pub(super) fn new(inner: GroupMember, log: &str, output: Output) -> Self {
         let note = |text: &str| {
             output.note(&format!("{} {text}", output.paint_note(Tone::Caution, "note:")));
         };
         if inner.is_log_replaced() {
             note(
-                "the log was deleted and created again since the group has read it: it begins anew",
+                "the log was deleted and recreated since the group last read it, so the group \
+                 starts over",
             );
         }
         if let Some(previous) = inner.previous() {
             note(&format!(
-                "this consumer takes the group over from {previous}, which was killed, or ends now if it still runs"
+                "this consumer takes over the group from {previous}, which was killed or will now exit"
             ));
         }
         for (partition, offset) in inner.set_back() {
             note(&format!(
-                "when it crashed or stopped, the server lost records of `{log}` that the group had read: the group goes on at offset {offset} of partition {partition}"
+                "in a crash or shutdown, the server lost records of `{log}` that the group had \
+                 read: the group resumes at offset {offset} of partition {partition}"
             ));
         }
         let (written, committed) = (BTreeMap::new(), Stopwatch::start());
         Self { inner, written, committed, is_behind: false, output }
     }
 
-    /// These records are written.
+    /// Records that the output has been written up to `positions`.
     pub(super) fn written(&mut self, positions: BTreeMap<PartitionId, Offset>) {
         self.written.extend(positions);
     }
 
-    /// Whether it is time for a commit.
+    /// Returns whether the next commit is due.
     pub(super) fn is_due(&self) -> bool {
         self.committed.elapsed() >= COMMIT_INTERVAL
     }
 
-    /// Commits what is written, and checks that the group is still ours. If the server cannot take it now, the next commit has
-    /// it all.
+    /// Commits the written offsets, and checks that this consumer still owns the group. If the server is unavailable,
+    /// the next commit includes these offsets.
     pub(super) fn commit(&mut self) -> Result<(), Failure> {
         let committed = self.inner.commit(self.written.clone());
         self.committed = Stopwatch::start();
@@ -73,7 +77,7 @@ impl Member {
         match committed {
             Err(error) if !error.is_unavailable() => return Err(explain(&error)),
             Err(error) if !was_behind => self.output.note(&format!(
-                "{} the positions of the group cannot be committed, trying again: {error}",
+                "{} cannot commit the group's offsets, retrying: {error}",
                 self.output.paint_note(Tone::Caution, "note:")
             )),
             _ => {}
@@ -81,21 +85,22 @@ impl Member {
         Ok(())
     }
 
-    /// Commits what is written, and leaves the group.
+    /// Commits the written offsets and leaves the group.
     pub(super) fn finish(mut self) -> Result<(), Failure> {
         let committed = self.inner.commit(self.written).and_then(|()| self.inner.leave());
         committed.map_err(|error| uncommitted(&error))
     }
 }
 
-/// The last commit has failed.
+/// Returns the error for a failed final commit.
 pub(super) fn uncommitted(error: &ClientError) -> Failure {
     let failure = explain(error);
-    let text = format!("the last positions are not committed: {}", failure.message());
+    let text = format!("the last offsets were not committed: {}", failure.message());
     Failure::new(failure.status(), text).hint("the next run writes some records again")
 }
 
-/// Has the first Ctrl-C or SIGTERM set the flag, so that what was written is committed then. A second one ends the process.
+/// Installs signal handlers. The first Ctrl-C or SIGTERM sets `interrupted`, so that the written offsets can be
+/// committed. The second terminates the process.
 pub(super) fn take_interrupts(interrupted: &Arc<AtomicBool>) -> Result<(), Failure> {
     let failed = |error| Failure::failed(format!("cannot handle signals: {error}"));
     for signal in [SIGINT, SIGTERM] {

@@ -1,4 +1,5 @@
-//! Where `consume` gets its batches: from partitions that it has chosen, or from those that its group assigns to it.
+//! The source of the batches of `consume`: partitions that it selects itself, or partitions that its consumer group
+//! assigns.
 
 use std::time::Duration;
 
@@ -7,12 +8,12 @@ use pyralog_client::{ClientError, FetchedBatch, PartitionId, StartFrom};
 
 pub(super) enum Source {
     Chosen(Box<Consumer>),
-    /// Asking it for a batch commits those before, so they have to be written by then.
+    /// A group consumer. Requesting a batch commits all earlier batches, so they must be written first.
     Assigned(Box<GroupConsumer>),
 }
 
 impl Source {
-    /// The next batch; `None` at the end.
+    /// Returns the next batch, or `None` at the end.
     pub(super) fn next(&mut self, wait: Duration) -> Result<Option<FetchedBatch>, ClientError> {
         match self {
             Self::Chosen(consumer) => consumer.next_timeout(wait),

@@ -57,13 +57,13 @@ impl FromStr for Template {
                 }
                 '{' => {
                     let rest = chars.as_str();
-                    let end = rest.find('}').ok_or("a `{` has no `}`; write {{ for a brace")?;
+                    let end = rest.find('}').ok_or("a `{` has no `}`; write {{ for a literal brace")?;
                     parts.push(Part::Text(std::mem::take(&mut plain)));
                     parts.push(Part::Field(field(&rest[..end])?));
                     chars = rest[end + 1..].chars();
                 }
                 '}' => {
-                    // A doubled closing brace reads as one, as in Rust and Python.
+                    // A doubled closing brace is a single literal brace, as in Rust and Python.
                     if chars.as_str().starts_with('}') {
                         chars.next();
                     }
@@ -79,7 +79,7 @@ impl FromStr for Template {
 }
 
 impl Template {
-    /// Appends `record` in this form; what it does not have is nothing.
+    /// Appends `record` to `out` using this template. Missing fields expand to nothing.
     pub(super) fn write(&self, record: &OutRecord<'_>, out: &mut Vec<u8>) {
         for part in &self.0 {
             match part {
@@ -105,14 +105,14 @@ fn text_field(field: Field, record: &OutRecord<'_>) -> String {
         Field::Time => write!(text, "{}", rfc3339(record.time_us)),
         Field::Key | Field::Value => Ok(()),
     };
-    written.expect("a String takes every write");
+    written.expect("writing to a String cannot fail");
     text
 }
 
 fn field(name: &str) -> Result<Field, String> {
     FIELDS.iter().find(|(known, _)| *known == name).map(|(_, field)| *field).ok_or_else(|| {
         let names: Vec<&str> = FIELDS.iter().map(|(name, _)| *name).collect();
-        format!("unknown field {{{name}}}; there are {}", names.join(", "))
+        format!("unknown field {{{name}}}; valid fields are {}", names.join(", "))
     })
 }
 
@@ -123,7 +123,7 @@ fn escape(c: Option<char>) -> Result<char, String> {
         Some('r') => Ok('\r'),
         Some('0') => Ok('\0'),
         Some('\\') => Ok('\\'),
-        Some(other) => Err(format!("unknown escape \\{other}; there are \\n \\t \\r \\0 \\\\")),
+        Some(other) => Err(format!("unknown escape \\{other}; valid escapes are \\n \\t \\r \\0 \\\\")),
         None => Err("a lone \\ at the end; write \\\\ for a backslash".to_owned()),
     }
 }

@@ -1,4 +1,4 @@
-//! What `doctor` looks at.
+//! Collects the system information that `doctor` checks.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::inspect;
 use crate::marks::{self, Mark};
 use crate::settings::Settings;
 
-/// Everything that was found out. A text in place of a value says why it is not known.
+/// The collected system information. An `Err` string explains why a value is unknown.
 #[derive(Debug)]
 pub(super) struct Facts {
     pub(super) kernel: Kernel,
@@ -27,49 +27,49 @@ pub(super) struct Facts {
     pub(super) processors: usize,
     pub(super) shards: usize,
     pub(super) memory_bytes: Option<u64>,
-    /// The kernel's choices for transparent huge pages with the one that holds in brackets, such as `always [madvise] never`.
+    /// The kernel's transparent huge page modes, with the active mode in brackets, such as `always [madvise] never`.
     pub(super) huge_pages: Option<String>,
     pub(super) clock: Clock,
     pub(super) segment_bytes: u64,
-    /// `None` if Kafka's protocol is off.
+    /// The Kafka listener's settings, or `None` if the listener is off.
     pub(super) kafka: Option<KafkaConfig>,
-    /// `None` if the server has no certificate.
+    /// The server's TLS certificate, or `None` if it has none.
     pub(super) certificate: Option<Result<Certificate, TlsError>>,
-    /// The warning for a server that is open to the network.
+    /// The warning to print if the server is exposed to the network without protection.
     pub(super) exposure: Option<String>,
-    /// `None` for a memory-only server.
+    /// The state of the data directory, or `None` for a memory-only server.
     pub(super) storage: Option<Storage>,
 }
 
-/// What is known about the clock.
+/// The state of the system clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Clock {
     /// Seconds since the Unix epoch.
     pub(super) unix_seconds: u64,
-    /// Where the kernel takes time from, such as `tsc` or `kvm-clock`.
+    /// The kernel's clock source, such as `tsc` or `kvm-clock`.
     pub(super) source: Option<String>,
 }
 
-/// What is known about the place of the data.
+/// The state of the storage that holds the data directory.
 #[derive(Debug)]
 pub(super) struct Storage {
-    /// The directory that was probed: the data directory or its nearest parent that exists.
+    /// The directory that was probed: the data directory or its nearest existing parent.
     pub(super) directory: PathBuf,
-    /// Its file system, such as `ext4`.
+    /// The file system type, such as `ext4`.
     pub(super) file_system: Result<String, String>,
-    /// Bytes that are free there.
+    /// Free disk space, in bytes.
     pub(super) free_bytes: Result<u64, String>,
-    /// Up to which time ids were dealt from there; none if none were.
+    /// The high-water marks of the ids issued from this data directory. Empty if no ids were issued.
     pub(super) marks: Result<Vec<Mark>, String>,
-    /// What writing there is like; `None` if it was not tried.
+    /// The result of the write probe, or `None` if it was skipped.
     pub(super) writes: Option<Result<WriteProbe, String>>,
 }
 
-/// Looks at the machine. Writes a probe file, which it removes, unless `read_only`.
+/// Collects the system information. Unless `read_only` is set, writes a probe file and removes it afterwards.
 pub(super) fn collect(settings: &Settings, read_only: bool) -> Facts {
     let (server, data) = (&settings.server, settings.server.data.path());
     let certificate = Certificate::load(&server.tls, data).transpose();
-    // The catalog is read only if it matters.
+    // The catalog is read only if the server would be exposed without accounts.
     let has_accounts = server.exposure(false, false).and(data).is_some_and(inspect::has_accounts);
     Facts {
         exposure: server.exposure(has_accounts, certificate.is_some()),
@@ -97,7 +97,7 @@ pub(super) fn collect(settings: &Settings, read_only: bool) -> Facts {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the reading itself is what is checked")]
+#[expect(clippy::disallowed_methods, reason = "the system clock itself is being checked")]
 fn clock() -> Clock {
     const SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
     let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
@@ -107,7 +107,8 @@ fn clock() -> Clock {
     }
 }
 
-/// What a short file of the kernel says. Not every system has each of them; then the check says so.
+/// Reads a short kernel file. Returns `None` if this system does not have it, and the check then reports the value as
+/// unknown.
 fn first_line(path: &str) -> Option<String> {
     std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned())
 }
@@ -123,7 +124,7 @@ fn storage(path: &Path, read_only: bool) -> Storage {
     }
 }
 
-/// `path` or the nearest parent that is a directory.
+/// Returns `path` if it is a directory, or else its nearest ancestor that is one.
 fn nearest_existing(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let found = path.ancestors().find(|ancestor| ancestor.is_dir());

@@ -1,4 +1,4 @@
-//! The verdicts of `doctor`: a plain function from facts to advice.
+//! The checks of `doctor`, as pure functions from collected facts to verdicts and advice.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -19,21 +19,21 @@ use crate::id_command::unix_ms;
 use crate::marks::Mark;
 use crate::quantity::{bytes_human, duration_human, size_exact};
 
-/// How bad it is.
+/// The severity of a verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Level {
-    /// As it should be.
+    /// The check passed.
     Ok,
-    /// It works, with less speed or room than it could.
+    /// The server works, but with reduced performance or capacity.
     Warn,
-    /// The server would not start, or could not keep its promises.
+    /// The server would not start, or could not meet its guarantees.
     Fail,
-    /// It was not looked at.
+    /// The check was not run.
     Skip,
 }
 
 impl Level {
-    /// The word that is printed.
+    /// Returns the label that is printed for this level.
     pub(super) fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -44,7 +44,7 @@ impl Level {
     }
 }
 
-/// One line of the report.
+/// The result of one check, which is one line of the report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Verdict {
     pub(super) check: &'static str,
@@ -64,16 +64,17 @@ impl Verdict {
     }
 }
 
-/// Descriptors for a useful number of connections: partitions need some only while they are used.
+/// Number of file descriptors for a useful number of connections. Partitions hold descriptors only while they are in
+/// use.
 const OPEN_FILES_WANTED: u64 = 1024;
 
-/// With less free space in bytes the server refuses appends.
+/// The free disk space, in bytes, below which the server rejects appends.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 
-/// 2026-01-01: a clock before this program was written is wrong.
+/// 2026-01-01 as Unix time. An earlier clock reading predates this program, so it must be wrong.
 const CLOCK_SECONDS_MIN: u64 = 1_767_225_600;
 
-/// All verdicts, in the order in which they are printed.
+/// Runs all checks and returns the verdicts in print order.
 pub(super) fn all(facts: &Facts) -> Vec<Verdict> {
     let mut verdicts = vec![
         kernel(facts),
@@ -163,8 +164,8 @@ fn memlock(limit: ProcessLimit, needed: u64) -> Verdict {
     }
     if limit.hard.is_some_and(|hard| hard < needed) {
         let advice = format!(
-            "{} are needed to register all buffers with the kernel; without, direct I/O is a little slower: \
-             LimitMEMLOCK=infinity avoids that",
+            "{} are needed to register all buffers with the kernel; otherwise direct I/O is \
+             slightly slower: set LimitMEMLOCK=infinity",
             size_exact(needed)
         );
         return Verdict::new("memlock", Level::Warn, found).advice(advice);
@@ -172,7 +173,7 @@ fn memlock(limit: ProcessLimit, needed: u64) -> Verdict {
     Verdict::new("memlock", Level::Ok, found)
 }
 
-/// The server raises the soft limit to the hard one.
+/// Checks the hard limit of open files, because the server raises the soft limit to the hard limit.
 fn open_files(limit: ProcessLimit) -> Verdict {
     let found = |level| {
         let shown = |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |n| n.to_string());
@@ -180,7 +181,8 @@ fn open_files(limit: ProcessLimit) -> Verdict {
     };
     if limit.hard.is_some_and(|hard| hard < OPEN_FILES_WANTED) {
         return found(Level::Warn).advice(format!(
-            "connections and partitions share them: `ulimit -n {OPEN_FILES_WANTED}` or more"
+            "connections and partitions share this limit: set `ulimit -n {OPEN_FILES_WANTED}` or \
+             higher"
         ));
     }
     found(Level::Ok)
@@ -196,7 +198,8 @@ fn file_size(limit: ProcessLimit, segment_bytes: u64) -> Verdict {
     }
     if limit.soft.is_some_and(|soft| soft < STRIDE_MIN) {
         return Verdict::new("file size", Level::Fail, found).advice(format!(
-            "ids and counters are lengths of sparse files, of {} at least: raise `ulimit -f`",
+            "ids and counters are stored as the lengths of sparse files of at least {}: raise \
+             `ulimit -f`",
             size_exact(STRIDE_MIN)
         ));
     }
@@ -207,7 +210,7 @@ fn processors(processors: usize, shards: usize) -> Verdict {
     let found = format!("{processors} for {shards} shards");
     if shards > processors {
         return Verdict::new("processors", Level::Warn, found)
-            .advice("shards that share a processor wait for each other: set server.shards");
+            .advice("shards that share a CPU delay each other: lower server.shards");
     }
     Verdict::new("processors", Level::Ok, found)
 }
@@ -221,12 +224,13 @@ fn memory(bytes: Option<u64>) -> Verdict {
     }
 }
 
-/// Memory for direct I/O is asked for in huge pages, see `IoPages`.
+/// Checks that transparent huge pages are available, because direct I/O buffers are allocated in huge pages. See
+/// `IoPages`.
 fn huge_pages(choices: Option<&str>) -> Verdict {
     let chosen = choices.and_then(|choices| choices.split(['[', ']']).nth(1));
     match chosen {
         Some("never") => Verdict::new("huge pages", Level::Warn, "never")
-            .advice("disks may take and give half as much: echo madvise > /sys/kernel/mm/transparent_hugepage/enabled"),
+            .advice("disk throughput may be halved: echo madvise > /sys/kernel/mm/transparent_hugepage/enabled"),
         Some(chosen) => Verdict::new("huge pages", Level::Ok, chosen),
         None => Verdict::new("huge pages", Level::Skip, "unknown"),
     }
@@ -239,7 +243,7 @@ fn clock(clock: &Clock) -> Verdict {
     let found = format!("{}Z from {source}", &now[..now.find('.').unwrap_or(now.len())]);
     if clock.unix_seconds < CLOCK_SECONDS_MIN {
         return Verdict::new("clock", Level::Fail, found)
-            .advice("records would carry wrong times: set the clock, run chrony or ntpd");
+            .advice("records would get wrong timestamps: set the clock, and run chrony or ntpd");
     }
     if matches!(source, "hpet" | "acpi_pm" | "jiffies") {
         return Verdict::new("clock", Level::Warn, found)
@@ -248,24 +252,26 @@ fn clock(clock: &Clock) -> Verdict {
     Verdict::new("clock", Level::Ok, found)
 }
 
-/// Clients connect a second time, to what they are told: a wrong address shows only then.
+/// Checks the advertised Kafka address. Clients use it for their second connection, so a wrong address is not noticed
+/// until then.
 fn kafka(config: &KafkaConfig, shards: usize) -> Verdict {
     let found =
-        format!("clients of {} are told to go on at {}", config.listen, config.told(shards));
+        format!("clients of {} are directed to {}", config.listen, config.told(shards));
     let Some((host, _)) = &config.advertised else {
         return Verdict::new("Kafka", Level::Ok, found);
     };
     let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
     let is_own = host == "localhost" || ip.is_some_and(|ip| ip.is_loopback());
     let problem = if ip.is_some_and(|ip| ip.is_unspecified()) {
-        "that is no address to connect to"
+        "clients cannot connect to a wildcard address"
     } else if is_own && !config.listen.ip().is_loopback() {
-        "other machines would connect to themselves, which is right only behind a tunnel"
+        "clients on other machines would connect to their own host, which works only through a \
+         tunnel"
     } else {
         return Verdict::new("Kafka", Level::Ok, found);
     };
     Verdict::new("Kafka", Level::Warn, found).advice(format!(
-        "{problem}: set kafka.advertised to what clients can reach, or leave it empty"
+        "{problem}: set kafka.advertised to an address that clients can reach, or leave it empty"
     ))
 }
 
@@ -278,7 +284,7 @@ fn file_system(storage: &Storage) -> Verdict {
             match kind.as_str() {
                 "ext4" | "xfs" => (Level::Ok, found, None),
                 "tmpfs" | "ramfs" => {
-                    (Level::Fail, found, Some("nothing survives a restart here: use a disk"))
+                    (Level::Fail, found, Some("data on this file system is lost at reboot: use a disk"))
                 }
                 "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "overlay" => {
                     (Level::Warn, found, Some("use ext4 or xfs on a local disk or volume"))
@@ -299,7 +305,7 @@ fn free_space(storage: &Storage, segment_bytes: u64) -> Verdict {
         }
         Ok(bytes) if *bytes < segment_bytes.saturating_mul(2) => {
             Verdict::new("free space", Level::Warn, bytes_human(*bytes)).advice(format!(
-                "a partition prepares its next segment of {} ahead: make room",
+                "each partition preallocates its next segment of {}: free some disk space",
                 size_exact(segment_bytes)
             ))
         }
@@ -307,7 +313,7 @@ fn free_space(storage: &Storage, segment_bytes: u64) -> Verdict {
     }
 }
 
-/// Whether the clock goes on where the ids ended, as a start of the server would judge it.
+/// Checks the clock against the high-water mark of ids, in the same way as the server does at startup.
 fn ids(marks: &Result<Vec<Mark>, String>, unix_seconds: u64) -> Verdict {
     let verdict = |level, found: &str| Verdict::new("ids", level, found);
     let marks = match marks {
@@ -315,14 +321,15 @@ fn ids(marks: &Result<Vec<Mark>, String>, unix_seconds: u64) -> Verdict {
         Ok(marks) => marks,
         Err(problem) => {
             return verdict(Level::Fail, problem)
-                .advice("see the permissions of the data directory");
+                .advice("check the permissions of the data directory");
         }
     };
     let unknown = marks.iter().find_map(|mark| Some((&mark.name, mark.unix_ms.as_ref().err()?)));
     if let Some((name, problem)) = unknown {
         return verdict(Level::Fail, &format!("{name}: {problem}")).advice(format!(
-            "restore the newer file; or move scarab/{name} out of the data directory and set ids.not_before to a \
-             time at least 5 s after the last ids, by the clock then"
+            "restore the newer file; or move scarab/{name} out of the data directory and set \
+             ids.not_before to at least 5 s after the last issued id, according to the clock at \
+             that time"
         ));
     }
     let highest =
@@ -331,11 +338,13 @@ fn ids(marks: &Result<Vec<Mark>, String>, unix_seconds: u64) -> Verdict {
     let found = format!("issued up to {} at most", unix_ms(highest));
     if now_ms.saturating_add(BACK_MS_MAX) < highest {
         return verdict(Level::Warn, &found)
-            .advice("the clock is behind that: ids stay ahead of it until it has caught up; set it right if it is wrong");
+            .advice("the clock is behind the issued ids, so new ids run ahead of the clock until it \
+                 catches up; correct the clock if it is wrong");
     }
     if now_ms > highest.saturating_add(DOWN_MS_MAX) {
         return verdict(Level::Warn, &found).advice(
-            "that is more than 30 days ago: if the clock is right, start once with --set ids.accept_clock=true",
+            "the last ids are more than 30 days old: if the clock is correct, start once with \
+             --set ids.accept_clock=true",
         );
     }
     verdict(Level::Ok, &found)
@@ -346,7 +355,7 @@ fn writes(storage: &Storage) -> Vec<Verdict> {
         None => vec![Verdict::new("direct I/O", Level::Skip, "--read-only: not tried")],
         Some(Err(error)) => vec![
             Verdict::new("direct I/O", Level::Fail, error.as_str())
-                .advice("the server needs a writable directory whose file system takes O_DIRECT"),
+                .advice("the server needs a writable directory on a file system that supports O_DIRECT"),
         ],
         Some(Ok(probe)) => {
             vec![Verdict::new("direct I/O", Level::Ok, "works"), sync_latency(probe)]
@@ -368,7 +377,7 @@ fn sync_latency(probe: &WriteProbe) -> Verdict {
     }
     if probe.p99 > Duration::from_millis(10) {
         return Verdict::new("sync latency", Level::Warn, found)
-            .advice("every synced acknowledgement waits for this: prefer an SSD or NVMe disk");
+            .advice("every synced acknowledgement incurs this latency: prefer an SSD or NVMe disk");
     }
     Verdict::new("sync latency", Level::Ok, found)
 }

@@ -1,4 +1,4 @@
-//! What writing is like where the data would live: through the same files as the server uses.
+//! Measures write latency in the data directory, using the same file API as the server.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -12,29 +12,29 @@ use pyralog_runtime::{IoError, MachineConfig, Pin, time};
 use crate::limits::{DOCTOR_PROBE_MS_MAX, DOCTOR_PROBE_SAMPLES_MAX};
 use crate::stopwatch::latencies;
 
-/// Size of the probe file and of a write: one block over blocks that were written before, as a
-/// group of the log finds them.
+/// Size of the probe file and of each write. A write overwrites one previously written block, as the write groups of a
+/// log do.
 const FILE_BYTES: usize = 1 << 20;
 const WRITE_BYTES: usize = 4096;
 
-/// What was measured.
+/// The measured latency of synced writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WriteProbe {
-    /// Median time of a synced 4 KiB write.
+    /// Median latency of a synced 4 KiB write.
     pub(super) p50: Duration,
-    /// 99th percentile of it.
+    /// 99th percentile latency.
     pub(super) p99: Duration,
-    /// Longest of it.
+    /// Maximum latency.
     pub(super) max: Duration,
-    /// Writes measured.
+    /// Number of writes measured.
     pub(super) samples: u64,
 }
 
-/// Measures synced direct writes in `directory` on one executor, within a second or so.
+/// Measures synced direct writes in `directory` on one executor, for at most about a second.
 ///
 /// # Errors
-/// If an executor cannot start, or the file cannot be made or written with direct I/O.
-#[expect(clippy::disallowed_types, reason = "an ordinary thread waits for the executor's answer")]
+/// Fails if an executor cannot start, or the file cannot be created or written with direct I/O.
+#[expect(clippy::disallowed_types, reason = "an ordinary thread waits for the executor's result")]
 pub(super) fn write_probe(directory: &Path) -> Result<WriteProbe, String> {
     let name = format!(".pyralog-doctor-{}", std::process::id());
     let path = directory.join(name);
@@ -52,14 +52,14 @@ pub(super) fn write_probe(directory: &Path) -> Result<WriteProbe, String> {
         let (answer, file) = (answer.clone(), file.clone());
         async move {
             let measured = measure(file).await.map_err(|error| error.to_string());
-            // The receiver waits below until the machine has ended.
+            // The receiver below lives until the executor has stopped.
             answer.send(measured).ok();
             core.stopper().stop();
         }
     });
     let machine = machine.map_err(|error| error.to_string())?;
     let joined = machine.join().map_err(|error| error.to_string());
-    // Removed even if the measurement failed half way; it may not exist then.
+    // The file is removed even if the measurement failed partway, in which case it may not exist.
     std::fs::remove_file(&path).ok();
     joined?;
     let times = answered.try_recv().map_err(|_| "the executor ended early".to_owned())??;

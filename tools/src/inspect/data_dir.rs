@@ -1,4 +1,4 @@
-//! A whole data directory: whose it is, the logs of its catalog, and a line for each partition.
+//! Inspects a whole data directory: its identity, the logs in its catalog, and each partition.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use super::{show, verdict};
 use crate::exit::Failure;
 use crate::output::Output;
 
-/// A log of the directory: as the catalog has it, or only a folder that no command has made.
+/// A log in the data directory. `entry` is `None` if the log has a directory but is not in the catalog.
 #[derive(Debug)]
 pub(super) struct LogFound {
     pub(super) id: LogId,
@@ -25,18 +25,18 @@ pub(super) struct LogFound {
     pub(super) partitions: Vec<PartitionId>,
 }
 
-/// What a data directory says of itself.
+/// The result of inspecting a data directory.
 #[derive(Debug)]
 pub(super) struct DataReport {
     pub(super) dir: PathBuf,
     pub(super) identity: Option<Identity>,
-    /// Why the catalog cannot be read to its end, if so.
+    /// The error that prevented reading the whole catalog, if any.
     pub(super) catalog_problem: Option<String>,
     pub(super) catalog: PartitionReport,
     pub(super) logs: Vec<(LogFound, Vec<PartitionReport>)>,
 }
 
-/// Shows it.
+/// Inspects the data directory `dir` and prints the report.
 pub(super) fn run(output: Output, dir: &Path, depth: Depth, batches: bool) -> Result<(), Failure> {
     let (catalog, problem, commands) = read_catalog(dir)?;
     let mut logs = Vec::new();
@@ -62,8 +62,9 @@ pub(super) fn run(output: Output, dir: &Path, depth: Depth, batches: bool) -> Re
     verdict(&all.collect::<Vec<_>>())
 }
 
-/// The catalog as it can be read, what stopped that, and the partition that it is in. It is always read whole: it is
-/// small, and who is called what depends on every command.
+/// Reads the catalog as far as possible. Returns it with the error that stopped the read, if any, and the report on the
+/// catalog's own partition. The catalog is always read in full, because it is small and the log names depend on every
+/// command.
 pub(super) fn read_catalog(
     data: &Path,
 ) -> Result<(Catalog, Option<String>, PartitionReport), Failure> {
@@ -82,7 +83,7 @@ pub(super) fn read_catalog(
     Ok((reader.into_catalog(), problem.or(lost), report))
 }
 
-/// The logs that the catalog or the folders know, by id.
+/// Returns the logs that are in the catalog or have a directory, sorted by id.
 pub(super) fn logs_of(data: &Path, catalog: &Catalog) -> Result<Vec<LogFound>, Failure> {
     let mut logs = BTreeMap::new();
     for entry in catalog.iter() {

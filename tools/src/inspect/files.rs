@@ -1,4 +1,4 @@
-//! Ordinary reads of files that a server may be writing at the same time.
+//! Reads files that a server may be writing concurrently, using ordinary reads.
 
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
@@ -10,7 +10,7 @@ use pyralog_runtime::file::blocking;
 use crate::exit::Failure;
 use crate::limits::{INSPECT_READ_BYTES, SMALL_FILE_BYTES_MAX};
 
-/// A file that is read piece by piece, some way ahead.
+/// A file reader with a read-ahead buffer.
 #[derive(Debug)]
 pub(super) struct Source {
     path: PathBuf,
@@ -20,7 +20,7 @@ pub(super) struct Source {
     seen: Seen,
 }
 
-/// By what a change of a file is noticed.
+/// The file metadata that is compared to detect a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Seen {
     len: u64,
@@ -29,7 +29,7 @@ struct Seen {
 }
 
 impl Source {
-    /// Opens it; `None` if there is no such file (any more).
+    /// Opens the file. Returns `None` if it does not exist.
     pub(super) fn open(path: &Path) -> Result<Option<Self>, Failure> {
         match OpenOptions::new().read(true).open(path) {
             Ok(file) => {
@@ -41,17 +41,17 @@ impl Source {
         }
     }
 
-    /// Its path.
+    /// Returns the file's path.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Its length when it was opened.
+    /// Returns the length that the file had when it was opened.
     pub(super) const fn len(&self) -> u64 {
         self.seen.len
     }
 
-    /// The `len` bytes at `start`; fewer if the file ends there.
+    /// Reads `len` bytes at `start`, or fewer if the file ends earlier.
     pub(super) fn read(&mut self, start: u64, len: usize) -> Result<&[u8], Failure> {
         let inside = start.checked_sub(self.start).and_then(|at| usize::try_from(at).ok());
         if let Some(at) = inside
@@ -74,7 +74,7 @@ impl Source {
         Ok(&self.bytes[..len.min(filled)])
     }
 
-    /// Whether somebody has written to it, or put another file in its place, since it was opened.
+    /// Returns whether the file was modified or replaced since it was opened.
     pub(super) fn has_moved(&self) -> bool {
         let now = seen(&self.file, &self.path);
         let named = OpenOptions::new().read(true).open(&self.path);
@@ -89,7 +89,7 @@ fn seen(file: &File, path: &Path) -> Result<Seen, Failure> {
     Ok(Seen { len: found.len(), modified, inode: found.ino() })
 }
 
-/// A small file whole, or `None` if there is none.
+/// Reads a whole small file. Returns `None` if it does not exist.
 pub(super) fn small(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     match blocking::read_start(path, SMALL_FILE_BYTES_MAX) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -98,7 +98,8 @@ pub(super) fn small(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     }
 }
 
-/// The names and lengths in a directory, in order; none if it is not there (any more).
+/// Returns the names and lengths of a directory's entries, sorted by name. Returns an empty list if the directory does
+/// not exist.
 pub(super) fn list(path: &Path) -> Result<Vec<(String, u64)>, Failure> {
     match blocking::list_dir(path) {
         Ok(entries) => {
@@ -112,7 +113,7 @@ pub(super) fn list(path: &Path) -> Result<Vec<(String, u64)>, Failure> {
     }
 }
 
-/// The failure of a file that cannot be read.
+/// Returns the error for a file that cannot be read.
 pub(super) fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::failed(format!("cannot read {}: {error}", path.display()))
 }

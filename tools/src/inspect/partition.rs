@@ -1,4 +1,4 @@
-//! What is in the directory of a partition: gathered here, shown by `show`.
+//! Builds a report on a partition's directory. The `show` module prints it.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -22,16 +22,16 @@ use super::files::{Source, list, small};
 use super::root::{Rehash, RootReport};
 use crate::exit::Failure;
 
-/// What to look at.
+/// The amount of data that an inspection reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Depth {
-    /// Headers and small files.
+    /// Only segment headers and small files.
     Summary,
     /// Every byte.
     Everything,
 }
 
-/// A small file: what it says, or that it is missing, or why it cannot be used.
+/// The state of a small metadata file: missing, valid with its decoded content, or unusable with the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Small<T> {
     Missing,
@@ -48,19 +48,19 @@ impl<T> Small<T> {
     }
 }
 
-/// An index beside a segment.
+/// The state of a segment's offset index or key index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Aside {
     Missing,
-    /// It belongs to the segment and is sound, as far as it was looked at; with its entries or keys.
+    /// The index belongs to the segment and is valid as far as it was checked. Holds the number of entries or keys.
     Sound(u64),
-    /// It is sound and ends before the segment does.
+    /// The index is valid but ends at this offset, before the end of the segment.
     Behind(Offset),
-    /// It is made again at the next start, and why.
+    /// The index is unusable for the given reason, and is rebuilt at the next start.
     Unusable(String),
 }
 
-/// A segment.
+/// The result of inspecting a segment.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentReport {
     pub(super) found: SegmentFound,
@@ -68,17 +68,17 @@ pub(super) struct SegmentReport {
     pub(super) index: Aside,
     pub(super) keys: Aside,
     pub(super) root: RootReport,
-    /// Offset after its last record, as far as it is known without reading it.
+    /// The offset after the segment's last record, if it is known without a scan.
     pub(super) end: Option<Offset>,
-    /// What reading it came to.
+    /// The result of scanning the segment, if it was scanned.
     pub(super) survey: Option<Survey>,
-    /// It changed while it was read, so what was found may be no damage.
+    /// Whether the file changed while it was read, in which case apparent corruption may not be real.
     pub(super) moving: bool,
-    /// The file is not the one that the checkpoint knows.
+    /// Whether the file differs from the one that the recovery checkpoint describes.
     pub(super) replaced: bool,
 }
 
-/// A partition.
+/// The result of inspecting a partition.
 #[derive(Debug)]
 pub(super) struct PartitionReport {
     pub(super) dir: PathBuf,
@@ -87,25 +87,28 @@ pub(super) struct PartitionReport {
     pub(super) segments: Vec<SegmentReport>,
     pub(super) quarantined: Vec<(String, u64)>,
     pub(super) manifest: Small<Manifest>,
-    /// What was published of its Merkle tree. Missing without proofs, and where only one segment is looked at.
+    /// The published state of the Merkle tree. `Missing` if the log has no proofs or only one segment is inspected.
     pub(super) tree: Small<Published>,
-    /// Records before the first segment that should be there.
+    /// The range of records that are missing before the first segment, if any.
     pub(super) front: Option<Damage>,
-    /// Files of segments that compaction has merged into others, put back since. The next start moves them away.
+    /// Base offsets of segment files that were restored after compaction had merged them into other segments. The next
+    /// start quarantines them.
     pub(super) put_back: Vec<Offset>,
 }
 
-/// Gathers it. With `only`, of one segment.
+/// Inspects the partition in `dir`, or only the segment whose base offset is `only`.
 pub(super) fn gather(
     dir: &Path,
     only: Option<Offset>,
     depth: Depth,
     visit: &mut dyn FnMut(SegmentFound, &Seen) -> Result<(), Failure>,
 ) -> Result<PartitionReport, Failure> {
-    // In this order: retention first says in the manifest what is gone, then removes it.
+    // The order of these reads matters. Retention records a deletion in the manifest before it removes the files, so
+    // the manifest is read after the files are listed.
     let (checkpoint, damaged) =
         (small(&dir.join(CHECKPOINT_NAME))?, small(&dir.join(DAMAGED_NAME))?);
-    // It is about the partition, and one segment need not be its end.
+    // The Merkle tree covers the whole partition, so it cannot be compared with a single segment, which may not be the
+    // last.
     let tree = if only.is_none() { small(&dir.join(TREE_STATE_NAME))? } else { None };
     let files = segment_files(dir)?;
     let manifest = small(&dir.join(MANIFEST_NAME))?;
@@ -148,7 +151,7 @@ pub(super) fn gather(
         if only.is_some_and(|only| only != found.base) {
             continue;
         }
-        // A segment that went since the directory was listed, by retention or deletion, is no concern of ours.
+        // A segment that retention or a deletion has removed since the directory was listed is skipped.
         if let Some(mut segment) = segment(dir, found, depth, &facts, visit)? {
             if segment.survey.is_none()
                 && let Some(checkpoint) = report.checkpoint.sound()
@@ -163,21 +166,22 @@ pub(super) fn gather(
     Ok(report)
 }
 
-/// The segment files of the directory, in order: base offset and length.
+/// Returns the base offset and length of each segment file in `dir`, in order.
 fn segment_files(dir: &Path) -> Result<Vec<(Offset, u64)>, Failure> {
     let names = list(dir)?;
     Ok(names.iter().filter_map(|(name, len)| Some((parse_segment_name(name)?, *len))).collect())
 }
 
-/// The segments in these files.
+/// Builds a `SegmentFound` for each file, with the base offset of the next segment.
 fn segments(files: &[(Offset, u64)]) -> Vec<SegmentFound> {
     let next = files.iter().skip(1).map(|(base, _)| Some(*base)).chain([None]);
     let segments = files.iter().zip(next);
     segments.map(|((base, len), next)| SegmentFound { base: *base, len: *len, next }).collect()
 }
 
-/// Whether the file is still not the one that the checkpoint knows, now that the small files are read again: a server may have
-/// compacted meanwhile. It writes the checkpoint before the manifest forgets a swap, so they are read the other way round.
+/// Rereads the manifest and the recovery checkpoint, and returns whether the file still differs from the checkpoint. A
+/// server may have compacted the segment in the meantime. The server writes the checkpoint before it removes a swap
+/// from the manifest, so they are read in the opposite order.
 fn is_still_replaced(dir: &Path, base: Offset, block: &[u8]) -> Result<bool, Failure> {
     let manifest = small(&dir.join(MANIFEST_NAME))?;
     let checkpoint = small(&dir.join(CHECKPOINT_NAME))?;
@@ -234,7 +238,7 @@ fn segment(
     Ok(Some(report))
 }
 
-/// Walks through the segment. What it meets is shown with the bytes from there on.
+/// Scans the segment. Calls `visit` for each batch or corrupt range, with the bytes that start at that position.
 fn walk(
     source: &mut Source,
     facts: &PartitionFacts,
@@ -262,7 +266,8 @@ fn walk(
     Ok(scan.survey())
 }
 
-/// Whose segments a directory holds, by its path: `logs/<log>/<partition>`. Nothing if it was copied elsewhere.
+/// Derives a segment's log id and partition from its path, `logs/<log>/<partition>`. Returns `None` if it was copied to
+/// another location.
 fn owner(segment: &Path) -> Option<(LogId, PartitionId)> {
     let mut above = segment.parent()?.components().rev();
     let mut number = || above.next()?.as_os_str().to_str()?.parse::<u64>().ok();
@@ -285,7 +290,7 @@ fn read_index(
     })
 }
 
-/// What the index is worth, after the segment was read if it was.
+/// Returns the state of the offset index, comparing it with the scan result if the segment was scanned.
 fn judge_index(index: Small<Index>, survey: Option<&Survey>, rebuilt: &Index) -> Aside {
     let index = match index {
         Small::Missing => return Aside::Missing,
@@ -296,7 +301,7 @@ fn judge_index(index: Small<Index>, survey: Option<&Survey>, rebuilt: &Index) ->
     if survey.found.next.is_none() && index.end_offset() < survey.end {
         return Aside::Behind(index.end_offset());
     }
-    // An index of before the damage knows more batches than are left.
+    // An index that was written before the corruption lists more batches than remain.
     if index.agrees_with(rebuilt) || !survey.damages.is_empty() {
         return Aside::Sound(index.len() as u64);
     }
@@ -318,7 +323,8 @@ fn read_keys(dir: &Path, base: Offset, header: Option<&SegmentHeader>) -> Result
 }
 
 impl PartitionReport {
-    /// Every damage, those on the list and those found now, in order; without those that may be a matter of the moment.
+    /// Returns all corrupt ranges, both previously recorded and newly found, in order. New findings in segments that
+    /// changed during the read are omitted.
     pub(super) fn damages(&self) -> Vec<Damage> {
         let mut all: Vec<Damage> = self.known.sound().cloned().unwrap_or_default();
         all.extend(
@@ -347,8 +353,8 @@ impl PartitionReport {
         all
     }
 
-    /// Files beside the records that are not what they have to be: roots that are not those of the records though no batch is known
-    /// to be altered, the manifest, the tree, and files of segments that are no more.
+    /// Counts the invalid auxiliary files: segment roots that do not match their records although no batch is known to
+    /// be altered, an unusable manifest or Merkle tree, and restored files of merged segments.
     pub(super) fn wrong_files(&self) -> usize {
         let is_manifest_lost = matches!(self.manifest, Small::Unusable(_));
         let is_tree_lost = matches!(self.tree, Small::Unusable(_)) || self.missing_end().is_some();
@@ -357,20 +363,20 @@ impl PartitionReport {
         roots + self.put_back.len() + usize::from(is_manifest_lost) + usize::from(is_tree_lost)
     }
 
-    /// The records that a checkpoint of the tree covers and that are behind the end of what was read.
+    /// Returns the offsets that the Merkle tree's checkpoint covers but that are beyond the end of the scanned records.
     pub(super) fn missing_end(&self) -> Option<Range<Offset>> {
         let covered = self.tree.sound()?.checkpoint.end_offset;
         let end = self.segments.last()?.survey.as_ref()?.end;
         (end < covered && !self.moves()).then_some(end..covered)
     }
 
-    /// Offset of the first record that is there.
+    /// Returns the offset of the first record on disk.
     pub(super) fn low(&self) -> Option<Offset> {
         let first = self.segments.first().map(|segment| segment.found.base);
         first.max(self.manifest.sound().map(|manifest| manifest.low))
     }
 
-    /// Offset after the last record that is known to be there.
+    /// Returns the offset after the last record that is known to exist.
     pub(super) fn end(&self) -> Option<Offset> {
         let read = self.segments.last().and_then(|segment| segment.survey.as_ref());
         let read = read.map(|survey| survey.end);
@@ -379,18 +385,19 @@ impl PartitionReport {
         read.or(known.max(index))
     }
 
-    /// Bytes of its segment files.
+    /// Returns the total size of the segment files, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.found.len).sum()
     }
 
-    /// Whether a file changed while it was read.
+    /// Returns whether any segment changed while it was read.
     pub(super) fn moves(&self) -> bool {
         self.segments.iter().any(|segment| segment.moving)
     }
 }
 
-/// What was not read shows damage only in its header.
+/// Returns whether the segment's header is corrupt or the file was replaced. Without a scan, only the header can reveal
+/// corruption.
 fn header_is_lost(segment: &SegmentReport) -> bool {
     segment.header.is_none() || segment.replaced
 }
@@ -404,13 +411,13 @@ fn whole(segment: &SegmentReport) -> Damage {
     }
 }
 
-/// What a header is called.
+/// Returns the label that is printed for a header state.
 pub(super) const fn header_word(state: HeaderFound) -> &'static str {
     match state {
         HeaderFound::Ours => "ok",
         HeaderFound::Unnamed => "without base offset",
-        HeaderFound::Foreign => "of another segment",
-        HeaderFound::Replaced => "an older file, put back",
+        HeaderFound::Foreign => "from another segment",
+        HeaderFound::Replaced => "from an older version of the file",
         HeaderFound::Damaged => "damaged",
     }
 }

@@ -1,4 +1,4 @@
-//! `inspect --repair`: a recovery that reads everything, of partitions that no server serves.
+//! `inspect --repair`: runs a recovery with a full scan on partitions that no server is using.
 
 use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -17,19 +17,19 @@ use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::quantity::bytes_human;
 
-/// A partition to repair, and what was found in it.
+/// A partition to repair, with its inspection report.
 struct Patient {
     entry: LogEntry,
     partition: PartitionId,
     report: PartitionReport,
 }
 
-/// Says what it will do, asks, and does it.
+/// Prints the planned repair steps, prompts for confirmation, and performs the repair.
 pub(super) fn run(output: Output, subject: &Subject, yes: bool) -> Result<(), Failure> {
     let (data, only) = place(subject)?;
     if !yes && (output.json() || !std::io::stdin().is_terminal()) {
         return Err(Failure::usage("--repair needs --yes here")
-            .hint("without a terminal there is nobody to ask"));
+            .hint("confirmation cannot be requested without a terminal or with --json"));
     }
     let patients = examine(&data, only.as_deref())?;
     let mut work = 0;
@@ -58,7 +58,8 @@ pub(super) fn run(output: Output, subject: &Subject, yes: bool) -> Result<(), Fa
     print(output, &ill, &repaired)
 }
 
-/// The data directory that the path lies in, and the partition if it names one.
+/// Returns the data directory that contains `subject`, and the partition's directory if `subject` is a partition or a
+/// segment.
 fn place(subject: &Subject) -> Result<(PathBuf, Option<PathBuf>), Failure> {
     let dir = match subject {
         Subject::Data(dir) => return Ok((dir.clone(), None)),
@@ -68,18 +69,19 @@ fn place(subject: &Subject) -> Result<(PathBuf, Option<PathBuf>), Failure> {
     let data =
         dir.ancestors().find(|above| blocking::exists(&above.join("node.toml")).unwrap_or(false));
     let Some(data) = data else {
-        return Err(Failure::usage(format!("{} lies in no data directory", dir.display()))
-            .hint("a repair takes the lock of the data directory and the names of its catalog: put the partition back first"));
+        return Err(Failure::usage(format!("{} is not inside a data directory", dir.display()))
+            .hint("a repair needs the data directory's lock and catalog: move the partition back \
+                 into its data directory first"));
     };
     Ok((data.to_owned(), Some(dir.clone())))
 }
 
-/// Reads everything that is to be repaired.
+/// Scans every partition to be repaired in full.
 fn examine(data: &Path, only: Option<&Path>) -> Result<Vec<Patient>, Failure> {
     let (catalog, problem, _) = read_catalog(data)?;
     if let Some(problem) = problem {
         return Err(Failure::failed(format!("the catalog cannot be read: {problem}"))
-            .hint("restore the folder `catalog` from a copy; without it nothing says how the logs are configured"));
+            .hint("restore the `catalog` directory from a copy: it holds the configuration of the logs"));
     }
     let mut patients = Vec::new();
     for log in logs_of(data, &catalog)? {
@@ -96,54 +98,54 @@ fn examine(data: &Path, only: Option<&Path>) -> Result<Vec<Patient>, Failure> {
     }
     match only {
         Some(only) if patients.is_empty() => Err(Failure::usage(format!(
-            "{} is no partition of a log of the catalog",
+            "{} is not a partition of any log in the catalog",
             only.display()
         ))),
         _ => Ok(patients),
     }
 }
 
-/// What is to be done to a partition, in words.
+/// Returns descriptions of the repair steps that a partition needs.
 fn steps(report: &PartitionReport) -> Vec<String> {
     let mut steps = Vec::new();
     if let Small::Unusable(why) = &report.checkpoint {
-        steps.push(format!("makes the checkpoint again: {why}"));
+        steps.push(format!("rebuilds the recovery checkpoint: {why}"));
     }
     if let Small::Unusable(why) = &report.known {
-        steps.push(format!("makes the list of damages again: {why}"));
+        steps.push(format!("rebuilds the list of damaged ranges: {why}"));
     }
     let known = report.known.sound().map(Vec::as_slice).unwrap_or_default();
     for damage in report.damages().iter().filter(|damage| !known.contains(damage)) {
         let bytes = damage.positions.end.get() - damage.positions.start.get();
         steps.push(format!(
-            "quarantines {damage} ({}); readers are told the range",
+            "quarantines {damage} ({}); reads of this range report it as damaged",
             bytes_human(bytes)
         ));
     }
     for segment in &report.segments {
         let base = segment.found.base;
         if let Some(cut) = segment.survey.as_ref().and_then(|survey| survey.cut.as_ref()) {
-            steps.push(format!("ends the log at offset {}, before unfinished writes", cut.offset));
+            steps.push(format!("truncates the log at offset {}, before incomplete writes", cut.offset));
         }
         match &segment.index {
             Aside::Unusable(why) => {
-                steps.push(format!("makes the index of segment {base} again: {why}"));
+                steps.push(format!("rebuilds the index of segment {base}: {why}"));
             }
             Aside::Missing if segment.found.next.is_some() => {
-                steps.push(format!("makes the index of segment {base}: there is none"));
+                steps.push(format!("builds the missing index of segment {base}"));
             }
             _ => {}
         }
         if let Aside::Unusable(why) = &segment.keys {
             steps.push(format!(
-                "removes the index of keys of segment {base}, which the server makes again: {why}"
+                "removes the key index of segment {base}, which the server will rebuild: {why}"
             ));
         }
     }
     steps
 }
 
-/// Recovery does not look at them; the server makes again what is missing.
+/// Removes unusable key indexes. Recovery does not check them, but the server rebuilds missing ones.
 fn remove_keys(report: &PartitionReport) -> Result<(), Failure> {
     for segment in &report.segments {
         if matches!(segment.keys, Aside::Unusable(_)) {
@@ -166,7 +168,7 @@ fn confirmed(output: Output) -> Result<bool, Failure> {
     std::io::stdin()
         .lock()
         .read_line(&mut answer)
-        .map_err(|error| Failure::failed(format!("cannot read the answer: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot read the confirmation: {error}")))?;
     Ok(answer.trim() == "repair")
 }
 

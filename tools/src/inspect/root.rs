@@ -1,4 +1,4 @@
-//! The root beside a segment, against the records that were read.
+//! Checks a segment's Merkle root file against the segment's records.
 
 use std::fs::{File, OpenOptions};
 use std::ops::Range;
@@ -17,23 +17,23 @@ use pyralog_log::segment::{FilePosition, SegmentHeader, root_name};
 use super::files::small;
 use crate::exit::Failure;
 
-/// What the root beside a segment is worth.
+/// The state of a segment's Merkle root file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RootReport {
-    /// The log has no proofs, or no published tree holds the segment yet.
+    /// The log has no proofs, or no published tree covers the segment yet.
     Missing,
-    /// It is sound; the records were not read, or not all of them can be.
+    /// The file is valid but was not compared, because the records were not read or cannot all be read.
     Unread(SegmentRoot),
-    /// The records are those that it was made of.
+    /// The root matches the records.
     Right(SegmentRoot),
-    /// They are not, and of these batches the tree has others.
+    /// The root does not match the records. The listed batches differ from their leaves in the tree.
     Differs(SegmentRoot, Vec<Damage>),
-    /// It is made again by the server, and why.
+    /// The file is unusable for the given reason. The server rebuilds it.
     Unusable(String),
 }
 
 impl RootReport {
-    /// Reads it.
+    /// Reads the root file of the segment whose base offset is `base`.
     pub(super) fn read(
         dir: &Path,
         base: Offset,
@@ -47,7 +47,7 @@ impl RootReport {
         })
     }
 
-    /// The root, if it is sound.
+    /// Returns the root if its file is valid.
     pub(super) const fn sound(&self) -> Option<&SegmentRoot> {
         match self {
             Self::Unread(root) | Self::Right(root) | Self::Differs(root, _) => Some(root),
@@ -55,34 +55,34 @@ impl RootReport {
         }
     }
 
-    /// The batches that are not those of the tree.
+    /// Returns the batches that differ from their leaves in the Merkle tree.
     pub(super) fn altered(&self) -> &[Damage] {
         if let Self::Differs(_, altered) = self { altered } else { &[] }
     }
 }
 
-/// Makes the root of a segment again while it is read.
+/// Recomputes a segment's Merkle root during a scan.
 #[derive(Debug)]
 pub(super) struct Rehash {
     root: SegmentRoot,
     fold: SegmentFold,
-    /// The nodes of the partition, if they are there.
+    /// The partition's file of tree nodes, if it could be opened.
     nodes: Option<File>,
     altered: Vec<Damage>,
     is_encrypted: bool,
 }
 
 impl Rehash {
-    /// For a segment in `dir` with this root.
+    /// Starts recomputing `root` for a segment in `dir`.
     pub(super) fn new(dir: &Path, root: &SegmentRoot) -> Self {
         let fold = SegmentFold::new(root.batches.start);
         let nodes = OpenOptions::new().read(true).open(dir.join(TREE_NAME)).ok();
         Self { root: root.clone(), fold, nodes, altered: Vec::new(), is_encrypted: false }
     }
 
-    /// Takes the next batch, which lies at `position`.
+    /// Hashes the next batch, which starts at `position` in the segment file.
     pub(super) fn take(&mut self, header: &BatchHeader, position: FilePosition, batch: &[u8]) {
-        // The tree has what readers get, and only the server can decrypt.
+        // The tree covers the decrypted batches that readers receive, and only the server can decrypt.
         self.is_encrypted |= header.body_kind == BodyKind::Encrypted;
         let Some(hash) = batch_hash(batch).filter(|_| !self.is_encrypted) else { return };
         let offsets = header.owner.base_offset..header.next_offset();
@@ -95,7 +95,7 @@ impl Rehash {
         self.fold.push(found);
     }
 
-    /// What the tree has there.
+    /// Reads the node `id` from the partition's tree file.
     fn node(&self, id: NodeId) -> Option<Node> {
         let mut bytes = [0; NODE_BYTES];
         let at = NODES_START + id.number() * NODE_BYTES as u64;
@@ -103,7 +103,7 @@ impl Rehash {
         Some(Node::decode(&bytes))
     }
 
-    /// What came of it, if all of `offsets` was read.
+    /// Compares the recomputed root with the stored root. `offsets` is the range that was read in full.
     pub(super) fn finish(self, offsets: &Range<Offset>) -> RootReport {
         if *offsets != self.root.offsets || self.is_encrypted {
             return RootReport::Unread(self.root);

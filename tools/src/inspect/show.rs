@@ -1,4 +1,4 @@
-//! How what was found is printed: tables for people, one document for programs.
+//! Prints inspection reports as tables or as one JSON document.
 
 use std::ops::Range;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::quantity::{bytes_human, count_human, counted};
 
-/// Prints each batch in a line of its own, if that is `wanted`, and nothing otherwise.
+/// Returns a visitor that prints one line per batch if `wanted` is set, and nothing otherwise.
 pub(super) fn batches(
     output: Output,
     wanted: bool,
@@ -34,7 +34,7 @@ pub(super) fn batches(
     }
 }
 
-/// The directory whose batches follow.
+/// Prints the path of a directory as a heading.
 pub(super) fn title(output: Output, dir: &Path) -> Result<(), Failure> {
     if output.json() {
         return Ok(());
@@ -100,7 +100,7 @@ const fn codec(header: &BatchHeader) -> &'static str {
     }
 }
 
-/// A partition.
+/// Prints the report on a partition.
 pub(super) fn partition(output: Output, report: &PartitionReport) -> Result<(), Failure> {
     if output.json() {
         return output.document(&partition_json(report));
@@ -129,9 +129,10 @@ pub(super) fn partition(output: Output, report: &PartitionReport) -> Result<(), 
         output.line(&format!("quarantine   {files}, {}", bytes_human(bytes)))?;
     }
     for base in &report.put_back {
-        let word = output.paint(Tone::Bad, "put back");
+        let word = output.paint(Tone::Bad, "obsolete");
         output.line(&format!(
-            "{word} segment {base}, which compaction had merged into another: the next start moves it to quarantine"
+            "{word} segment {base} was restored after compaction had merged it into another \
+             segment: the next start moves it to quarantine"
         ))?;
     }
     segments(output, report)?;
@@ -146,33 +147,34 @@ pub(super) fn partition(output: Output, report: &PartitionReport) -> Result<(), 
     Ok(())
 }
 
-/// What is to be said of a segment besides its line.
+/// Prints the findings about a segment that its table row does not show.
 fn notes(output: Output, segment: &SegmentReport, survey: &Survey) -> Result<(), Failure> {
     let base = segment.found.base;
     if segment.moving {
-        output.line(&format!("segment {base} changed while it was read: a server writes here"))?;
+        output.line(&format!("segment {base} changed while it was read: a server is writing to it"))?;
     }
     if let RootReport::Differs(root, altered) = &segment.root {
-        let (word, hash) = (output.paint(Tone::Bad, "not the records of its root"), root.node.hash);
+        let (word, hash) = (output.paint(Tone::Bad, "the records do not match the Merkle root"), root.node.hash);
         let which = match altered.len() {
-            0 => "no batch is another than the tree has, so the root is wrong: a scrub mends it",
-            _ => "the checksums are right, so somebody altered what is named below",
+            0 => "no batch differs from the tree, so the root is wrong: a scrub repairs it",
+            _ => "the checksums are valid, so the ranges listed below were tampered with",
         };
         output.line(&format!("segment {base}: {word} {hash}; {which}"))?;
     }
     match survey.row {
         FileRow::Scan => {}
         FileRow::Mend => {
-            output.line(&format!("segment {base}: its header is to be written again"))?;
+            output.line(&format!("segment {base}: its header must be rewritten"))?;
         }
         FileRow::Quarantine => {
             output
-                .line(&format!("segment {base}: nothing in it can be told from a former life"))?;
+                .line(&format!("segment {base}: its content cannot be distinguished from stale data of a \
+                     reused file"))?;
         }
     }
     if let Some(cut) = &survey.cut {
         output.line(&format!(
-            "segment {base} ends in unfinished writes at byte {}: the next start ends the log at offset {}",
+            "segment {base} ends in incomplete writes at byte {}: the next start truncates the log at offset {}",
             cut.position, cut.offset
         ))?;
     }
@@ -245,7 +247,7 @@ fn row_read(segment: &SegmentReport) -> Vec<String> {
     ]
 }
 
-/// The beginning of the root, and what it is worth.
+/// Formats a segment root's state and the first digits of its hash.
 fn root_text(root: &RootReport) -> String {
     let start = |root: &SegmentRoot| root.node.hash.to_string()[..16].to_owned();
     match root {
@@ -286,10 +288,10 @@ fn aside_text(aside: &Aside) -> String {
 
 fn checkpoint_text(report: &PartitionReport) -> String {
     match &report.checkpoint {
-        Small::Missing => "none: a start scans everything".to_owned(),
-        Small::Unusable(why) => format!("unusable: {why}; a start scans everything"),
+        Small::Missing => "none: the next start scans all segments".to_owned(),
+        Small::Unusable(why) => format!("unusable: {why}; the next start scans all segments"),
         Small::Sound(found) => format!(
-            "{}, life {}, {} closed segments, {} sessions, synced up to offset {} (byte {} of segment {})",
+            "{}, incarnation {}, {} closed segments, {} sessions, synced up to offset {} (byte {} of segment {})",
             if found.clean { "closed cleanly" } else { "open, or not closed cleanly" },
             found.incarnation,
             found.closed.len(),
@@ -303,8 +305,8 @@ fn checkpoint_text(report: &PartitionReport) -> String {
 
 fn manifest_text(report: &PartitionReport) -> String {
     let found = match &report.manifest {
-        Small::Missing => return "none: nothing was ever taken from the front".to_owned(),
-        Small::Unusable(why) => return format!("unusable: {why}; the partition does not open"),
+        Small::Missing => return "none: no records were ever removed from the start of the log".to_owned(),
+        Small::Unusable(why) => return format!("unusable: {why}; the partition cannot be opened"),
         Small::Sound(found) => found,
     };
     let remote = match found.remote.len() {
@@ -312,7 +314,7 @@ fn manifest_text(report: &PartitionReport) -> String {
         count => {
             let local = found.remote.iter().filter(|remote| remote.is_local).count();
             let segments = counted(count as u64, "segment");
-            format!(", {segments} in the store, {local} of them here as well")
+            format!(", {segments} in the object store, {local} of them also local")
         }
     };
     let swap = found.swap.map_or(String::new(), |swap| {
@@ -321,11 +323,11 @@ fn manifest_text(report: &PartitionReport) -> String {
     format!("readable from offset {}{remote}{swap}", found.low)
 }
 
-/// What was published of the tree; nothing for a log without proofs.
+/// Describes the published Merkle tree. Returns `None` for a log without proofs.
 fn tree_text(report: &PartitionReport) -> Option<String> {
     let Published { checkpoint, signed } = match &report.tree {
         Small::Missing => return None,
-        Small::Unusable(why) => return Some(format!("unusable: {why}; it grows no more")),
+        Small::Unusable(why) => return Some(format!("unusable: {why}; the tree has stalled")),
         Small::Sound(found) => found,
     };
     let by = signed.map_or("unsigned".to_owned(), |signed| {
@@ -356,14 +358,14 @@ fn tree_json(report: &PartitionReport) -> Value {
     }
 }
 
-/// A data directory.
+/// Prints the report on a data directory.
 pub(super) fn data(output: Output, report: &DataReport, depth: Depth) -> Result<(), Failure> {
     if output.json() {
         return output.document(&data_json(report));
     }
     let identity = report.identity.map_or("identity unknown".to_owned(), |found| {
         format!(
-            "node {}, cluster {}, made {}",
+            "node {}, cluster {}, created {}",
             found.node_id,
             found.cluster_id,
             time(Timestamp::new(found.created_us))
@@ -398,7 +400,7 @@ pub(super) fn data(output: Output, report: &DataReport, depth: Depth) -> Result<
         }
     }
     if depth == Depth::Summary {
-        output.note("records were not read: --verify does");
+        output.note("records were not read: use --verify to check them");
     }
     Ok(())
 }
@@ -419,7 +421,7 @@ fn partition_row(name: &str, id: &str, partition: &str, found: &PartitionReport)
     ]
 }
 
-/// A partition in some words.
+/// Returns a short summary of a partition's state.
 fn state(found: &PartitionReport) -> String {
     let mut words = Vec::new();
     match found.damages().len() {
@@ -439,10 +441,10 @@ fn state(found: &PartitionReport) -> String {
         words.push(format!("tree unusable: {why}"));
     }
     if found.missing_end().is_some() {
-        words.push("ends before its tree".to_owned());
+        words.push("records covered by the Merkle tree are missing".to_owned());
     }
     for base in &found.put_back {
-        words.push(format!("segment {base} was merged into another and put back"));
+        words.push(format!("segment {base} was restored after it had been merged into another"));
     }
     match &found.checkpoint {
         Small::Sound(checkpoint) if checkpoint.clean => words.push("closed cleanly".to_owned()),

@@ -14,10 +14,10 @@ use crate::output::{Output, Tone};
 use crate::quantity::counted;
 use crate::session::Session;
 
-/// Changes settings of a log, and its number of partitions.
+/// Changes a log's settings or its number of partitions.
 ///
 /// # Errors
-/// If no change is given, or the server refuses or cannot be reached.
+/// Fails if no change is specified, or the server rejects the request or is unreachable.
 pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     refuse_internal(&args.name)?;
     let changes = args.life.changing(LogChanges {
@@ -31,13 +31,13 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     let has_changes = changes != LogChanges::default();
     let has_others = args.partitions.or(args.replicas.replicas).is_some() || args.encrypt.is_some();
     if !has_changes && !has_others {
-        return Err(Failure::usage(format!("no change of {} is given", args.name))
+        return Err(Failure::usage(format!("no change was specified for {}", args.name))
             .hint("`pyralog log alter --help` shows what can be changed"));
     }
     let connected = connect(session, &args.client)?;
     let (client, output) = (&connected.client, session.output);
     let mut log = describe_available(client, &args.name).map_err(|error| explain(&error))?;
-    // Each change is a request of its own, so all are checked before the first one is made.
+    // Each change is a separate request, so all changes are validated before the first is sent.
     let wanted = if has_changes { log.config.changed(&changes) } else { Ok(log.config) };
     let wanted = wanted.map_err(|it| explain(&ClientError::Server(it.into())))?;
     check_replicas(client, &args.replicas, &wanted)?;
@@ -50,7 +50,7 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     let report = |made: &[String], error: Failure| {
         if !made.is_empty() {
             output.note(&format!(
-                "{} has {} now; the rest was refused:",
+                "{} now has {}; the remaining changes were rejected:",
                 args.name,
                 made.join(" and ")
             ));
@@ -93,8 +93,9 @@ fn add_partitions(
     let is_used = before.partitions.iter().any(|partition| partition.end.get() > 0);
     if is_used && log.config.partitions > before.config.partitions {
         output.note(&format!(
-            "{} many keys belong to another partition now, so a reader may see new records of a key before its \
-             older ones. Running producers and consumers use the new partitions within 10 seconds.",
+            "{} many keys now map to a different partition, so a reader may see new records of a \
+             key before its older ones. Running producers and consumers use the new partitions \
+             within 10 seconds.",
             output.paint_note(Tone::Caution, "note:")
         ));
     }

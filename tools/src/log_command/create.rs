@@ -12,10 +12,10 @@ use crate::exit::Failure;
 use crate::output::Tone;
 use crate::session::Session;
 
-/// Creates a log. What neither a flag nor a setting of this client says comes from the settings of the server.
+/// Creates a log. Options that neither a flag nor a client setting specifies come from the server's settings.
 ///
 /// # Errors
-/// If it exists and that is not fine, or the server refuses or cannot be reached.
+/// Fails if the log already exists without `--if-not-exists`, or the server rejects the request or is unreachable.
 pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
     refuse_internal(&args.name)?;
     let connected = connect(session, &args.client)?;
@@ -58,7 +58,7 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
             output.line(&format!("{} exists already ({})", log.name, summary(&log)))
         }
         Err(error) if exists(&error) => Err(explain(&error).hint(format!(
-            "--if-not-exists accepts that; `pyralog log describe {}` shows it",
+            "use --if-not-exists to accept an existing log; `pyralog log describe {}` shows it",
             args.name
         ))),
         Err(error) => Err(explain(&error)),
@@ -69,7 +69,8 @@ fn exists(error: &ClientError) -> bool {
     error.reply().is_some_and(|reply| reply.is(ErrorCode::LogExists))
 }
 
-/// What the flags say, and the settings `logs.*` that this client was given. Those are about files, but for the partitions.
+/// Builds the log options from the flags and from the `logs.*` settings that are set on this client. Except for
+/// `logs.partitions`, these settings do not apply to in-memory logs.
 fn options(session: &Session, args: &CreateArgs) -> Result<LogOptions, Failure> {
     let defaults = session.settings()?.log_defaults;
     let layers = session.layers();

@@ -1,4 +1,4 @@
-//! `pyralog log get`: the newest record with a key.
+//! `pyralog log get`: prints the newest record with a given key.
 
 use pyralog_client::{ClientError, ErrorCode, PartitionId};
 
@@ -8,10 +8,10 @@ use crate::consume::written;
 use crate::exit::{Failure, Status};
 use crate::session::Session;
 
-/// Prints the record: its value, or all of it as JSON.
+/// Prints the record's value, or the whole record as JSON.
 ///
 /// # Errors
-/// If the log does not index its keys, or no record with the key has a value (exit code 5).
+/// Fails if the log has no key index, or with exit code 5 if the key is missing or deleted.
 pub(super) fn run(session: &Session, args: &GetArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let GetArgs { log, key, partition, newness, .. } = args;
@@ -46,7 +46,7 @@ pub(super) fn run(session: &Session, args: &GetArgs) -> Result<(), Failure> {
 fn unreadable(error: &ClientError, log: &str) -> Failure {
     let failure = explain(error);
     if error.reply().is_some_and(|reply| reply.is(ErrorCode::KeysNotIndexed)) {
-        return failure.hint(format!("`pyralog log alter {log} --key-index on` indexes them"));
+        return failure.hint(format!("`pyralog log alter {log} --key-index on` enables the key index"));
     }
     failure
 }

@@ -1,5 +1,4 @@
-//! What the background makes of the partitions of a log, as `pyralog log describe` shows it: compaction, the object store and
-//! the Merkle tree, each for logs that have it.
+//! Prints the state of a log's background work for `pyralog log describe`: compaction, tiering and the Merkle tree.
 
 use pyralog_client::{Integrity, LogDescription, PartitionInfo};
 use pyralog_http::moment::rfc3339;
@@ -9,10 +8,10 @@ use crate::exit::Failure;
 use crate::output::Output;
 use crate::quantity::{bytes_human, count_human};
 
-/// Prints a table for each that the log has.
+/// Prints a table for each of compaction, tiering and the Merkle tree that the log uses.
 ///
 /// # Errors
-/// If standard output is closed.
+/// Fails if standard output is closed.
 pub(super) fn print(output: Output, log: &LogDescription) -> Result<(), Failure> {
     let rows = |row: fn(&PartitionInfo) -> Vec<String>| -> Vec<Vec<String>> {
         log.partitions.iter().map(row).collect()
@@ -22,7 +21,7 @@ pub(super) fn print(output: Output, log: &LogDescription) -> Result<(), Failure>
             ["COMPACTION", "CLEAN BELOW", "CLOSED", "DIRTY", "REMOVED", "TOMBSTONES", "LAST RUN"];
         output.table_without(&["CLOSED", "TOMBSTONES"], &header, &rows(compaction_row))?;
     }
-    // What went there stays there when it is switched off.
+    // Uploaded segments stay in the object store after tiering is turned off.
     if log.config.is_tiered || log.partitions.iter().any(|partition| partition.store.segments > 0) {
         let header =
             ["STORE", "LOCAL", "SEGMENTS", "IN STORE", "SEGMENTS", "ONLY THERE", "WAITING"];
@@ -63,7 +62,7 @@ fn store_row(partition: &PartitionInfo) -> Vec<String> {
 
 fn tree_row(partition: &PartitionInfo) -> Vec<String> {
     let tree = partition.tree.unwrap_or_default();
-    let state = if tree.is_failed { "stands still: see the status of the server" } else { "ok" };
+    let state = if tree.is_failed { "stalled: see the server's status" } else { "ok" };
     vec![
         partition.partition.to_string(),
         count_human(tree.batches),
@@ -74,17 +73,17 @@ fn tree_row(partition: &PartitionInfo) -> Vec<String> {
     ]
 }
 
-/// The same for a table, to the second.
+/// Formats a timestamp for a table, in whole seconds. Returns `None` for 0, which means never.
 fn moment(time_us: i64) -> Option<String> {
     time(time_us).map(|time| time[..19].replace('T', " "))
 }
 
-/// A moment; `None` for one that never was.
+/// Formats a timestamp as RFC 3339. Returns `None` for 0, which means never.
 fn time(time_us: i64) -> Option<String> {
     (time_us != 0).then(|| rfc3339(time_us))
 }
 
-/// What compaction did.
+/// Returns a partition's compaction statistics as JSON.
 pub(super) fn compaction_json(partition: &PartitionInfo) -> Value {
     let compaction = &partition.compaction;
     json!({
@@ -97,7 +96,7 @@ pub(super) fn compaction_json(partition: &PartitionInfo) -> Value {
     })
 }
 
-/// What is in the object store.
+/// Returns a partition's object store statistics as JSON.
 pub(super) fn store_json(partition: &PartitionInfo) -> Value {
     let store = &partition.store;
     json!({
@@ -110,7 +109,7 @@ pub(super) fn store_json(partition: &PartitionInfo) -> Value {
     })
 }
 
-/// How far the tree has come; null if the log has none.
+/// Returns the progress of a partition's Merkle tree as JSON, or null if the log has no tree.
 pub(super) fn tree_json(partition: &PartitionInfo) -> Value {
     partition.tree.map_or(Value::Null, |tree| {
         json!({

@@ -1,4 +1,4 @@
-//! `pyralog log scrub`: lets the server read the closed segments of a log again.
+//! `pyralog log scrub`: makes the server reread and verify the closed segments of a log.
 
 use pyralog_client::PartitionId;
 use pyralog_client::Scrubbed;
@@ -12,18 +12,18 @@ use crate::progress::interrupt::say_on_interrupt;
 use crate::quantity::{bytes_human, counted};
 use crate::session::Session;
 
-/// Scrubs one partition after the other, and says what is damaged.
+/// Scrubs the partitions in order and prints the corrupt ranges.
 ///
 /// # Errors
-/// If something is damaged, or the server refuses or cannot be reached.
+/// Fails if corruption is found, or the server rejects the request or is unreachable.
 pub(super) fn run(session: &Session, args: &ScrubArgs) -> Result<(), Failure> {
     let (output, name) = (session.output, &args.name);
     let connected = connect(session, &args.client)?;
     let log = connected.client.describe_log(name).map_err(|error| explain(&error))?;
     say_on_interrupt(
         output,
-        "the server goes on with the partition that it has begun, and remembers what it finds: \
-         `pyralog log describe` shows it",
+        "the server finishes scrubbing the current partition and records the result: see `pyralog \
+         log describe`",
     )?;
     let partitions = match args.partition {
         Some(partition) => partition..=partition,
@@ -64,7 +64,8 @@ pub(super) fn run(session: &Session, args: &ScrubArgs) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::new(Status::VerificationFailed, counted(ranges, "damaged range"))
-        .hint("readers are told and go on behind it; a backup may have the records"))
+        .hint("readers are notified of each damaged range and continue after it; a backup may have \
+             the records"))
 }
 
 fn partition_json(partition: u32, scrubbed: &Scrubbed) -> Value {

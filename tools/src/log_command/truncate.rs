@@ -12,16 +12,17 @@ use crate::exit::Failure;
 use crate::output::Tone;
 use crate::session::Session;
 
-/// Makes an offset the first of a partition, and says where it begins now.
+/// Removes a partition's records before an offset, and prints the new start offset.
 ///
 /// # Errors
-/// If nobody may be asked, the partition is not named, or the server refuses.
+/// Fails if confirmation is required but cannot be requested, the partition is not specified, or the server rejects the
+/// request.
 pub(super) fn run(session: &Session, args: &TruncateArgs) -> Result<(), Failure> {
     let (output, name) = (session.output, &args.name);
     refuse_internal(name)?;
     if !args.yes && (output.json() || !std::io::stdin().is_terminal()) {
         return Err(Failure::usage(format!("truncating {name} needs --yes here"))
-            .hint("without a terminal there is nobody to ask"));
+            .hint("confirmation cannot be requested without a terminal or with --json"));
     }
     let connected = connect(session, &args.client)?;
     let log = connected.client.describe_log(name).map_err(|error| explain(&error))?;
@@ -41,15 +42,15 @@ pub(super) fn run(session: &Session, args: &TruncateArgs) -> Result<(), Failure>
     output.line(&format!("{done} {name}: partition {partition} begins at offset {low}"))
 }
 
-/// The partition that is named, or the only one.
+/// Returns the partition given by `--partition`, or the log's only partition.
 fn partition_of(log: &LogDescription, args: &TruncateArgs) -> Result<u32, Failure> {
     match args.partition {
         Some(partition) => Ok(partition),
         None if log.config.partitions == 1 => Ok(0),
         None => {
             let last = log.config.partitions - 1;
-            Err(Failure::usage(format!("{} has the partitions 0 to {last}", log.name))
-                .hint("--partition says which one; offsets are of one partition"))
+            Err(Failure::usage(format!("{} has multiple partitions (0 to {last})", log.name))
+                .hint("select one with --partition, because offsets are specific to a partition"))
         }
     }
 }

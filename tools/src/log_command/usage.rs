@@ -1,4 +1,4 @@
-//! How much logs hold: the records that are there, not the offsets that were dealt.
+//! Measures the size of logs by the records that they hold, not by the offsets that were assigned.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use crate::connect::explain;
 use crate::exit::Failure;
 use crate::quantity::{bytes_human, count_human, counted};
 
-/// What some partitions hold together.
+/// The combined usage of one or more partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Usage {
     partitions: u32,
-    /// Records that can be read.
+    /// Number of readable records.
     records: u64,
-    /// Whether there are exactly so many, or at most.
+    /// Whether `records` is exact. If not, it is an upper bound.
     is_exact: bool,
     bytes: u64,
     records_per_second: u64,
@@ -58,7 +58,8 @@ impl Usage {
         }
     }
 
-    /// What a server says that does not count: offsets, of which compaction may have taken records.
+    /// Estimates the usage from the offset range, for a server that does not count records. The result may include
+    /// records that compaction has removed.
     fn of_offsets(partition: &PartitionInfo) -> Self {
         Self {
             records: partition.high.get() - partition.low.get(),
@@ -68,7 +69,7 @@ impl Usage {
         }
     }
 
-    /// `297`, or `≤150,000`.
+    /// Formats the record count for a table, such as `297` or `≤150,000`.
     pub(super) fn records_cell(&self) -> String {
         let bound = if self.is_exact { "" } else { "≤" };
         format!("{bound}{}", count_human(self.records))
@@ -78,7 +79,7 @@ impl Usage {
         bytes_human(self.bytes)
     }
 
-    /// Records per second; `-` if nothing is appended.
+    /// Formats the append rate in records per second, or `-` if it is zero.
     pub(super) fn rate_cell(&self) -> String {
         match self.records_per_second {
             0 => "-".to_owned(),
@@ -86,13 +87,13 @@ impl Usage {
         }
     }
 
-    /// `297 records, 1.20 MB`.
+    /// Formats the usage for a message, such as `297 records, 1.20 MB`.
     pub(super) fn sentence(&self) -> String {
         let bound = if self.is_exact { "" } else { "at most " };
         format!("{bound}{}, {}", counted(self.records, "record"), bytes_human(self.bytes))
     }
 
-    /// Adds its fields to a JSON object.
+    /// Adds the usage fields to a JSON object.
     pub(super) fn put(&self, object: &mut Value) {
         object["records"] = json!(self.records);
         object["records_exact"] = json!(self.is_exact);
@@ -110,10 +111,10 @@ impl Usage {
     }
 }
 
-/// What each of these logs holds; nothing if the server is too old to say.
+/// Returns the usage of each of `logs`. The map is empty if the server is too old to report usage.
 ///
 /// # Errors
-/// If the server refuses or cannot be reached.
+/// Fails if the server rejects the request or is unreachable.
 pub(super) fn of_logs(
     client: &Client,
     logs: &[LogDescription],
@@ -134,10 +135,10 @@ pub(super) fn of_logs(
     }
 }
 
-/// What each partition of a log holds, in the order of its description.
+/// Returns the usage of each partition of a log, in the order of its description.
 ///
 /// # Errors
-/// If the server refuses or cannot be reached.
+/// Fails if the server rejects the request or is unreachable.
 pub(super) fn of_partitions(client: &Client, log: &LogDescription) -> Result<Vec<Usage>, Failure> {
     let measured = match client.measure_logs(&[&log.name]) {
         Ok(measured) => measured,
@@ -152,7 +153,7 @@ pub(super) fn of_partitions(client: &Client, log: &LogDescription) -> Result<Vec
     Ok(log.partitions.iter().map(usage).collect())
 }
 
-/// The sum of the partitions of a log.
+/// Returns the total usage of `partitions`.
 pub(super) fn total(partitions: &[Usage]) -> Usage {
     partitions.iter().fold(Usage::NOTHING, |sum, usage| sum.and(*usage))
 }

@@ -1,4 +1,4 @@
-//! Copies partitions, a few at a time from each broker that leads some.
+//! Copies partitions, with a few parallel workers for each leader broker.
 
 use std::collections::BTreeMap;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -12,53 +12,53 @@ use pyralog_kafka::source::{At, Fetched, Source, SourceError, Topology};
 use super::place::{Place, Trouble};
 use crate::stopwatch::pause;
 
-/// Connections to one broker that copy at the same time.
+/// Number of concurrent connections that copy from one broker.
 const WORKERS_PER_BROKER: usize = 4;
 
-/// How long a broker waits for new records. So long a worker may take to notice that it shall stop.
+/// Maximum time that a broker waits for new records in a fetch. A worker may take this long to notice a stop request.
 const WAIT: Duration = Duration::from_millis(500);
 
-/// A topic and one of its partitions.
+/// A topic name and a partition number.
 pub(super) type Part = (String, i32);
 
-/// What all workers share.
+/// The state shared by all copy workers.
 pub(super) struct Work<'a> {
     pub(super) client: &'a Client,
-    /// Longest wait for an answer of the source.
+    /// Timeout for a response from Kafka.
     pub(super) timeout: Duration,
-    /// Whether to go on behind the records that are there now.
+    /// Whether to keep copying new records after reaching the current end.
     pub(super) follows: bool,
     pub(super) skips_unfit: bool,
-    /// The user wants it to end.
+    /// Set when the user requests a stop.
     pub(super) stop: &'a AtomicBool,
-    /// Another broker leads a partition.
+    /// Set when the leader of a partition may have changed.
     pub(super) has_moved: AtomicBool,
     pub(super) counts: Counts,
 }
 
-/// How far it is.
+/// The progress counters of a migration.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
-    /// Offsets to pass.
+    /// Total number of offsets to process.
     pub(super) all: AtomicU64,
-    /// Offsets passed.
+    /// Number of offsets processed.
     pub(super) done: AtomicU64,
     pub(super) records: AtomicU64,
     pub(super) bytes: AtomicU64,
 }
 
-/// What became of a partition.
+/// The result of copying one partition.
 pub(super) struct Outcome {
     pub(super) part: Part,
     pub(super) records: u64,
     pub(super) unfit: u64,
-    /// Offsets behind the beginning of an open transaction.
+    /// Number of offsets not yet copied, because they follow the start of an open transaction.
     pub(super) waiting: u64,
     pub(super) trouble: Option<Trouble>,
 }
 
 impl Outcome {
-    /// That of a partition of which nothing was copied.
+    /// Returns the result for a partition from which nothing was copied.
     fn stopped(part: Part, trouble: Trouble) -> Self {
         Self { part, records: 0, unfit: 0, waiting: 0, trouble: Some(trouble) }
     }
@@ -81,7 +81,7 @@ pub(super) fn open(address: &str, timeout: Duration) -> Result<Source<TcpStream>
     Err(error.into())
 }
 
-/// What each worker has to copy: the address of a broker, and partitions that it leads.
+/// Assigns the partitions to workers. Each entry is a broker's address and some of the partitions that it leads.
 pub(super) fn shares(topology: &Topology) -> Vec<(String, Vec<Part>)> {
     let mut led: BTreeMap<i32, Vec<Part>> = BTreeMap::new();
     for (topic, leaders) in &topology.topics {
@@ -106,7 +106,7 @@ impl Work<'_> {
         self.stop.load(Relaxed) || self.has_moved.load(Relaxed)
     }
 
-    /// Copies partitions that one broker leads.
+    /// Copies the given partitions from their leader at `address`.
     pub(super) fn copy(&self, address: &str, parts: Vec<Part>) -> Vec<Outcome> {
         let begun = open(address, self.timeout).and_then(|mut source| {
             let named = || parts.iter().map(|(topic, partition)| (&**topic, *partition));
@@ -137,7 +137,7 @@ impl Work<'_> {
         outcomes
     }
 
-    /// None of these can be copied now.
+    /// Returns a failed result for each of `parts`, because their broker returned `error`.
     fn lost(&self, parts: Vec<Part>, error: &SourceError) -> Vec<Outcome> {
         self.has_moved.store(error.has_moved(), Relaxed);
         let text = error.to_string();
@@ -148,7 +148,7 @@ impl Work<'_> {
         parts.into_iter().map(outcome).collect()
     }
 
-    /// Asks for the next records of all partitions, and copies them. False if there is nothing left to do.
+    /// Fetches and copies the next records of all partitions. Returns `false` if there is nothing left to do.
     fn step(&self, source: &mut Source<TcpStream>, copies: &mut [Copy]) -> bool {
         let mut wanted = Vec::new();
         for copy in copies.iter_mut() {
@@ -211,12 +211,12 @@ impl Work<'_> {
     }
 }
 
-/// A partition that is copied.
+/// The state of one partition's copy.
 struct Copy {
     place: Place,
-    /// Up to where it had records that are certain.
+    /// The partition's last stable offset in Kafka when the copy started.
     until: Offset,
-    /// Where it ends.
+    /// The partition's high watermark in Kafka, updated with every fetch.
     end: Offset,
     trouble: Option<Trouble>,
 }
@@ -229,7 +229,7 @@ impl Copy {
     }
 }
 
-/// Waits for threads, and tells meanwhile.
+/// Joins the threads, and calls `tell` periodically while they run.
 pub(super) fn join<T>(
     threads: Vec<std::thread::ScopedJoinHandle<'_, Vec<T>>>,
     mut tell: impl FnMut(),
@@ -238,5 +238,5 @@ pub(super) fn join<T>(
         tell();
         pause(Duration::from_millis(50));
     }
-    threads.into_iter().flat_map(|thread| thread.join().expect("it does not panic")).collect()
+    threads.into_iter().flat_map(|thread| thread.join().expect("a copy worker does not panic")).collect()
 }

@@ -1,4 +1,5 @@
-//! Positions of consumer groups. Offsets are the same, so they are copied as they are, and never go back.
+//! Copies the committed offsets of consumer groups. Record offsets are preserved, so committed offsets need no
+//! translation. They never move backwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,22 +15,22 @@ use super::unreachable;
 use crate::connect::explain;
 use crate::exit::Failure;
 
-/// What became of a group.
+/// The result of copying a consumer group.
 pub(super) struct Moved {
     pub(super) name: String,
-    /// Its members in Kafka.
+    /// Number of members that the group has in Kafka.
     pub(super) members: usize,
-    /// Why its positions are as they were.
+    /// The reason why the group's offsets were not updated, if any.
     pub(super) problem: Option<String>,
 }
 
-/// Where groups go on here, by group, log and partition.
+/// The offsets already committed in Pyralog, keyed by group, log and partition.
 type Known = BTreeMap<(String, String, i32), Offset>;
 
-/// Copies the positions of all groups in topics that are copied.
+/// Copies the committed offsets of all consumer groups for the topics that were copied.
 ///
 /// # Errors
-/// If a broker does not tell its groups, or the server cannot be reached.
+/// Fails if a broker does not return its groups, or the server is unreachable.
 pub(super) fn copy(
     client: &Client,
     topology: &Topology,
@@ -68,7 +69,7 @@ fn known(client: &Client) -> Result<Known, ClientError> {
     Ok(known)
 }
 
-/// Where the logs end, by name and partition.
+/// Returns the end offsets of the logs that `groups` read, keyed by log name and partition.
 fn ends(client: &Client, groups: &[Group]) -> Result<BTreeMap<(String, i32), Offset>, ClientError> {
     let positions = groups.iter().flat_map(|group| &group.positions);
     let names: BTreeSet<&String> = positions.map(|(topic, ..)| topic).collect();
@@ -88,7 +89,7 @@ fn commit(
     ends: &BTreeMap<(String, i32), Offset>,
 ) -> Result<Moved, Failure> {
     group.positions.retain_mut(|(topic, partition, next, _)| {
-        // The group may have read what came after the copy.
+        // The group may have read records that were appended after the copy, so its offset is capped at the log's end.
         *next = ends.get(&(topic.clone(), *partition)).map_or(*next, |end| *end.min(next));
         let here = known.get(&(group.name.clone(), topic.clone(), *partition));
         here.is_none_or(|here| here < next)
@@ -100,7 +101,7 @@ fn commit(
     let answer = client.ask_coordinator(group.ask_to_commit()).map_err(|error| explain(&error))?;
     let problem = match Group::read_committed(answer) {
         Ok(true) => None,
-        Ok(false) => Some("it has members here already".to_owned()),
+        Ok(false) => Some("the group already has members in Pyralog".to_owned()),
         Err(error) => Some(error.to_string()),
     };
     Ok(Moved { name, members, problem })

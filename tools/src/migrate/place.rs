@@ -1,4 +1,4 @@
-//! A partition on its way: the next records of the source, appended here at the same offsets and read back.
+//! Copies one partition: appends Kafka's records to the log at the same offsets, and reads them back to verify them.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -10,15 +10,15 @@ use pyralog_log::batch::{BatchError, Decoder, Flags, Items, Placer, Record};
 use crate::connect::explain;
 use crate::exit::{Failure, Status};
 
-/// Bytes of batches that are appended and read back together.
+/// Bytes of batches that are appended and verified together.
 const CHUNK_BYTES: usize = 4 << 20;
 
-/// Why a partition does not move on.
+/// The error that stopped the copy of a partition.
 #[derive(Debug)]
 pub(super) enum Trouble {
-    /// The source does not give the records.
+    /// Kafka did not return the records.
     Source(SourceError),
-    /// They cannot be had here, or are not as they were.
+    /// Pyralog cannot store the records, or they differ when read back.
     Here(Failure),
 }
 
@@ -51,7 +51,7 @@ impl From<Trouble> for Failure {
     }
 }
 
-/// Records in order, with their hashes over key, value, headers and time.
+/// The offsets of records, in order, each with a hash of the key, value, headers and timestamp.
 type Hashes = Vec<(Offset, u64)>;
 
 fn hash(record: &Record<'_>) -> u64 {
@@ -60,29 +60,29 @@ fn hash(record: &Record<'_>) -> u64 {
     hasher.finish()
 }
 
-/// A partition of a topic, and of the log of the same name.
+/// Copies a partition of a topic into the same partition of the log with that name.
 #[derive(Debug)]
 pub(super) struct Place {
     pub(super) topic: String,
     pub(super) partition: i32,
-    /// Where the source is read next.
+    /// The next offset to read from Kafka.
     pub(super) next: Offset,
-    /// Where the log ends.
+    /// The end offset of the destination log.
     pub(super) end: Offset,
-    /// Records copied and read back.
+    /// Number of records copied and verified.
     pub(super) records: u64,
     pub(super) bytes: u64,
-    /// Records left out.
+    /// Number of records skipped because Pyralog cannot store them.
     pub(super) unfit: u64,
     skips_unfit: bool,
     start: Offset,
-    /// Whether what was there already is known to be the same.
+    /// Whether the log's existing records are known to match the topic.
     is_known: bool,
     client: Client,
     reader: StoredReader,
 }
 
-/// What is appended together.
+/// Batches that are appended together.
 struct Chunk {
     placer: Placer,
     batches: Vec<u8>,
@@ -90,7 +90,7 @@ struct Chunk {
 }
 
 impl Place {
-    /// Finds out how far the log is. One that is empty gets the beginning of the topic.
+    /// Finds the log's end offset, from which the copy resumes. An empty log is advanced to the topic's start offset.
     pub(super) fn open(
         client: &Client,
         (topic, partition): (String, i32),
@@ -128,7 +128,7 @@ impl Place {
         PartitionId::new(self.partition.unsigned_abs())
     }
 
-    /// A chunk without records that has the log end at `end` at least.
+    /// Returns a chunk without records that advances the log's end offset to at least `end`.
     fn chunk(&self, end: Offset) -> Chunk {
         let mut chunk =
             Chunk { placer: Placer::new(self.end), batches: Vec::new(), hashes: Hashes::new() };
@@ -136,7 +136,8 @@ impl Place {
         chunk
     }
 
-    /// Where to read the source next: again what the log ends with, if it is not known to come from there.
+    /// Returns the next offset to fetch from Kafka. If the log's existing records are not verified yet, this is the
+    /// start of the log's last batch, so that it can be compared.
     pub(super) fn wanted(&mut self) -> Result<Offset, Trouble> {
         if self.is_known {
             return Ok(self.next);
@@ -146,7 +147,7 @@ impl Place {
         Ok(first.min(last).max(self.start))
     }
 
-    /// Copies what has come, unless it is wanted for a comparison.
+    /// Copies the fetched records, unless they were fetched for comparison with the log's existing records.
     pub(super) fn take(&mut self, fetched: &Fetched) -> Result<(), Trouble> {
         if !self.is_known {
             self.compare(fetched)?;
@@ -155,7 +156,8 @@ impl Place {
         }
         let mut chunk = self.chunk(Offset::ZERO);
         let next = fetched.each(self.next, |found| self.add(&mut chunk, found))?;
-        // What follows the last record counts once there is nothing more: it may be a gap before the next one.
+        // The offsets after the last record are written only when no more records are available. Until then they may be
+        // a gap before the next record.
         let end = if next >= fetched.stable { next } else { Offset::ZERO };
         chunk.placer.finish(end, &mut chunk.batches);
         self.write(&mut chunk)?;
@@ -163,10 +165,10 @@ impl Place {
         Ok(())
     }
 
-    /// There is nothing up to this offset.
+    /// Advances the log to `offset`, because Kafka has no records before it.
     pub(super) fn skip_to(&mut self, offset: Offset) -> Result<(), Trouble> {
         if !std::mem::replace(&mut self.is_known, true) {
-            return Ok(()); // the source has removed what was to be compared
+            return Ok(()); // Kafka has deleted the records to compare.
         }
         if offset > self.next {
             self.write(&mut self.chunk(offset))?;
@@ -190,8 +192,8 @@ impl Place {
             }
             Err(_) if self.skips_unfit => self.unfit += 1,
             Err(problem) => {
-                let text = format!("the record at offset {offset} cannot be had here: {problem}");
-                let failure = Failure::failed(text).hint("--skip-unfit leaves such records out");
+                let text = format!("the record at offset {offset} cannot be stored in Pyralog: {problem}");
+                let failure = Failure::failed(text).hint("use --skip-unfit to skip such records");
                 return Err(Trouble::Here(failure));
             }
         }
@@ -202,7 +204,7 @@ impl Place {
         Ok(())
     }
 
-    /// Appends a chunk and makes sure that it can be read.
+    /// Appends a chunk, and verifies it by reading it back.
     fn write(&mut self, chunk: &mut Chunk) -> Result<(), Trouble> {
         if chunk.batches.is_empty() {
             return Ok(());
@@ -225,7 +227,7 @@ impl Place {
         Ok(())
     }
 
-    /// The records of the log in a range, and the first offset of the batches that have them.
+    /// Reads the log's records from `from` to `end`. Returns their hashes and the base offset of the first batch read.
     fn read_back(&mut self, from: Offset, end: Offset) -> Result<(Hashes, Offset), Trouble> {
         let (mut hashes, mut first, mut decoder) = (Hashes::new(), end, Decoder::new());
         self.reader.seek(from);
@@ -251,7 +253,7 @@ impl Place {
         Ok((hashes, first))
     }
 
-    /// Makes sure that the log ends with records of the topic. Compaction may have removed some on either side.
+    /// Checks that the log's last records match the topic. Compaction may have removed some records on either side.
     fn compare(&mut self, fetched: &Fetched) -> Result<(), Trouble> {
         let (last, mut theirs) = (Offset::new(self.end.get() - 1), Hashes::new());
         let (ours, first) = self.read_back(last, self.end)?;
@@ -281,6 +283,6 @@ impl Place {
 }
 
 fn written_here(topic: &str) -> Failure {
-    Failure::failed("the log of this name has other records than the topic".to_owned())
-        .hint(format!("`pyralog log delete {topic}` deletes it, so that the topic can be copied"))
+    Failure::failed("the log with this name has different records than the topic".to_owned())
+        .hint(format!("delete the log with `pyralog log delete {topic}` so that the topic can be copied"))
 }

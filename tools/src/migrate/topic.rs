@@ -1,4 +1,4 @@
-//! The log for a topic, and what became of the topic.
+//! Prepares the destination log of a topic, and reports the result of its migration.
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, LogOptions};
@@ -11,23 +11,23 @@ use crate::exit::Failure;
 use crate::output::plain;
 use crate::quantity::{count_human, counted};
 
-/// A topic on its way.
+/// The migration state of a topic.
 pub(super) struct Topic {
     partitions: usize,
-    /// Records copied this time.
+    /// Number of records copied in this run.
     pub(super) records: u64,
-    /// Records left out.
+    /// Number of records skipped because Pyralog cannot store them.
     pub(super) unfit: u64,
-    /// Offsets that an open transaction keeps from readers.
+    /// Number of offsets that cannot be read yet because of an open transaction.
     pub(super) waiting: u64,
-    /// Settings that no log can have.
+    /// The topic's settings that have no equivalent for a log.
     left: Vec<String>,
-    /// Why it is not copied, or not to its end.
+    /// The reason why the topic was not copied completely, if any.
     pub(super) problem: Option<Failure>,
 }
 
 impl Topic {
-    /// Makes sure that there is a log of this name, with as many partitions.
+    /// Ensures that a log exists with the topic's name and number of partitions.
     pub(super) fn prepare(
         client: &Client,
         topic: &str,
@@ -64,7 +64,7 @@ impl Topic {
         let log = log.map_err(|error| explain(&error))?;
         if log.config.partitions > wanted {
             let text = format!(
-                "the log of this name has {}, and the topic {wanted}",
+                "the log with this name has {}, but the topic has {wanted}",
                 counted(log.config.partitions.into(), "partition")
             );
             return Err(Failure::failed(text));
@@ -76,10 +76,10 @@ impl Topic {
         let state = match &self.problem {
             Some(problem) => plain(problem.message()),
             None if self.waiting > 0 => {
-                format!("{} more behind an open transaction", count_human(self.waiting))
+                format!("{} more blocked by an open transaction", count_human(self.waiting))
             }
             None if self.unfit > 0 => format!("without {}", counted(self.unfit, "record")),
-            None => "as in Kafka".to_owned(),
+            None => "matches Kafka".to_owned(),
         };
         vec![name.to_owned(), self.partitions.to_string(), count_human(self.records), state]
     }
@@ -96,11 +96,11 @@ impl Topic {
         })
     }
 
-    /// What to know of it beside its row.
+    /// Returns the notes to print about the topic in addition to its table row.
     pub(super) fn notes(&self, name: &str) -> Vec<String> {
         let mut notes = Vec::new();
         if !self.left.is_empty() {
-            notes.push(format!("{name}: a log has no setting for {}", self.left.join(", ")));
+            notes.push(format!("{name}: Pyralog has no equivalent setting for {}", self.left.join(", ")));
         }
         let advice = self.problem.as_ref().and_then(Failure::advice);
         notes.extend(advice.map(|advice| format!("{name}: {advice}")));

@@ -1,4 +1,4 @@
-//! `pyralog notarize`: a commitment to a file goes into a log, a receipt comes back.
+//! `pyralog notarize`: appends a commitment to a file to a log, and writes a receipt.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -25,18 +25,18 @@ use crate::limits::RECEIPT_TEXT_BYTES_MAX;
 use crate::session::Session;
 use crate::stopwatch::{Stopwatch, pause};
 
-/// How often it is asked whether a checkpoint covers the record.
+/// Interval between polls for a checkpoint that covers the record.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Runs `notarize`. When it returns, the receipt is on stable storage.
+/// Runs `notarize`. On success, the receipt is on stable storage.
 ///
 /// # Errors
-/// If the file cannot be read, the log is not signed, or no checkpoint covers the record in time.
+/// Fails if the file cannot be read, the log is not signed, or no checkpoint covers the record before the timeout.
 pub(crate) fn notarize(session: &Session, args: &NotarizeArgs) -> Result<(), Failure> {
     let out = args.out.clone().unwrap_or_else(|| with_suffix(&args.file));
     if out.exists() {
-        return Err(Failure::usage(format!("{} is there already", out.display()))
-            .hint("receipts are not replaced: --out FILE writes another"));
+        return Err(Failure::usage(format!("{} already exists", out.display()))
+            .hint("receipts are never overwritten: use --out FILE to choose another path"));
     }
     let committed = committed(args)?;
     let connected = connect(session, &args.client)?;
@@ -58,17 +58,17 @@ pub(crate) fn notarize(session: &Session, args: &NotarizeArgs) -> Result<(), Fai
             return Err(Failure::failed(format!(
                 "the commitment is in the log at offset {offset}, but no checkpoint covers it yet: {why}"
             ))
-            .hint("--timeout 30s waits longer; notarizing again makes another record, which does no harm"));
+            .hint("--timeout 30s waits longer; notarizing again appends another record, which is harmless"));
         }
         pause(POLL);
     };
     let proof = prove(client, &args.log, partition, offset, &checkpoint)?;
     let before = earlier(client, &args.log, partition, before, &checkpoint)?;
     let receipt = Receipt { committed, proof, checkpoint, before };
-    // A server that lies is found now, and not when the receipt is needed.
+    // Verifying here detects a dishonest server now, instead of when the receipt is needed.
     receipt
         .verify()
-        .map_err(|error| Failure::failed(format!("the server's proof does not hold: {error}")))?;
+        .map_err(|error| Failure::failed(format!("the server's proof is invalid: {error}")))?;
     write_new(&out, receipt::render(&receipt).as_bytes())
         .map_err(|error| Failure::failed(format!("cannot write {}: {error}", out.display())))?;
     let key = receipt.checkpoint.key();
@@ -89,27 +89,28 @@ pub(crate) fn notarize(session: &Session, args: &NotarizeArgs) -> Result<(), Fai
     ))
 }
 
-/// Where the commitment goes. It must tell nobody anything of the file, so it follows from the salt and not from the hash.
+/// Chooses the partition for a commitment. The choice must reveal nothing about the file, so it depends on the salt and
+/// not on the hash.
 fn partition_for(committed: &Committed, partitions: u32) -> PartitionId {
     let salt = &committed.salt;
     let word = u32::from_le_bytes([salt[0], salt[1], salt[2], salt[3]]);
     PartitionId::new(word % partitions.max(1))
 }
 
-/// `FILE.receipt`.
+/// Returns the default receipt path, `FILE.receipt`.
 fn with_suffix(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(".receipt");
     PathBuf::from(name)
 }
 
-/// What is committed to.
+/// Hashes the file and builds the data to commit to, with a random salt.
 fn committed(args: &NotarizeArgs) -> Result<Committed, Failure> {
     let (hash, length) = hash_file(&args.file)?;
     let name = args.file.file_name().unwrap_or_default().to_string_lossy().into_owned();
     if name.len() > RECEIPT_TEXT_BYTES_MAX || args.note.len() > RECEIPT_TEXT_BYTES_MAX {
         return Err(Failure::usage(format!(
-            "a name and a note have at most {RECEIPT_TEXT_BYTES_MAX} bytes"
+            "the file name and the note must each be at most {RECEIPT_TEXT_BYTES_MAX} bytes"
         )));
     }
     let mut salt = [0; 32];
@@ -119,13 +120,13 @@ fn committed(args: &NotarizeArgs) -> Result<Committed, Failure> {
     Ok(Committed { salt, hash, length, name, note: args.note.clone() })
 }
 
-/// Makes the log if there is none; returns its partitions.
+/// Creates the log if it does not exist, checks that it is signed, and returns its number of partitions.
 fn prepare(client: &Client, log: &str) -> Result<u32, Failure> {
     let described = match client.describe_log(log) {
         Err(ClientError::UnknownLog { .. }) => {
             let config = LogConfig { integrity: Integrity::Signed, ..LogConfig::default() };
             match client.create_log(log, config) {
-                // Somebody else was faster.
+                // Another client created the log first.
                 Err(ClientError::Server(reply)) if reply.is(ErrorCode::LogExists) => {
                     client.describe_log(log)
                 }
@@ -139,12 +140,13 @@ fn prepare(client: &Client, log: &str) -> Result<u32, Failure> {
         return Ok(config.partitions);
     }
     Err(Failure::failed(format!(
-        "the log `{log}` is not signed: nothing in it can be proven to others"
+        "the log `{log}` is not signed, so its records cannot be proven to third parties"
     ))
-    .hint("`pyralog log create NAME --integrity signed` makes one, --log NAME uses it"))
+    .hint("create a signed log with `pyralog log create NAME --integrity signed`, then select it \
+         with --log NAME"))
 }
 
-/// Appends the commitment; returns its offset.
+/// Appends the commitment and returns its offset.
 fn append(
     client: &Client,
     log: &str,
@@ -163,7 +165,7 @@ fn append(
     send().map(|delivered| delivered.offset).map_err(|error| explain(&error))
 }
 
-/// The proof of the record at `offset`, made here from its batch and the server's way to the root.
+/// Builds the proof for the record at `offset` from its batch and the server's inclusion proof.
 fn prove(
     client: &Client,
     log: &str,
@@ -189,7 +191,7 @@ fn prove(
     Err(gone())
 }
 
-/// The earlier checkpoint, with the proof that the other one continues it.
+/// Returns the earlier checkpoint, with a consistency proof that `checkpoint` extends it.
 fn earlier(
     client: &Client,
     log: &str,
@@ -206,12 +208,12 @@ fn earlier(
     Ok(Some((before, proof)))
 }
 
-/// Writes a file that is not there yet, durably. One that could not be written whole is not left in the way.
+/// Durably writes a new file. If the write fails, removes the partial file so that it does not block a retry.
 fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     if let Err(error) = written {
-        // The first error is the one to tell.
+        // A failure to remove the file is ignored, so that the write error is reported.
         blocking::remove_file(path).ok();
         return Err(error);
     }

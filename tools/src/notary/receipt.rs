@@ -1,4 +1,4 @@
-//! The file of a receipt: JSON with the parts as hexadecimal digits, read strictly and within a limit.
+//! The receipt file format: JSON with hex-encoded fields, parsed strictly and with a size limit.
 
 use std::io::Read;
 use std::path::Path;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::exit::Failure;
 use crate::limits::{RECEIPT_BYTES_MAX, RECEIPT_TEXT_BYTES_MAX};
 
-/// What the file calls its format.
+/// The value of the `format` field.
 const FORMAT: &str = "pyralog receipt 1";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,10 +36,10 @@ struct BeforeFile {
     consistency: String,
 }
 
-/// The receipt in the file at `path`; nothing of it is verified but the signatures of checkpoints.
+/// Reads the receipt at `path`. Only the checkpoint signatures are verified.
 ///
 /// # Errors
-/// If the file is no receipt.
+/// Fails if the file cannot be read or is not a valid receipt.
 pub(super) fn read(path: &Path) -> Result<Receipt, Failure> {
     let shown = path.display();
     let mut text = String::new();
@@ -52,7 +52,7 @@ pub(super) fn read(path: &Path) -> Result<Receipt, Failure> {
     parse(&text).map_err(|problem| Failure::failed(format!("{shown} is not a receipt: {problem}")))
 }
 
-/// The receipt that `text` is.
+/// Parses a receipt from JSON text.
 fn parse(text: &str) -> Result<Receipt, String> {
     let file: ReceiptFile = serde_json::from_str(text).map_err(|error| error.to_string())?;
     if file.format != FORMAT {
@@ -85,7 +85,7 @@ fn parse(text: &str) -> Result<Receipt, String> {
     })
 }
 
-/// The file of a receipt.
+/// Serializes a receipt to JSON text.
 pub(super) fn render(receipt: &Receipt) -> String {
     let before = receipt.before.as_ref().map(|(before, proof)| BeforeFile {
         checkpoint: hex(&before.encode()),
@@ -102,24 +102,24 @@ pub(super) fn render(receipt: &Receipt) -> String {
         checkpoint: hex(&receipt.checkpoint.encode()),
         before,
     };
-    let mut text = serde_json::to_string_pretty(&file).expect("texts and numbers are always JSON");
+    let mut text = serde_json::to_string_pretty(&file).expect("strings and numbers always serialize to JSON");
     text.push('\n');
     text
 }
 
-/// The checkpoint of these digits.
+/// Decodes a signed checkpoint from hex digits.
 fn checkpoint(digits: &str) -> Result<SignedCheckpoint, String> {
     SignedCheckpoint::decode(&bytes("checkpoint", digits)?).map_err(|error| error.to_string())
 }
 
-/// The 32 bytes of 64 hexadecimal digits.
+/// Decodes 64 hex digits into 32 bytes.
 fn hash(field: &str, digits: &str) -> Result<[u8; 32], String> {
     let hash =
         Hash::from_hex(digits).ok_or_else(|| format!("{field} is not 64 hexadecimal digits"))?;
     Ok(*hash.as_bytes())
 }
 
-/// The bytes of hexadecimal digits.
+/// Decodes hex digits into bytes.
 fn bytes(field: &str, digits: &str) -> Result<Vec<u8>, String> {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let (pairs, rest) = digits.as_bytes().as_chunks::<2>();
@@ -138,7 +138,7 @@ pub(super) mod tests {
     use pyralog_log::merkle::{Frontier, InclusionProof, Step, batch_hash, leaf};
     use pyralog_log::proof::{Checkpoint, NodeKey, ReceiptError};
 
-    /// A receipt for `content`, from a log of two batches that a test made.
+    /// Returns a receipt for `content` from a synthetic log of two batches.
     pub(in crate::notary) fn receipt_for(content: &[u8]) -> Receipt {
         let (hash, length) = pyralog_log::proof::notary::hash_of(content).unwrap();
         let (name, note) = ("report.pdf".to_owned(), "the second draft".to_owned());
@@ -211,13 +211,14 @@ pub(super) mod tests {
             }
             let Ok(other) = String::from_utf8(other) else { continue };
             let Ok(other) = parse(&other) else { continue };
-            // White space and the case of digits may differ; what it says may not.
+            // A mutation may change white space or the case of hex digits. Any change of content must fail
+            // verification.
             if other != receipt {
                 parsed += 1;
                 assert!(other.verify().is_err(), "round {round}");
             }
         }
-        assert!(parsed > 1000, "only {parsed} mutations came as far as the proof");
+        assert!(parsed > 1000, "only {parsed} mutations reached proof verification");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! `pyralog obelisk stat` without a name: what a node deals ids from, and up to which time it may have dealt some.
+//! `pyralog obelisk stat` without a name: shows the state of a node's id generator and its high-water mark.
 //!
-//! A running server tells it over HTTP, in its `/status`. Of one that is gone the disk tells the mark, which is all that whoever
-//! takes its slots over has to know.
+//! A running server reports this state over HTTP at `/status`. For a stopped server, the high-water mark is read from
+//! disk. The mark is all that another server needs to take over the slots.
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -24,7 +24,7 @@ use crate::output::{Output, Tone};
 use crate::quantity::{count_human, parse_duration};
 use crate::session::Session;
 
-/// The part of `/status` that is about ids.
+/// The part of the `/status` response that describes ids.
 #[derive(Debug, Deserialize)]
 struct NodeStatus {
     node: String,
@@ -39,7 +39,7 @@ struct ShardStatus {
     ids: Ids,
 }
 
-/// As the server names them.
+/// The id statistics of one shard, with the server's field names.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 struct Ids {
     dealt: u64,
@@ -50,10 +50,10 @@ struct Ids {
     problem: String,
 }
 
-/// Prints it.
+/// Prints the state of the node's id generator.
 ///
 /// # Errors
-/// If the server does not answer (exit code 3) or the directory cannot be read.
+/// Fails with exit code 3 if the server does not respond. Also fails if the data directory cannot be read.
 pub(super) fn run(session: &Session, args: &CounterStatArgs) -> Result<(), Failure> {
     if let Some(data) = &args.data_dir {
         return offline(session.output, data);
@@ -63,8 +63,8 @@ pub(super) fn run(session: &Session, args: &CounterStatArgs) -> Result<(), Failu
         (Some(address), _) => address.clone(),
         (None, Some(address)) => address.to_string(),
         (None, None) => {
-            return Err(Failure::usage("http.listen is off: name another server with --http")
-                .hint("--data-dir DIR reads the high-water mark off the disk"));
+            return Err(Failure::usage("http.listen is off: specify another server with --http")
+                .hint("--data-dir DIR reads the high-water mark from disk"));
         }
     };
     let timeout = match &args.client.timeout {
@@ -76,17 +76,18 @@ pub(super) fn run(session: &Session, args: &CounterStatArgs) -> Result<(), Failu
     let body = get(&address, timeout, credentials).map_err(|problem| {
         Failure::new(Status::Unavailable, format!("no status from http://{address}/: {problem}"))
             .hint(
-                "--http HOST:PORT names the HTTP address of the server; --data-dir DIR reads the \
-             high-water mark off its disk",
+                "specify the server's HTTP address with --http HOST:PORT, or read the high-water \
+                 mark from its disk with --data-dir DIR",
             )
     })?;
     let status: NodeStatus = serde_json::from_str(&body).map_err(|error| {
-        Failure::failed(format!("http://{address}/status does not tell about ids: {error}"))
+        Failure::failed(format!("http://{address}/status has no valid id statistics: {error}"))
     })?;
     print(session.output, &status)
 }
 
-/// The body of `GET /status`. One request and the end of the connection: no more of HTTP is needed here.
+/// Returns the body of `GET /status`. It sends one request and reads until the connection closes, so it needs no full
+/// HTTP client.
 fn get(
     address: &str,
     timeout: Duration,
@@ -97,7 +98,7 @@ fn get(
     let mut stream = TcpStream::connect_timeout(&found, timeout).map_err(text)?;
     stream.set_read_timeout(Some(timeout)).map_err(text)?;
     stream.set_write_timeout(Some(timeout)).map_err(text)?;
-    // This is plain text, so the password stays on this machine.
+    // The connection is not encrypted, so the password is sent only to a loopback address.
     let login = credentials.filter(|_| found.ip().is_loopback()).map(|it| {
         format!(
             "Authorization: Basic {}\r\n",
@@ -109,7 +110,7 @@ fn get(
         .map_err(text)?;
     let mut answer = String::new();
     stream.take(STATUS_BYTES_MAX).read_to_string(&mut answer).map_err(text)?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("no HTTP answer")?;
+    let (head, body) = answer.split_once("\r\n\r\n").ok_or("invalid HTTP response")?;
     let first = head.lines().next().unwrap_or_default();
     if first.split(' ').nth(1) == Some("200") { Ok(body.to_owned()) } else { Err(first.to_owned()) }
 }
@@ -141,7 +142,7 @@ fn print(output: Output, status: &NodeStatus) -> Result<(), Failure> {
     close(output, highest)
 }
 
-/// The state of a shard whose ids do not have the time that the clock shows.
+/// The state that is shown for a shard whose id timestamps differ from the clock.
 const TIME_DIFFERS: &str = "ok; ids do not follow the clock";
 
 fn row(ShardStatus { shard, ids }: &ShardStatus) -> Vec<String> {
@@ -187,15 +188,15 @@ fn shard_json(ShardStatus { shard, ids }: &ShardStatus) -> Value {
     })
 }
 
-/// The marks in a data directory.
+/// Prints the high-water marks in a data directory, without contacting a server.
 fn offline(output: Output, data: &Path) -> Result<(), Failure> {
     let shown = data.display();
     let marks = marks::read(data).map_err(|problem| {
-        Failure::failed(format!("cannot read the marks of ids in {shown}: {problem}"))
+        Failure::failed(format!("cannot read the high-water marks of ids in {shown}: {problem}"))
     })?;
     if marks.is_empty() {
-        return Err(Failure::failed(format!("there are no marks of ids in {shown}"))
-            .hint("name the data directory of a server that has issued ids"));
+        return Err(Failure::failed(format!("there are no high-water marks of ids in {shown}"))
+            .hint("specify the data directory of a server that has issued ids"));
     }
     let highest = highest(&marks);
     if output.json() {
@@ -225,25 +226,26 @@ fn offline(output: Output, data: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::failed("not all marks can be read, so the highest is not known").hint(
-        "without it, set ids.not_before to any time at least 5 s after the server last issued ids",
+        "instead, set ids.not_before to any time at least 5 s after the server last issued ids",
     ))
 }
 
-/// The highest mark, if all are known.
+/// Returns the highest mark, or `None` if any mark is unknown.
 fn highest(marks: &[Mark]) -> Option<u64> {
     let all: Result<Vec<u64>, &String> =
         marks.iter().map(|mark| mark.unix_ms.as_ref().copied()).collect();
     all.ok()?.into_iter().max()
 }
 
-/// What the mark is good for.
+/// Prints the meaning of the highest mark, and the setting that lets another server take over the slots.
 fn close(output: Output, highest: Option<u64>) -> Result<(), Failure> {
     let Some(highest) = highest else { return Ok(()) };
     let setting = output.paint(Tone::Code, &format!("ids.not_before={highest}"));
     output.line("")?;
     output.line(&format!("No id with a time of {} or later was issued.", unix_ms(highest)))?;
     output.line(&format!(
-        "Once the server is stopped for good, another takes its slots over with {setting}."
+        "After this server is permanently stopped, another server can take over its slots with \
+         {setting}."
     ))
 }
 

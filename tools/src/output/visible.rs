@@ -1,11 +1,12 @@
-//! Text of strangers, made harmless for a terminal.
+//! Escapes untrusted text so that it is safe to print on a terminal.
 
 use std::borrow::Cow;
 
 pub(crate) use pyralog_text::terminal::plain;
 use pyralog_text::terminal::{is_seen, push};
 
-/// Our own text with names of strangers in it: lines, tabs and the colours of [`super::Tone`] are kept.
+/// Escapes program output that may contain untrusted names. Newlines, tabs and the colours of [`super::Tone`] are
+/// preserved.
 pub(super) fn visible(text: &str) -> Cow<'_, str> {
     if text.chars().all(|c| is_seen(c) || c == '\n') {
         return Cow::Borrowed(text);
@@ -24,7 +25,7 @@ pub(super) fn visible(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// Bytes of the colour that a text begins with; none if it does not begin with one of ours.
+/// Returns the length in bytes of the `Tone` colour sequence that `text` starts with, or 0 if it starts with none.
 fn colour(text: &str) -> usize {
     const CODES: [&str; 7] = ["0", "1", "2", "32", "33", "36", "1;31"];
     let Some((code, _)) = text.strip_prefix("\u{1b}[").and_then(|rest| rest.split_once('m')) else {
@@ -33,8 +34,8 @@ fn colour(text: &str) -> usize {
     if CODES.contains(&code) { code.len() + 3 } else { 0 }
 }
 
-/// `text` with lines that end between words and have at most `width` columns, where that is possible. What stands between
-/// backticks is a command to copy and stays in one piece.
+/// Wraps `text` at word boundaries to at most `width` columns where possible. Text between backticks is a command to
+/// copy, so it is never split.
 pub(super) fn wrapped(text: &str, width: Option<u16>) -> Cow<'_, str> {
     let Some(width) = width.map(usize::from) else { return Cow::Borrowed(text) };
     if text.lines().all(|line| columns(line) <= width) {
@@ -62,7 +63,7 @@ fn wrapped_line(line: &str, width: usize) -> String {
     shown
 }
 
-/// Characters of a line that take place: colours do not.
+/// Returns the number of characters in `line`, excluding colour sequences.
 fn columns(line: &str) -> usize {
     let (mut count, mut rest) = (0, line);
     while let Some(c) = rest.chars().next() {
@@ -73,7 +74,8 @@ fn columns(line: &str) -> usize {
     count
 }
 
-/// A message that may have names of strangers in it. Only lines that are indented are lines of ours.
+/// Escapes a message that may contain untrusted names. Only a newline before an indented line is treated as the
+/// program's own and preserved.
 pub(super) fn message(text: &str) -> String {
     let mut lines = text.split('\n');
     let first = lines.next().unwrap_or_default();
@@ -83,12 +85,12 @@ pub(super) fn message(text: &str) -> String {
     })
 }
 
-/// JSON that means the same, with every character escaped that a terminal could obey.
+/// Returns equivalent JSON in which every character that a terminal could interpret is escaped.
 pub(super) fn json_text(text: &str) -> Cow<'_, str> {
     if text.chars().all(|c| is_seen(c) || c == '\n') {
         return Cow::Borrowed(text);
     }
-    // They stand in strings only, and none of them needs two units of UTF-16.
+    // These characters occur only inside JSON strings, and none of them needs a UTF-16 surrogate pair.
     let escaped = |c: char| match c {
         '\n' => c.to_string(),
         c if is_seen(c) => c.to_string(),
@@ -97,8 +99,8 @@ pub(super) fn json_text(text: &str) -> Cow<'_, str> {
     Cow::Owned(text.chars().map(escaped).collect())
 }
 
-/// Records for a terminal: lines and tabs are kept, other control characters and bytes that are no text are shown as their
-/// numbers.
+/// Escapes record data for a terminal. Newlines and tabs are preserved; other control characters and invalid UTF-8
+/// bytes are printed as numeric escapes.
 pub(super) fn for_terminal(bytes: &[u8]) -> Cow<'_, [u8]> {
     let mut shown = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

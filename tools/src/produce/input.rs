@@ -1,11 +1,12 @@
-//! An input of `produce` as clean text: everything that stands between what people save and lines.
+//! Reads an input of `produce`, and decompresses and decodes it so that it can be split into lines.
 //!
-//! The input is recognised by its first bytes: compressed data is unpacked, UTF-16 and what `--encoding` names become UTF-8,
-//! a byte order mark goes. What cannot be read is refused before a line of it is sent. Values of plain lines stay byte for
-//! byte, so there only a remark is made about what `--text` would clean.
+//! The format is detected from the first bytes. Compressed data is decompressed, UTF-16 and the encoding given by
+//! `--encoding` are converted to UTF-8, and a byte order mark is removed. Unsupported input is rejected before any line
+//! is sent. The values of plain lines are never modified; the command only prints a note about anything that `--text`
+//! would remove.
 //!
-//! A thread of its own reads, since a read of a silent pipe cannot be interrupted: the command goes on looking at failures
-//! and signals meanwhile. It is a few pieces ahead, so reading and sending overlap.
+//! A dedicated thread reads the input, because a read from an idle pipe cannot be interrupted and the command must keep
+//! checking for failures and signals. The thread reads a few chunks ahead, so that reading and sending overlap.
 
 use std::fs::File;
 use std::io::{self, Cursor, Read};
@@ -24,57 +25,57 @@ use crate::stopwatch::pause;
 
 pub(crate) use pyralog_text::charset::Charset;
 
-/// Time between two looks at a pipe that does not let us wait.
+/// Interval between reads from an empty non-blocking pipe.
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
 
-/// What the first bytes of an input told.
+/// The properties of an input that were detected from its first bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Nature {
-    /// It was converted, so its values are text whatever the flags say.
+    /// Whether the input was converted to UTF-8, in which case its values are text regardless of the flags.
     pub(super) is_text: bool,
-    /// Lines end with `\r` alone.
+    /// Whether lines end with only `\r`.
     has_lone_returns: bool,
-    /// What the values keep that `--text` would clean.
+    /// A note about bytes that remain in the values but that `--text` would clean up.
     pub(super) remark: Option<&'static str>,
 }
 
-/// What the reading thread hands over.
+/// A message from the reader thread.
 pub(super) enum Piece {
-    /// First of all: what the input is.
+    /// The detected properties of the input. This is always the first message.
     Opened(Nature),
-    /// The next bytes: so many of the buffer.
+    /// The next chunk of input: a buffer and the number of valid bytes in it.
     Bytes(Vec<u8>, usize),
 }
 
-/// An input that a thread reads.
+/// An input that a background thread reads.
 pub(super) struct Input {
-    /// Closed at the end of the input.
+    /// Receives the chunks of the input. The channel closes at the end of the input.
     #[expect(clippy::disallowed_types, reason = "ordinary threads, not shards")]
     pub(super) pieces: mpsc::Receiver<io::Result<Piece>>,
-    /// Takes buffers for use again.
+    /// Returns used buffers to the reader thread for reuse.
     pub(super) spent: SyncSender<Vec<u8>>,
 }
 
-/// What the reading thread shares with the command.
+/// The state that the reader thread shares with the command.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shared {
-    /// A signal came. The thread then ends with an error, since the last line may not be whole.
+    /// Set when a signal is received. The thread then ends with an error, because the last line may be incomplete.
     pub(super) interrupted: Arc<AtomicBool>,
-    /// Bytes read of all inputs, as they lie on disk.
+    /// Total bytes read from all inputs, before decompression and decoding.
     pub(super) bytes_read: Arc<AtomicU64>,
 }
 
 impl Input {
-    /// Starts to read `source`.
+    /// Starts a thread that reads `source`.
     ///
     /// # Errors
-    /// If the system has no thread left.
+    /// Fails if the thread cannot be spawned.
     pub(super) fn start(source: Source, layout: Layout, shared: Shared) -> io::Result<Self> {
         let (piece, pieces) = sync_channel(PIECES_MAX);
         let (spent, buffers) = sync_channel(PIECES_MAX);
         let read = move || {
             if let Err(error) = read(&source, &layout, &shared, &piece, &buffers) {
-                // The channel is closed if the command is over.
+                // The send fails only if the command has already ended.
                 piece.send(Err(error)).ok();
             }
         };
@@ -116,16 +117,16 @@ fn read(
     Ok(())
 }
 
-/// Refuses an ordinary file that cannot be read as `layout` says, as far as its beginning shows.
+/// Checks that the start of a regular file can be read according to `layout`.
 ///
 /// # Errors
-/// With the cause and what to do.
+/// Returns an error with the cause and a remedy if the file cannot be read that way.
 pub(super) fn check(source: &Source, layout: &Layout) -> io::Result<()> {
     open(Box::new(source.open()?), true, layout).map(|_| ())
 }
 
-/// Looks at the beginning of `input` and makes text of it. Of a file that is its first [`HEAD_BYTES`], of a pipe what has
-/// come, so that a slow one does not wait.
+/// Detects the format of `input`, and wraps it to decompress and decode it. Examines the first [`HEAD_BYTES`] of a
+/// file, but only the available bytes of a pipe, so that a slow pipe is not delayed.
 fn open(mut input: Stream, is_file: bool, layout: &Layout) -> io::Result<(Nature, Stream)> {
     let mut nature = Nature::default();
     if layout.charset == Some(Charset::Bytes) {
@@ -155,16 +156,17 @@ fn open(mut input: Stream, is_file: bool, layout: &Layout) -> io::Result<(Nature
     }
     if !layout.is_text() && !nature.is_text {
         nature.remark = if mark_bytes > 0 && !layout.interprets() {
-            Some("begins with a byte order mark, which its first value keeps; --text removes it")
+            Some("starts with a byte order mark, which is kept in the first value; --text removes \
+                 it")
         } else if has_lone_returns && !layout.interprets() {
-            Some("ends its lines with carriage returns alone; --text cuts it there")
+            Some("uses only carriage returns as line endings; --text splits lines at them")
         } else if memchr::memmem::find(&head, b"\r\n").is_some() {
             Some(
-                "ends its lines as Windows does; the values keep the carriage return, --text removes it",
+                "has Windows line endings, so the values keep the carriage return; --text removes it",
             )
         } else if is_legacy_text(&head) {
             Some(
-                "is not UTF-8, and its values stay as they are; --text --encoding windows-1252 converts Latin-1",
+                "is not UTF-8, and its values are stored unchanged; --text --encoding windows-1252 converts Latin-1",
             )
         } else {
             None
@@ -173,7 +175,7 @@ fn open(mut input: Stream, is_file: bool, layout: &Layout) -> io::Result<(Nature
     Ok((nature, input))
 }
 
-/// Refuses what would be cut into lines of garbage.
+/// Rejects unsupported archive and compression formats, which would be split into meaningless lines.
 fn refuse_foreign(head: &[u8]) -> io::Result<()> {
     let Some((what, command)) = unpack::foreign(head) else { return Ok(()) };
     Err(io::Error::other(format!(
@@ -181,7 +183,7 @@ fn refuse_foreign(head: &[u8]) -> io::Result<()> {
     )))
 }
 
-/// The beginning of `input`, which stays in it.
+/// Returns the first bytes of `input` without consuming them.
 fn peek(input: &mut Stream, is_file: bool) -> io::Result<Vec<u8>> {
     let mut head = vec![0; HEAD_BYTES];
     let mut len = 0;
@@ -198,13 +200,14 @@ fn peek(input: &mut Stream, is_file: bool) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Whether these few bytes of a pipe are the beginning of a mark that is not there as a whole yet.
+/// Returns whether `head` is an incomplete prefix of a magic number or a byte order mark.
 fn may_become_mark(head: &[u8]) -> bool {
     let marks = [unpack::GZIP, unpack::ZSTD, b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
     marks.iter().any(|mark| head.len() < mark.len() && mark.starts_with(head))
 }
 
-/// Refuses text in another encoding. The last line of `head` may be cut off: it is looked at when it is sent.
+/// Rejects complete lines of `head` that have the wrong encoding. The last line may be incomplete, so it is checked
+/// when it is sent.
 fn check_lines(head: &[u8], end: u8, layout: &Layout) -> io::Result<()> {
     let mut start = 0;
     for (number, at) in (1..).zip(memchr::memchr_iter(end, head)) {
@@ -216,15 +219,15 @@ fn check_lines(head: &[u8], end: u8, layout: &Layout) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether this is text, but not UTF-8: a character that is cut off at the end does not count.
+/// Returns whether `head` is text in an encoding other than UTF-8. A truncated character at the end is ignored.
 fn is_legacy_text(head: &[u8]) -> bool {
     let is_text = |byte: &u8| *byte >= b' ' || matches!(byte, b'\t'..=b'\r' | 0x1b);
     std::str::from_utf8(head).is_err_and(|error| error.error_len().is_some())
         && head.iter().all(is_text)
 }
 
-/// A file that counts what is read of it, for the progress bar. Reads wait also where another program that has the same
-/// pipe or terminal open, such as `ssh`, has switched waiting off.
+/// A file reader that counts bytes for the progress bar. Reads block even if another program that shares the pipe or
+/// terminal, such as `ssh`, has made it non-blocking.
 struct Counted {
     file: File,
     bytes_read: Arc<AtomicU64>,

@@ -1,27 +1,27 @@
-//! Pacing of `produce --rate`: how long to wait before the next record may go.
+//! Rate limiting for `produce --rate`: computes the delay before the next record is sent.
 //!
-//! Record *n* is due at `n / rate` after the start, so a stall is caught up instead of being added to
-//! every later record. Waits below a millisecond are saved up: sleeping costs more than that.
+//! Record *n* is due at `n / rate` after the start, so the sender catches up after a stall instead of delaying every
+//! later record. Delays below a millisecond accumulate, because a sleep costs more than that.
 
 use std::time::Duration;
 
-/// Shortest wait that is worth a sleep.
+/// The shortest delay that is worth sleeping for.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 
-/// A constant rate. Invariant: the rate is at least one record per second.
+/// A constant send rate. Invariant: the rate is at least one record per second.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
     records_per_second: u64,
 }
 
 impl Pace {
-    /// A pace of that many records per second, at least one.
+    /// Creates a rate of `records_per_second`, raised to 1 if it is 0.
     pub(crate) fn new(records_per_second: u64) -> Self {
         Self { records_per_second: records_per_second.max(1) }
     }
 
-    /// How long to wait before record number `sent` (from 0), `elapsed` after the start. `None` if
-    /// it is due already, or so soon that a sleep would overshoot.
+    /// Returns the delay before record number `sent` (counted from 0), given the time `elapsed` since the start.
+    /// Returns `None` if the record is already due, or due so soon that a sleep would overshoot.
     pub(crate) fn wait(self, sent: u64, elapsed: Duration) -> Option<Duration> {
         let due_ns = u128::from(sent) * 1_000_000_000 / u128::from(self.records_per_second);
         let due = Duration::from_nanos(u64::try_from(due_ns).unwrap_or(u64::MAX));

@@ -1,4 +1,4 @@
-//! How a line becomes a record: what is its key, what its value, and which lines are none.
+//! Parses an input line into a record's key and value, or identifies it as blank.
 
 use std::borrow::Cow;
 
@@ -10,11 +10,11 @@ use pyralog_log::limits::RECORD_BYTES_MAX;
 use super::input::Charset;
 use crate::args::{InputFormat, ProduceArgs};
 
-/// What to do about text that is not UTF-8.
+/// The hint for text that is not UTF-8.
 const ENCODING_HINT: &str =
-    "say what the input is written in, for example --encoding windows-1252 for Latin-1";
+    "specify the input's encoding, for example --encoding windows-1252 for Latin-1";
 
-/// What the flags say about lines.
+/// The flags that determine how lines are parsed.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
     format: InputFormat,
@@ -25,17 +25,17 @@ pub(super) struct Layout {
     pub(super) charset: Option<Charset>,
 }
 
-/// What a line is.
+/// A parsed input line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Parsed<'a> {
     Record {
         key: Option<Cow<'a, [u8]>>,
-        /// `None` deletes the key.
+        /// The value, or `None` for a tombstone.
         value: Option<&'a [u8]>,
     },
     /// A record with its own headers and create time.
     Whole(InRecord),
-    /// Nothing but white space. Only lines that are taken as they are keep such a one, as an empty value.
+    /// A line with only white space, which is skipped. Only plain, uninterpreted lines keep such a line as a value.
     Blank,
 }
 
@@ -51,37 +51,37 @@ impl Layout {
         }
     }
 
-    /// The same for an input that was converted.
+    /// Returns this layout with text mode enabled, for an input that was converted to UTF-8.
     pub(super) fn of_text(self) -> Self {
         Self { text: true, ..self }
     }
 
-    /// Whether whole lines are text, their values too.
+    /// Returns whether entire lines, including their values, are text.
     pub(super) fn is_text(&self) -> bool {
         self.text || self.format != InputFormat::Lines
     }
 
-    /// Whether something in a line has a meaning here.
+    /// Returns whether the content of a line is interpreted, and not stored as opaque bytes.
     pub(super) fn interprets(&self) -> bool {
         self.is_text() || self.key_separator.is_some()
     }
 
-    /// Returns the length of the longest line that can be a record.
+    /// Returns the maximum length in bytes of a line that can become a record.
     pub(super) fn line_bytes_max(&self) -> usize {
         // JSON escapes a control character with six bytes.
         RECORD_BYTES_MAX * if self.format == InputFormat::Json { 7 } else { 1 }
     }
 
-    /// Takes a line apart.
+    /// Parses a line.
     ///
     /// # Errors
-    /// In a sentence, if it does not have what the flags ask for.
+    /// Returns a one-sentence message if the line does not have the format that the flags specify.
     pub(super) fn parse<'a>(&self, line: &'a [u8]) -> Result<Parsed<'a>, String> {
         self.check_encoding(line)?;
         if self.format == InputFormat::Ndjson {
             let record = json_line::record(line, self.key_field.as_ref()).map_err(|error| {
                 if line.contains(&0) {
-                    "it has zero bytes, as UTF-16 does; --encoding utf-16le reads that".to_owned()
+                    "the line contains zero bytes, as UTF-16 text does; try --encoding utf-16le".to_owned()
                 } else {
                     error.to_string()
                 }
@@ -91,7 +91,7 @@ impl Layout {
                 value: Some(value),
             }));
         }
-        // Not only in the first line: `cat` puts files with a mark behind one another.
+        // Any line may start with a byte order mark, because `cat` can concatenate files that each have one.
         let marked = line.strip_prefix("\u{feff}".as_bytes()).filter(|_| self.interprets());
         let line = marked.unwrap_or(line);
         let clean = line.strip_suffix(b"\r").unwrap_or(line);
@@ -118,10 +118,10 @@ impl Layout {
         }
     }
 
-    /// Refuses what is to be text and is not UTF-8: the whole line, or its key if the value is taken as it is.
+    /// Checks that the text part of a line is UTF-8: the whole line, or only the key if the value is opaque bytes.
     ///
     /// # Errors
-    /// In a sentence that says what to do.
+    /// Returns a one-sentence message with a remedy if the text is not UTF-8.
     pub(super) fn check_encoding(&self, line: &[u8]) -> Result<(), String> {
         if self.charset == Some(Charset::Bytes) {
             return Ok(());

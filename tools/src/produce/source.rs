@@ -1,4 +1,4 @@
-//! Where `produce` reads from: standard input or files, opened one after the other.
+//! The inputs of `produce`: standard input or files, which are opened one at a time.
 
 use std::fs::File;
 use std::io;
@@ -8,21 +8,21 @@ use std::path::{Path, PathBuf};
 use crate::exit::Failure;
 use crate::output::plain;
 
-/// One input.
+/// One input of `produce`.
 #[derive(Debug)]
 pub(super) struct Source {
-    /// `None` is standard input.
+    /// The file's path, or `None` for standard input.
     path: Option<PathBuf>,
     name: String,
-    /// Its size, if it is an ordinary file.
+    /// The size in bytes, if the input is a regular file.
     bytes: Option<u64>,
 }
 
 impl Source {
-    /// The inputs that `files` name; none is standard input, and so is `-`.
+    /// Returns the inputs that `files` specifies. An empty list or `-` means standard input.
     ///
     /// # Errors
-    /// If one is missing or a directory, before anything is read.
+    /// Fails before anything is read if a file does not exist or is a directory.
     pub(super) fn all(files: &[PathBuf]) -> Result<Vec<Self>, Failure> {
         let stdin = || Self { path: None, name: "standard input".to_owned(), bytes: None };
         if files.is_empty() {
@@ -45,25 +45,25 @@ impl Source {
         files.iter().map(source).collect()
     }
 
-    /// Bytes of all inputs together, if every one of them is an ordinary file.
+    /// Returns the total size of the inputs in bytes, if all of them are regular files.
     pub(super) fn total_bytes(sources: &[Self]) -> Option<u64> {
         sources.iter().map(|source| source.bytes).sum()
     }
 
-    /// Its name for messages.
+    /// Returns the input's name for messages.
     pub(super) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether it is an ordinary file, which can be opened more than once.
+    /// Returns whether the input is a regular file, which can be opened more than once.
     pub(super) fn is_file(&self) -> bool {
         self.bytes.is_some()
     }
 
-    /// Opens it. A named pipe waits for its writer.
+    /// Opens the input. Opening a named pipe blocks until it has a writer.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// Fails if the input cannot be opened for reading.
     pub(super) fn open(&self) -> io::Result<File> {
         match &self.path {
             Some(path) => std::fs::OpenOptions::new().read(true).open(path),

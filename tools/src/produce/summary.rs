@@ -1,4 +1,4 @@
-//! What `produce` says at its end: what is in the log, and what was not as it seemed.
+//! The final summary of `produce`: the delivered records, and notes about unexpected input.
 
 use std::time::Duration;
 
@@ -11,29 +11,29 @@ use crate::output::{Output, Tone};
 use crate::progress::rates;
 use crate::quantity::{bytes_human, counted, rate_human, seconds_human};
 
-/// What became of the input.
+/// The results of a `produce` run.
 #[derive(Debug)]
 pub(super) struct Summary<'a> {
     pub(super) args: &'a ProduceArgs,
     pub(super) stats: ProducerStats,
-    /// Bytes of the keys and values that are in the log.
+    /// Total bytes of the delivered keys and values.
     pub(super) bytes: u64,
     pub(super) partitions: u32,
     pub(super) elapsed: Duration,
-    /// Records that were sent, and how many of them had no key.
+    /// Number of records sent. `keyless` counts those without a key.
     pub(super) sent: u64,
     pub(super) keyless: u64,
-    /// Lines that were skipped.
+    /// Number of blank lines skipped.
     pub(super) blank: u64,
-    /// What the values of an input keep that `--text` would clean.
+    /// Notes about bytes that remain in the values but that `--text` would clean up.
     pub(super) remarks: Vec<String>,
 }
 
 impl Summary<'_> {
-    /// Prints it, and remarks on standard error.
+    /// Prints the summary to standard output and the notes to standard error.
     ///
     /// # Errors
-    /// If standard output cannot be written.
+    /// Fails if standard output cannot be written.
     pub(super) fn print(self, output: Output) -> Result<(), Failure> {
         let (delivered, notes) = (self.stats.records_delivered, self.notes());
         if output.json() {

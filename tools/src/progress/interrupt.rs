@@ -1,4 +1,4 @@
-//! Ctrl-C in commands that have nothing to clean up: they say what happens next, and end.
+//! Ctrl-C handling for commands that need no cleanup: they print a hint and exit.
 
 use std::io::Write;
 
@@ -8,10 +8,11 @@ use signal_hook::iterator::Signals;
 use crate::exit::{Failure, Status};
 use crate::output::Output;
 
-/// From now on Ctrl-C and SIGTERM end the process with exit code 130. `next` says what becomes of the work, in one sentence.
+/// Installs a handler that exits with code 130 on Ctrl-C or SIGTERM. The handler prints `next`, one sentence about the
+/// state of the interrupted work.
 ///
 /// # Errors
-/// If the operating system takes no handler.
+/// Fails if the signal handler cannot be installed.
 pub(crate) fn say_on_interrupt(output: Output, next: impl Into<String>) -> Result<(), Failure> {
     let failed = |error| Failure::failed(format!("cannot handle signals: {error}"));
     let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(failed)?;
@@ -19,7 +20,7 @@ pub(crate) fn say_on_interrupt(output: Output, next: impl Into<String>) -> Resul
     let watch = move || {
         if signals.forever().next().is_some() {
             if output.watched() {
-                // The rest of a progress bar. The process ends next, so an error changes nothing.
+                // Clears the progress bar. A write error is ignored, because the process exits next.
                 std::io::stderr().write_all(b"\r\x1b[K").ok();
             }
             output.failure(&failure);

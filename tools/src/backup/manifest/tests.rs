@@ -1,4 +1,4 @@
-//! The manifest: golden text, and every change of it refused.
+//! Tests that the manifest matches its golden file and that any modification is rejected.
 
 use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
 use pyralog_log::proof::NodeKey;
@@ -58,15 +58,15 @@ fn a_manifest_comes_back_whole_or_not_at_all() {
     for at in 0..bytes.len() {
         let mut broken = bytes.clone();
         broken[at] ^= 1;
-        // The last newline is the end of a line, and no part of what it says.
+        // The last newline only ends the line and is not part of the content.
         let harmless = at == bytes.len() - 1;
         assert!(harmless || Manifest::decode(&broken).is_err(), "byte {at}");
         assert!(harmless || Manifest::decode(&bytes[..at]).is_err(), "{at} bytes");
     }
 }
 
-/// The form that backups of released versions have: it stays readable for good.
-/// `UPDATE_GOLDEN=1 cargo test -p pyralog --bin pyralog form_of_a_manifest`.
+/// Backups of released versions use this format, so it must stay readable. Update the golden file with `UPDATE_GOLDEN=1
+/// cargo test -p pyralog --bin pyralog form_of_a_manifest`.
 #[test]
 fn the_form_of_a_manifest_is_fixed() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/backup-manifest.txt");
@@ -77,7 +77,7 @@ fn the_form_of_a_manifest_is_fixed() {
     assert_eq!(Manifest::decode(&golden), Ok(manifest()));
 }
 
-/// The same of a log with proofs, whose tree has 20 batches.
+/// Returns the test manifest for a log with proofs, whose Merkle tree has 20 batches.
 fn with_tree(key: Option<&NodeKey>) -> Manifest {
     let mut manifest = manifest();
     let checkpoint = Checkpoint {
@@ -124,13 +124,13 @@ fn a_tree_that_is_another_ones_or_has_not_all_of_its_nodes_is_refused() {
     assert!(broken(|tree| tree.files[1].next = 39).is_err());
     assert!(broken(|tree| tree.files.swap(0, 1)).is_err());
     assert!(broken(|tree| tree.checkpoint.truncate(10)).is_err());
-    // A signature that does not hold.
+    // An invalid signature is rejected.
     let signed = with_tree(Some(&NodeKey::from_seed(&[3; 32])));
     let mut forged = signed.clone();
     let tree = forged.logs[0].partitions[0].tree.as_mut().unwrap();
     tree.checkpoint = tree.checkpoint.replace("0707", "0807");
     assert!(Manifest::decode(&forged.encode()).is_err());
-    // Another cluster, another partition, records that end before it.
+    // A tree is rejected if it belongs to another cluster or partition, or ends after the records.
     assert!(Manifest::decode(&Manifest { cluster: 78, ..signed.clone() }.encode()).is_err());
     let mut short = signed;
     let partition = &mut short.logs[0].partitions[0];

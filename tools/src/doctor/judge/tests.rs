@@ -1,4 +1,4 @@
-//! Each verdict, from facts that this machine need not have.
+//! Tests each verdict with synthetic facts that do not depend on this machine.
 
 use pyralog_runtime::probe::{Kernel, UringFeatures};
 
@@ -60,7 +60,7 @@ fn good() -> Facts {
     }
 }
 
-/// The one verdict on `facts` that is not ok, as `level check`.
+/// Applies `change` to healthy facts, and returns the only verdict that is not ok as `level check`.
 fn trouble(change: impl FnOnce(&mut Facts)) -> String {
     let mut facts = good();
     change(&mut facts);
@@ -170,7 +170,7 @@ fn the_clock_must_go_on_where_the_ids_ended() {
 fn what_clients_of_kafka_are_told_is_named_and_doubted() {
     let found = kafka(&kafka_at("0.0.0.0:9092", "logs.example.org"), 4).found;
     let told = "logs.example.org, on the ports 19093 to 19096";
-    assert_eq!(found, format!("clients of 0.0.0.0:9092 are told to go on at {told}"));
+    assert_eq!(found, format!("clients of 0.0.0.0:9092 are directed to {told}"));
     for wrong in ["0.0.0.0", "localhost", "[::1]"] {
         let config = kafka_at("0.0.0.0:9092", wrong);
         assert_eq!(trouble(|facts| facts.kafka = Some(config)), "warn Kafka");
