@@ -1,7 +1,7 @@
-//! What every request passes first: who asks, and whether this listener answers them at all.
+//! The middleware that authenticates every request and decides whether this listener serves the client.
 //!
-//! A handler gets a [`Service`] that acts for the guest, so the server judges each call by the guest's account. A path that is not named
-//! here as open takes a login once there are accounts.
+//! A handler gets a [`Service`] that acts for the client, so the server authorizes each call against the client's
+//! account. Once accounts exist, every path requires a login unless it is listed here as open.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::records::{Records, ask};
 use crate::refusal::Refusal;
 use crate::tls::Peer;
 
-/// The middleware. `records` acts for the server.
+/// Checks access to the requested path, then runs its handler. `records` has the server's own rights.
 pub(crate) async fn guard(
     State((records, config)): State<(Arc<Records>, Arc<HttpConfig>)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -38,7 +38,7 @@ pub(crate) async fn guard(
         "/" | "/healthz" => {}
         "/readyz" => {
             let answer = next.run(request).await;
-            // The reasons name logs.
+            // The reasons contain log names, so only authorized clients see them.
             let is_told = answer.status().is_success() || may_watch().await.is_ok();
             return Ok(if is_told {
                 answer
@@ -53,12 +53,13 @@ pub(crate) async fn guard(
             let has_accounts = !rights.account.is_empty();
             let is_private = peer.is_encrypted || peer.address.ip().to_canonical().is_loopback();
             if !(config.serves_records() || has_accounts && is_private) {
-                let text = "other machines can reach this address, so records and schemas need accounts and TLS: run `pyralog user \
-                            add` and `pyralog tls init`, or start the server with --insecure";
+                let text = "this address is reachable from other hosts, so access to records and schemas \
+                     requires accounts and TLS: run `pyralog user add` and `pyralog tls init`, or \
+                     start the server with --insecure";
                 return Err(Refusal::new(StatusCode::FORBIDDEN, "NeedsInsecure", text));
             }
             if !has_accounts {
-                config.check(request.headers())?; // Another name of this address has no password to show.
+                config.check(request.headers())?; // No password protects against DNS rebinding.
             }
             request.extensions_mut().insert(Arc::new(records.for_guest(service, rights)));
         }
@@ -66,7 +67,8 @@ pub(crate) async fn guard(
     Ok(next.run(request).await)
 }
 
-/// The name and the password in a header `Authorization`: `Basic`, or `Bearer` with a token. Anything else fits no account.
+/// Returns the user name and password from the `Authorization` header: `Basic`, or `Bearer` with a token. Any other
+/// value yields empty credentials, which match no account.
 #[must_use]
 pub fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().unwrap_or_default();
@@ -85,6 +87,6 @@ pub fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
 
 async fn rights(service: &dyn Service) -> Result<Rights, ErrorReply> {
     let asked = tokio::time::timeout(ANSWER_MAX, async { ask!(service, WhoAmI, WhoAmI {}) }).await;
-    let late = |_elapsed| ErrorReply::new(ErrorCode::Busy, "the cores do not answer");
+    let late = |_elapsed| ErrorReply::new(ErrorCode::Busy, "timed out waiting for the server's cores");
     Ok(asked.map_err(late)??.0)
 }

@@ -1,7 +1,8 @@
-//! A record on a line of newline-delimited JSON, and its key: a field of the document, found without building the document.
+//! Parses a line of newline-delimited JSON into a record. The key is a field of the document, and is extracted without
+//! deserializing the document.
 //!
-//! A parser checks the document. The key is then cut out of its text, because a parser turns a long number into the nearest
-//! one that a machine has, and two customers into one.
+//! A parser validates the document. The key is then sliced from the raw text, because a parser rounds a long number to
+//! the nearest floating-point value, which could give two customers the same key.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -13,7 +14,8 @@ use crate::limits::KEY_PATH_DEPTH_MAX;
 
 /// A path of field names such as `user.id`. Invariant: 1 to [`KEY_PATH_DEPTH_MAX`] names, none empty.
 ///
-/// It names the field `id` of the object `user`, or, where there is none, a field whose own name is `user.id`.
+/// The path `user.id` selects the field `id` of the object `user`. If there is no such field, it selects a field that
+/// is literally named `user.id`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPath(String);
 
@@ -37,12 +39,12 @@ impl fmt::Display for KeyPath {
     }
 }
 
-/// Why a line has no usable key.
+/// The reason why no key can be extracted from a line.
 #[derive(Debug)]
 pub enum KeyError {
-    /// The line is not one JSON document.
+    /// The line is not exactly one JSON document.
     NotJson(serde_json::Error),
-    /// The field is an object or a list.
+    /// The key field is an object or an array.
     NotScalar(KeyPath),
 }
 
@@ -50,19 +52,19 @@ impl fmt::Display for KeyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotJson(error) => {
-                // The parser sees one line; the caller knows which.
+                // The parser sees only one line, so its line number is always 1. The caller adds the real one.
                 let problem = error.to_string().replace(" at line 1 column ", " at column ");
                 write!(f, "not a JSON document: {problem}")?;
                 if error.is_eof() {
                     f.write_str(
-                        "; each line must be a whole one: `jq -c . FILE` writes documents so, and \
-                         `jq -c '.[]' FILE` the items of a list",
+                        "; each line must be a complete document: convert with `jq -c . FILE`, or \
+                         with `jq -c '.[]' FILE` for the items of an array",
                     )?;
                 }
                 Ok(())
             }
             Self::NotScalar(path) => {
-                write!(f, "the key field {path} is an object or a list; a key is a single value")
+                write!(f, "the key field {path} is an object or a list; a key must be a single value")
             }
         }
     }
@@ -77,25 +79,25 @@ impl std::error::Error for KeyError {
     }
 }
 
-/// What a line says.
+/// The key and value parsed from one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JsonRecord<'l> {
-    /// The field that was asked for, see [`KeyPath::extract`].
+    /// The value of the key field. See [`KeyPath::extract`].
     pub key: Option<Cow<'l, [u8]>>,
-    /// The document as it is written.
+    /// The original text of the document.
     pub value: &'l [u8],
 }
 
-/// The record on `line`, `None` if that is blank. The byte order mark and the carriage return of a Windows file are not part of
-/// the document.
+/// Parses the record on `line`. Returns `None` if the line is blank. Strips the byte order mark and the carriage return
+/// of a Windows file.
 ///
 /// # Errors
-/// As [`KeyPath::extract`].
+/// Fails in the same cases as [`KeyPath::extract`].
 pub fn record<'l>(
     line: &'l [u8],
     key_field: Option<&KeyPath>,
 ) -> Result<Option<JsonRecord<'l>>, KeyError> {
-    // Not only in the first line: `cat` puts files with a mark behind one another.
+    // A byte order mark can start any line, because `cat` concatenates files that each have one.
     let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
     let value = line.strip_suffix(b"\r").unwrap_or(line);
     if value.trim_ascii().is_empty() {
@@ -109,11 +111,11 @@ pub fn record<'l>(
 }
 
 impl KeyPath {
-    /// The key in `document`: a text as its bytes, a number or truth value as it is written, `None` if the field is missing
-    /// or null. Of a field that occurs twice the last one counts.
+    /// Returns the key in `document`: the bytes of a string, or the original text of a number or boolean. Returns
+    /// `None` if the field is missing or null. If the field occurs twice, the last occurrence wins.
     ///
     /// # Errors
-    /// If the line is not one JSON document, or the field is not a single value.
+    /// Fails if the line is not exactly one JSON document, or if the field is an object or an array.
     pub fn extract<'d>(&self, document: &'d [u8]) -> Result<Option<Cow<'d, [u8]>>, KeyError> {
         check(document)?;
         match find(document, self.0.as_bytes()) {
@@ -125,18 +127,18 @@ impl KeyPath {
     }
 }
 
-/// Checks that `document` is one JSON document.
+/// Checks that `document` is exactly one JSON document.
 ///
 /// # Errors
-/// If it is not.
+/// Returns `KeyError::NotJson` if `document` is invalid or has trailing data.
 fn check(document: &[u8]) -> Result<(), KeyError> {
     let mut reader = serde_json::Deserializer::from_slice(document);
     reader.deserialize_ignored_any(IgnoredAny).map_err(KeyError::NotJson)?;
     reader.end().map_err(KeyError::NotJson)
 }
 
-/// The value at `path` in a sound document, as it is written there. Of names that fit, the shortest counts: objects in
-/// objects come before names with dots.
+/// Returns the raw text of the value at `path` in a valid document. If several field names match, the shortest wins, so
+/// nested objects take precedence over names that contain dots.
 fn find<'d>(document: &'d [u8], path: &[u8]) -> Option<&'d [u8]> {
     let mut found: Option<(usize, &[u8])> = None;
     let mut rest = document.trim_ascii_start().strip_prefix(b"{")?;
@@ -157,9 +159,10 @@ fn find<'d>(document: &'d [u8], path: &[u8]) -> Option<&'d [u8]> {
     found.map(|(_, value)| value)
 }
 
-/// Takes the next value or name off `rest`, with what stands before it. `None` at the end of the object.
+/// Consumes the next value or field name from `rest`, along with the separators before it. Returns `None` at the end of
+/// the object.
 ///
-/// Plain loops over bytes: this runs once per field of every document.
+/// Uses plain byte loops, because it runs once per field of every document.
 fn next_value<'d>(rest: &mut &'d [u8]) -> Option<&'d [u8]> {
     let text = *rest;
     let mut start = 0;
@@ -173,7 +176,7 @@ fn next_value<'d>(rest: &mut &'d [u8]) -> Option<&'d [u8]> {
             b'{' | b'[' => (depth, end) = (depth + 1, end + 1),
             b'}' | b']' | b',' | b':' | b' ' | b'\t' | b'\r' | b'\n' if depth == 0 => break,
             b'}' | b']' => (depth, end) = (depth - 1, end + 1),
-            // Part of a number or a word, or between the values of a list.
+            // The byte is part of a number or literal, or separates nested values.
             _ => {
                 end += 1;
                 continue;
@@ -187,7 +190,7 @@ fn next_value<'d>(rest: &mut &'d [u8]) -> Option<&'d [u8]> {
     (start < end).then(|| &text[start..end])
 }
 
-/// Length of the string that `text` begins with, quotes included.
+/// Returns the length of the JSON string at the start of `text`, including the quotes.
 fn string_length(text: &[u8]) -> usize {
     let mut at = 1;
     while let Some(skipped) = memchr::memchr2(b'"', b'\\', text.get(at..).unwrap_or_default()) {
@@ -200,7 +203,7 @@ fn string_length(text: &[u8]) -> usize {
     text.len()
 }
 
-/// What a string in quotes says.
+/// Returns the unescaped content of a quoted JSON string.
 fn unquoted(text: &[u8]) -> Result<Cow<'_, [u8]>, KeyError> {
     if text.contains(&b'\\') {
         let text: String = serde_json::from_slice(text).map_err(KeyError::NotJson)?;

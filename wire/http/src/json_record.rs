@@ -1,4 +1,4 @@
-//! A record as one line of JSON: how `consume` and the HTTP listener show it, and how `produce` reads it back.
+//! The one-line JSON format of a record, which `consume` and the HTTP listener write and `produce` reads back.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,35 +8,36 @@ use serde_json::Value;
 
 use crate::moment::{from_rfc3339, rfc3339};
 
-/// A record on its way out.
+/// A record to be written as JSON.
 #[derive(Clone, Copy, Debug)]
 pub struct OutRecord<'a> {
-    /// Partition it was read from.
+    /// The partition that the record was read from.
     pub partition: u32,
-    /// Its offset there.
+    /// The record's offset in the partition.
     pub offset: u64,
-    /// Its id, if it was appended by a server that deals ids.
+    /// The record's Scarab id, if it was appended by a server that issues ids.
     pub id: Option<ScarabId>,
-    /// When it was created, microseconds since the Unix epoch.
+    /// The create time, in microseconds since the Unix epoch.
     pub time_us: i64,
-    /// Its key, if it has one.
+    /// The key, if the record has one.
     pub key: Option<&'a [u8]>,
-    /// Its value; `None` marks a deletion.
+    /// The value. `None` is a tombstone.
     pub value: Option<&'a [u8]>,
-    /// Its headers in order.
+    /// The record's headers, in order.
     pub headers: &'a [(&'a str, Option<&'a [u8]>)],
 }
 
-/// Whether a value that is JSON stands in the line as text or as JSON.
+/// The output format of a record value that is itself JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JsonValue {
-    /// As text, byte for byte.
+    /// Writes the value as a string, byte for byte.
     Text,
-    /// As JSON, if it is.
+    /// Embeds the value as JSON if it is valid JSON.
     Embedded,
 }
 
-/// Appends `record` to `out` as one JSON object and a newline. Bytes that are not UTF-8 stand in a field of their own, in base64.
+/// Appends `record` to `out` as one JSON object and a newline. Bytes that are not UTF-8 are base64-encoded in a field
+/// with the suffix `_base64`.
 pub fn write_record(record: &OutRecord<'_>, json: JsonValue, out: &mut Vec<u8>) {
     let id = record.id.map_or_else(|| "null".to_owned(), |id| format!("\"{id}\""));
     let head = format!(
@@ -52,7 +53,7 @@ pub fn write_record(record: &OutRecord<'_>, json: JsonValue, out: &mut Vec<u8>) 
     match record.value {
         Some(value) if json == JsonValue::Embedded && is_json(value) => {
             out.extend_from_slice(b"\"value\":");
-            // A newline in valid JSON stands between tokens only, so a space means the same.
+            // In valid JSON a newline occurs only between tokens, so a space can replace it.
             out.extend(value.iter().map(|b| if matches!(b, b'\n' | b'\r') { b' ' } else { *b }));
         }
         value => bytes_field("value", value, out),
@@ -74,29 +75,30 @@ pub fn write_record(record: &OutRecord<'_>, json: JsonValue, out: &mut Vec<u8>) 
     out.extend_from_slice(b"}\n");
 }
 
-/// A record that [`write_record`] has written with [`JsonValue::Text`], read back.
+/// A record parsed from a line that [`write_record`] wrote with [`JsonValue::Text`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InRecord {
-    /// Its create time in microseconds since the Unix epoch, if the line has one.
+    /// The create time in microseconds since the Unix epoch, if the line has one.
     pub time_us: Option<i64>,
-    /// Its key, if it has one.
+    /// The key, if the record has one.
     pub key: Option<Vec<u8>>,
-    /// Its value; `None` is a tombstone.
+    /// The value. `None` is a tombstone.
     pub value: Option<Vec<u8>>,
-    /// Its headers in order.
+    /// The record's headers, in order.
     pub headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
 type Object = serde_json::Map<String, Value>;
 
-/// Reads a line of [`write_record`]. The partition, offset and id are ignored: a log assigns its own.
+/// Parses a line written by [`write_record`]. Ignores the partition, offset and id, because the log assigns its own.
 ///
 /// # Errors
-/// If the line is anything else. An unknown field or a missing value is an error, so that no other JSON becomes a tombstone.
+/// Fails if the line has any other format. An unknown field or a missing `value` field is an error, so that unrelated
+/// JSON is never taken for a tombstone.
 pub fn read_record(line: &[u8]) -> Result<InRecord, String> {
     let mut object: Object = serde_json::from_slice(line).map_err(|error| error.to_string())?;
     if !object.contains_key("value") && !object.contains_key("value_base64") {
-        return Err("it has no field `value`".to_owned());
+        return Err("the field `value` is missing".to_owned());
     }
     let time_us = match object.remove("time") {
         None | Some(Value::Null) => None,
@@ -121,7 +123,7 @@ pub fn read_record(line: &[u8]) -> Result<InRecord, String> {
     Ok(InRecord { time_us, key, value, headers })
 }
 
-/// Removes a field that [`bytes_field`] has written.
+/// Removes a field written by [`bytes_field`] from `object` and returns its bytes.
 fn take_bytes(object: &mut Object, name: &str) -> Result<Option<Vec<u8>>, String> {
     match (object.remove(name), object.remove(&format!("{name}_base64"))) {
         (None | Some(Value::Null), None) => Ok(None),
@@ -144,7 +146,8 @@ fn is_json(value: &[u8]) -> bool {
     serde_json::from_slice::<IgnoredAny>(value).is_ok() && std::str::from_utf8(value).is_ok()
 }
 
-/// Appends a field with these bytes: as text, or under its name and `_base64`.
+/// Appends the field `name` with `bytes` as a string. If the bytes are not UTF-8, encodes them in base64 and adds
+/// `_base64` to the name.
 pub fn bytes_field(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) {
     out.push(b'"');
     out.extend_from_slice(name.as_bytes());
@@ -163,7 +166,7 @@ pub fn bytes_field(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) {
 }
 
 fn json_text(text: &str, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, text).expect("a Vec takes every write and text is valid JSON");
+    serde_json::to_writer(out, text).expect("serializing a string into a Vec cannot fail");
 }
 
 #[cfg(test)]

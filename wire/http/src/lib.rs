@@ -1,20 +1,20 @@
-//! The HTTP listener: metrics, health and status of the node, and its records.
+//! The HTTP listener, which serves the node's metrics, health, status and records.
 //!
-//! One ordinary thread runs a small Tokio runtime with axum on it; the cores never see it. What it says about the node comes from
-//! an [`AdminSource`], which the server implements by asking its cores with messages, under a deadline. So a stuck core
-//! makes `/metrics` late or `503`, and a storm of scrapes costs a core one snapshot each, never a lock. Records go through the
-//! [`Service`](pyralog_wire::Service), as those of other clients do.
+//! The listener runs axum on a small Tokio runtime in one ordinary thread, separate from the cores. Node information
+//! comes from an [`AdminSource`], which the server implements by sending messages to its cores, with a deadline. A
+//! stuck core therefore delays `/metrics` or makes it return `503`, and each scrape costs a core one snapshot and never
+//! a lock. Record requests go through the [`Service`](pyralog_wire::Service), like those of other clients.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/metrics` | `OpenMetrics` if the client accepts it, else the text format of Prometheus; `503` while the cores do not answer |
-//! | `/healthz` | `200 ok` while the process answers at all |
-//! | `/readyz` | `200` when the node serves all it should, else `503` and one reason a line |
-//! | `/status` | one JSON object for people and programs |
-//! | `/logs`, `/logs/{log}/records` | records as lines of JSON, for those whom [`HttpConfig`] lets in |
-//! | `/subjects`, `/schemas`, `/compatibility`, `/config`, `/mode` | the schema registry that clients of Kafka expect, for the same |
+//! | `/metrics` | `OpenMetrics` if the client accepts it, else the Prometheus text format; `503` while the cores are unresponsive |
+//! | `/healthz` | `200 ok` as long as the process responds |
+//! | `/readyz` | `200` if the node is fully ready, else `503` with one reason per line |
+//! | `/status` | the node's status as one JSON object |
+//! | `/logs`, `/logs/{log}/records` | records as JSON lines, for clients that [`HttpConfig`] admits |
+//! | `/subjects`, `/schemas`, `/compatibility`, `/config`, `/mode` | the schema registry for Kafka clients, with the same access checks |
 //!
-//! The forms in which people and programs write records, times and places are public, because the command line uses the same.
+//! The text formats of records, times and start positions are public, because the command line uses them too.
 
 #![forbid(unsafe_code)]
 

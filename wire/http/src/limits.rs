@@ -1,4 +1,4 @@
-//! Every maximum of the HTTP listener, with its unit and derivation.
+//! The limits of the HTTP listener, each with its unit and derivation.
 
 use std::time::Duration;
 
@@ -8,83 +8,91 @@ declare_limits! {
     /// All limits, in the order in which they are printed.
     list LISTED;
 
-    /// Connections served at once. A Prometheus pair, a probe and a few people need under ten; a hundred more would only
-    /// be a leak in somebody's client. Later ones wait in the kernel's backlog.
+    /// Maximum number of connections served at once. Two Prometheus servers, a probe and a few users need fewer than
+    /// ten; a hundred more would indicate a leak in a client. Further connections wait in the kernel's backlog.
     pub const CONNECTIONS_MAX: usize = 64, "connections";
 
-    /// Silence after which a connection is closed: twice the usual scrape interval of 15 s, so that keep-alive works.
+    /// Idle time after which a connection is closed. It is twice the usual scrape interval of 15 s, so that keep-alive
+    /// works.
     pub const IDLE_MAX: Duration = Duration::from_secs(30), "ms";
 
-    /// Connections that have not finished their TLS handshake or sent their first byte: as many as are served.
+    /// Maximum number of connections that have not finished their TLS handshake or sent their first byte. It equals the
+    /// limit on served connections.
     pub const HANDSHAKES_MAX: usize = CONNECTIONS_MAX, "connections";
 
-    /// Longest TLS handshake: two round trips, and a client that starts slowly. rustls takes at most 64 KiB a message.
+    /// Timeout of a TLS handshake. It allows for two round trips and a client that starts slowly. rustls accepts at
+    /// most 64 KiB per message.
     pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10), "ms";
 
-    /// Time between two looks at the files of the certificate: a new one is in use before the operator's next command.
+    /// Interval at which the certificate files are checked for changes. A new certificate takes effect before the
+    /// operator's next command.
     pub const CERTIFICATE_PERIOD: Duration = Duration::from_secs(1), "ms";
 
-    /// A file with certificates or a key. All authorities that a system trusts take a quarter of it.
+    /// Maximum size of a certificate or key file. A system's whole bundle of trusted CAs is about a quarter of this.
     pub const CERTIFICATE_BYTES_MAX: u64 = 1 << 20, "bytes";
 
-    /// How long before the expiry of a certificate the warnings begin: longer than a holiday.
+    /// Number of days before a certificate expires at which warnings start. It is longer than a holiday.
     pub const EXPIRY_WARNING_DAYS: u64 = 30, "days";
 
-    /// Longest time a request may wait for the cores before it is answered with `503`. A scrape usually times out at 10 s.
+    /// Maximum time that a request waits for the cores before it fails with `503`. A scrape usually times out after 10
+    /// s.
     pub const ANSWER_MAX: Duration = Duration::from_secs(5), "ms";
 
-    /// How long a stop waits for answers under way.
+    /// Maximum time that shutdown waits for in-flight responses.
     pub const STOP_GRACE: Duration = Duration::from_secs(1), "ms";
 
-    /// Requests about records at once: half of the connections, so that metrics and health find one.
+    /// Maximum number of concurrent record requests. It is half of the connection limit, so that connections remain for
+    /// metrics and health checks.
     pub const RECORD_CALLS_MAX: usize = CONNECTIONS_MAX / 2, "requests";
 
-    /// Lines of a body that are appended together. An answer that names each that failed takes 200 KB.
+    /// Maximum number of request body lines that are appended together. A response that itemizes the failed lines needs
+    /// 200 KB.
     pub const APPEND_LINES_MAX: usize = 16 << 10, "lines";
 
-    /// How long lines of a slow body wait for others.
+    /// Maximum time that lines of a slow request body are buffered before they are appended.
     pub const APPEND_LINGER: Duration = Duration::from_millis(50), "ms";
 
-    /// How long an append is tried again while the server is at its limits: a third of a silence.
+    /// Maximum time for which an append is retried while the server is busy. It is a third of the idle timeout.
     pub const BUSY_MAX: Duration = Duration::from_secs(10), "ms";
 
-    /// How long the rest of a body is read that will not be used, so that its sender gets to read why.
+    /// Maximum time spent draining the body of a rejected request, so that the client can read the error response.
     pub const REFUSED_BODY_MAX: Duration = Duration::from_secs(10), "ms";
 
-    /// Bytes after which an answer with records ends: a few milliseconds of work between which metrics get their turn.
+    /// Size at which a response with records ends. It amounts to a few milliseconds of work, after which metrics
+    /// requests can run.
     pub const ANSWER_BYTES: usize = 1 << 20, "bytes";
 
-    /// Longest wait for new records: proxies and our own [`IDLE_MAX`] cut a silent connection after 30 s.
+    /// Maximum time that a request waits for new records. Proxies and [`IDLE_MAX`] close an idle connection after 30 s.
     pub const WAIT_MAX: Duration = Duration::from_secs(20), "ms";
 
-    /// Partitions that one request may wait for at once: a call for each.
+    /// Maximum number of partitions that one request may wait on. Each partition needs its own fetch call.
     pub const WAIT_PARTITIONS_MAX: usize = 64, "partitions";
 
-    /// Records that `last:N` looks for: more than an answer holds.
+    /// Maximum `N` in `last:N`. It is more records than one response holds.
     pub const LAST_RECORDS_MAX: u64 = 10_000, "records";
 
-    /// Deepest path that a key is taken from in a JSON document, in fields: deeper than documents are.
+    /// Maximum depth, in fields, of the path to the key in a JSON document. Real documents are not nested this deeply.
     pub const KEY_PATH_DEPTH_MAX: usize = 16, "fields";
 
-    /// Text of a schema. Those that people write have a few KiB, generated ones up to some hundred.
+    /// Maximum size of a schema's text. Handwritten schemas have a few KiB, and generated ones up to several hundred.
     pub const SCHEMA_BYTES_MAX: usize = 1 << 20, "bytes";
 
-    /// Body of a request to the schema registry: a schema with its quotes escaped, and its references.
+    /// Maximum size of a schema registry request body. It fits a schema with escaped quotes, plus its references.
     pub const SCHEMA_REQUEST_BYTES_MAX: usize = 3 * SCHEMA_BYTES_MAX, "bytes";
 
-    /// Versions of a subject. Some modes compare a new one with each of them.
+    /// Maximum number of versions per subject. Some compatibility levels compare a new version with every existing one.
     pub const SCHEMA_VERSIONS_MAX: usize = 1000, "versions";
 
-    /// Schemas of all subjects together: each node has them in memory.
+    /// Maximum total size of the schemas of all subjects. Every node keeps them in memory.
     pub const REGISTRY_BYTES_MAX: usize = 256 << 20, "bytes";
 
-    /// Schemas that one schema refers to, with those that they refer to.
+    /// Maximum number of schemas that one schema references, directly or indirectly.
     pub const SCHEMA_REFERENCES_MAX: usize = 500, "schemas";
 
-    /// How deep types may lie in each other when schemas are compared: for a stack of 2 MiB with some room.
+    /// Maximum nesting depth of types in a schema comparison. It fits a 2 MiB stack with some margin.
     pub const SCHEMA_NESTING_MAX: usize = 500, "types";
 
-    /// Pairs of types that are looked at when two schemas are compared: some tenths of a second.
+    /// Maximum number of type pairs examined when two schemas are compared. That many take a few tenths of a second.
     pub const SCHEMA_STEPS_MAX: usize = 1_000_000, "pairs";
 }
 

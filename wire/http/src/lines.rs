@@ -1,9 +1,9 @@
-//! Lines out of pieces of input: each of bounded length, with its number.
+//! Splits chunks of input into numbered lines of bounded length.
 
-/// Cuts pieces into lines. The caller pushes the pieces, so that nothing here ever waits.
+/// An incremental line splitter. The caller pushes chunks of input, so no method ever blocks.
 ///
-/// A line ends with `\n`, which is not part of it; a `\r` before it is, because a value comes out as it went in.
-/// Invariant: `start <= searched <= buffer.len()`, and there is no `\n` from `start` to `searched`.
+/// A line ends with `\n`, which is stripped. A preceding `\r` is kept, so that values are preserved byte for byte.
+/// Invariant: `start <= searched <= buffer.len()`, and there is no `\n` between `start` and `searched`.
 #[derive(Debug)]
 pub struct Lines {
     buffer: Vec<u8>,
@@ -14,19 +14,19 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// For lines of at most `bytes_max` bytes.
+    /// Creates a splitter for lines of at most `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Self { buffer: Vec::new(), start: 0, searched: 0, line: 0, bytes_max }
     }
 
-    /// Number of the line that was returned last, from 1.
+    /// Returns the 1-based number of the line that was returned last.
     #[must_use]
     pub fn line(&self) -> u64 {
         self.line
     }
 
-    /// Adds what follows.
+    /// Appends the next chunk of input.
     pub fn push(&mut self, piece: &[u8]) {
         self.buffer.drain(..self.start);
         self.searched -= self.start;
@@ -34,16 +34,16 @@ impl Lines {
         self.buffer.extend_from_slice(piece);
     }
 
-    /// The next whole line, or `None` until more is pushed.
+    /// Returns the next complete line, or `None` if more input is needed.
     ///
     /// # Errors
-    /// In a sentence, if a line is too long.
+    /// Returns an error message if the line is too long.
     pub fn next_line(&mut self) -> Result<Option<&[u8]>, String> {
         let newline = memchr::memchr(b'\n', &self.buffer[self.searched..]);
         let end = newline.map_or(self.buffer.len(), |offset| self.searched + offset);
         if end - self.start > self.bytes_max {
             self.line += 1;
-            return Err(format!("longer than a record may be ({} bytes)", self.bytes_max));
+            return Err(format!("longer than the maximum record size ({} bytes)", self.bytes_max));
         }
         if newline.is_none() {
             self.searched = end;
@@ -56,7 +56,7 @@ impl Lines {
         Ok(Some(&self.buffer[line]))
     }
 
-    /// What is left at the end of the input: a last line without `\n`, if there is one.
+    /// Returns the final line if it has no terminating `\n`. Call this at the end of the input.
     pub fn last_line(&mut self) -> Option<&[u8]> {
         let line = self.start..self.buffer.len();
         self.start = line.end;
@@ -70,7 +70,7 @@ impl Lines {
 mod tests {
     use super::*;
 
-    /// The lines of `text` when it comes in pieces of `piece` bytes.
+    /// Returns the lines of `text`, pushed in chunks of `piece` bytes.
     fn lines(text: &[u8], piece: usize) -> Vec<Vec<u8>> {
         let mut lines = Lines::new(100);
         let mut found = Vec::new();

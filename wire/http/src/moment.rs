@@ -1,4 +1,4 @@
-//! Points in time as text: printed as RFC 3339 in UTC, and read in the forms that people and programs write.
+//! Formats timestamps as RFC 3339 in UTC, and parses them from common formats.
 
 use std::fmt;
 use std::ops::Range;
@@ -8,21 +8,21 @@ use std::time::Duration;
 use chrono::{DateTime, SecondsFormat};
 use humantime::{format_duration, parse_duration};
 
-/// Microseconds since the Unix epoch that a plain number may stand for: 1973 to 2286. So each count of digits has one unit,
-/// and a number of seconds is never taken for one of milliseconds.
+/// The range of times, in microseconds since the Unix epoch, that a plain number may denote: 1973 to 2286. Within this
+/// range the number of digits determines the unit, so seconds are never mistaken for milliseconds.
 const PLAIN_US: Range<i64> = 100_000_000_000_000..10_000_000_000_000_000;
 
-/// A point in time as it was written.
+/// An absolute or relative point in time, as the user specified it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// Microseconds since the Unix epoch.
+    /// An absolute time, in microseconds since the Unix epoch.
     At(i64),
-    /// So long before now.
+    /// A time that is this long before now.
     Ago(Duration),
 }
 
 impl Moment {
-    /// Microseconds since the Unix epoch, if it is `now_us` now.
+    /// Returns the time in microseconds since the Unix epoch, given the current time `now_us`.
     #[must_use]
     pub fn us(self, now_us: i64) -> i64 {
         match self {
@@ -45,15 +45,15 @@ impl FromStr for Moment {
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
             return plain_number(text).map(Self::At).ok_or_else(|| {
                 format!(
-                    "it is not plain which unit {text} has: seconds since 1970 have 9 or 10 digits, milliseconds 12 or 13, \
-                     microseconds 15 or 16"
+                    "the unit of {text} is ambiguous: seconds since 1970 have 9 or 10 digits, \
+                     milliseconds 12 or 13, microseconds 15 or 16"
                 )
             });
         }
         date_time(text).map(Self::At).ok_or_else(|| {
             format!(
-                "{text:?} is no time: write 2026-11-22, '2026-11-22 10:00' (UTC), 2026-11-22T10:00:00+01:00 (RFC 3339), '1h ago', \
-                 or seconds since 1970"
+                "{text:?} is not a valid time: use 2026-11-22, '2026-11-22 10:00' (UTC), \
+                 2026-11-22T10:00:00+01:00 (RFC 3339), '1h ago', or seconds since 1970"
             )
         })
     }
@@ -68,7 +68,8 @@ impl fmt::Display for Moment {
     }
 }
 
-/// `2026-11-22T08:15:30.123456Z` for microseconds since the Unix epoch; the number itself if no calendar has it.
+/// Formats microseconds since the Unix epoch like `2026-11-22T08:15:30.123456Z`. A time outside the calendar's range is
+/// formatted as a plain number.
 #[must_use]
 pub fn rfc3339(time_us: i64) -> String {
     DateTime::from_timestamp_micros(time_us).map_or_else(
@@ -77,13 +78,14 @@ pub fn rfc3339(time_us: i64) -> String {
     )
 }
 
-/// The inverse of [`rfc3339`].
+/// Parses the output of [`rfc3339`].
 pub(crate) fn from_rfc3339(text: &str) -> Option<i64> {
     let time = text.parse::<DateTime<chrono::Utc>>().map(|time| time.timestamp_micros());
     time.ok().or_else(|| text.parse().ok())
 }
 
-/// Seconds, milliseconds, microseconds or nanoseconds since 1970, whichever is plain.
+/// Parses seconds, milliseconds, microseconds or nanoseconds since 1970, and infers the unit from the magnitude.
+/// Returns microseconds.
 fn plain_number(text: &str) -> Option<i64> {
     let number: i64 = text.parse().ok()?;
     let units = [number.checked_mul(1_000_000), number.checked_mul(1000), Some(number)];
@@ -91,11 +93,11 @@ fn plain_number(text: &str) -> Option<i64> {
     if number == 0 { Some(0) } else { times.find(|us| PLAIN_US.contains(us)) }
 }
 
-/// A date, with or without a time, with or without an offset from UTC: RFC 3339 and what `date` prints.
+/// Parses a date with an optional time and an optional UTC offset. This covers RFC 3339 and the output of `date`.
 fn date_time(text: &str) -> Option<i64> {
     let spaced = text.replace(['T', 't'], " ");
     let spaced = spaced.strip_suffix(['Z', 'z']).unwrap_or(&spaced);
-    // What is missing is midnight, and UTC.
+    // The time defaults to midnight, and the time zone to UTC.
     let texts = ["", " +0000", " 00:00 +0000"].map(|missing| format!("{spaced}{missing}"));
     let forms = ["%Y-%m-%d %H:%M:%S%.f %z", "%Y-%m-%d %H:%M %z"];
     let mut parsed = texts
@@ -156,7 +158,7 @@ mod tests {
         for text in ["1795341600", "1795341600000", "1795341600000000", "1795341600000000000"] {
             assert_eq!(read(text), Some(us), "{text}");
         }
-        // 2000-01-01, in seconds and in milliseconds; and the beginning, which is the same in all.
+        // 2000-01-01 in seconds and in milliseconds, then the Unix epoch, which is 0 in every unit.
         assert_eq!(read("946684800"), Some(946_684_800_000_000));
         assert_eq!(read("946684800000"), Some(946_684_800_000_000));
         assert_eq!(read("0"), Some(0));

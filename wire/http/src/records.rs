@@ -1,11 +1,11 @@
-//! Logs and their records over HTTP: a caller of the [`Service`], as a connection of the native protocol is one.
+//! The HTTP endpoints for logs and records. They call the [`Service`], as a native protocol connection does.
 //!
-//! | request | what it does |
+//! | request | action |
 //! |---|---|
-//! | `GET /logs` | names of the logs |
+//! | `GET /logs` | lists the log names |
 //! | `POST /logs/{log}/records` | appends the lines of the body, see [`append`] |
 //! | `GET /logs/{log}/records` | reads records as lines, see [`read`] |
-//! | `POST`, `DELETE /logs/{log}/groups/{group}` | reads them as a member of a group, see [`read::group`] |
+//! | `POST`, `DELETE /logs/{log}/groups/{group}` | reads records as a member of a consumer group, see [`read::group`] |
 
 mod append;
 pub(crate) mod read;
@@ -31,7 +31,7 @@ use crate::limits::RECORD_CALLS_MAX;
 use crate::refusal::{Refusal, answer, json_line};
 use crate::registry;
 
-/// Asks the service, and takes the answer of the same kind apart.
+/// Sends a request to the service, and returns the response of the same kind with its payload.
 macro_rules! ask {
     ($service:expr, $kind:ident, $request:expr) => {
         ask!($service, $kind, $request, Vec::new())
@@ -40,7 +40,7 @@ macro_rules! ask {
         match $service.call($request.into(), $payload).await {
             Ok(reply) => match reply.response {
                 pyralog_wire::Response::$kind(answer) => Ok((answer, reply.payload)),
-                other => unreachable!("a request was answered as {}", other.kind()),
+                other => unreachable!("unexpected response kind {}", other.kind()),
             },
             Err(error) => Err(error),
         }
@@ -48,16 +48,17 @@ macro_rules! ask {
 }
 pub(crate) use ask;
 
-/// What a request works with: the server's own, or that of a guest, which handlers get as an extension.
+/// The service and rights that a request runs with: either the server's own or a client's. Handlers get the client's as
+/// a request extension.
 pub(crate) struct Records {
     pub(crate) service: Arc<dyn Service>,
     pub(crate) rights: Rights,
     calls: Arc<Semaphore>,
-    /// Counts the appends, whose records without a key take turns with the partitions.
+    /// The round-robin counter that picks the partition for the keyless records of each append request.
     turn: Arc<AtomicU32>,
 }
 
-/// The clock of the node, asked once for a request.
+/// The node's clock, queried once per request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     asked: Instant,
@@ -86,24 +87,24 @@ impl Records {
         Self { service, rights, calls: Arc::clone(&self.calls), turn: Arc::clone(&self.turn) }
     }
 
-    /// Lets a request in, for as long as the permit lives.
+    /// Admits a request, which counts against the concurrency limit until the permit is dropped.
     pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, Refusal> {
         self.calls.try_acquire().map_err(|_| {
-            Refusal::busy("as many requests about records are under way as there may be: try again")
+            Refusal::busy("too many concurrent record requests: try again")
         })
     }
 
-    /// The log of this name.
+    /// Looks up a log by name.
     async fn log(&self, name: &str) -> Result<LogRoute, Refusal> {
         let (routes, _) = ask!(self.service, Metadata, Metadata { names: vec![name.to_owned()] })?;
         routes.logs.into_iter().next().ok_or_else(|| {
-            let text = format!("there is no log {name:?}: `pyralog log create {name}` makes it");
+            let text = format!("the log {name:?} does not exist: create it with `pyralog log create {name}`");
             ErrorReply::new(ErrorCode::UnknownLog, text).into()
         })
     }
 }
 
-/// The paths. `own` acts for the server.
+/// Builds the routes for records and the schema registry. `own` has the server's own rights.
 pub(crate) fn router(own: Arc<Records>) -> Router {
     Router::new()
         .route("/logs", get(list))
@@ -132,21 +133,21 @@ async fn list(
     Ok(answer(StatusCode::OK, "application/json", json_line(&document)))
 }
 
-/// The parameters behind the question mark.
+/// Returns the query parameters of `uri`.
 pub(crate) fn parameters(uri: &Uri) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
     form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
 }
 
 fn unknown(name: &str, known: &str) -> Refusal {
-    Refusal::invalid(format!("unknown parameter {name:?}; there are {known}"))
+    Refusal::invalid(format!("unknown parameter {name:?}; expected {known}"))
 }
 
-/// A whole number.
+/// Parses the parameter `name` as an integer.
 fn number<N: std::str::FromStr>(name: &str, value: &str) -> Result<N, Refusal> {
     value.parse().map_err(|_| Refusal::invalid(format!("{name}={value}: expected a whole number")))
 }
 
 fn no_partition(log: &LogRoute, partition: u32) -> Refusal {
-    let text = format!("log {} has {} partitions, and no {partition}", log.name, log.shards.len());
+    let text = format!("log {} has {} partitions, so partition {partition} does not exist", log.name, log.shards.len());
     ErrorReply::new(ErrorCode::UnknownPartition, text).into()
 }

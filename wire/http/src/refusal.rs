@@ -1,4 +1,4 @@
-//! What a request about records gets that is not carried out: a status and one JSON object.
+//! The error response to a record request: an HTTP status and one JSON object.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use axum::response::{IntoResponse, Response};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply};
 use serde_json::{Map, Value, json};
 
-/// `{"error":{"code":…,"message":…}}` and, beside `error`, what else there is to know.
+/// An error response. Its body is `{"error":{"code":…,"message":…}}`, with any details as further fields next to
+/// `error`.
 #[derive(Debug)]
 pub struct Refusal {
     status: StatusCode,
@@ -18,26 +19,26 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// A refusal with a word for programs and a sentence for people.
+    /// Creates an error with a machine-readable `code` and a human-readable `message`.
     #[must_use]
     pub fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Self {
         let (code, message) = (code.to_owned(), message.into());
         Self { status, code, message, retry_after: None, more: Map::new() }
     }
 
-    /// A parameter or line that cannot be read.
+    /// Creates a `400` error for an invalid parameter or line.
     #[must_use]
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, ErrorCode::InvalidRequest.name(), message)
     }
 
-    /// As many requests are under way as there may be.
+    /// Creates the error for too many concurrent requests.
     #[must_use]
     pub fn busy(message: &str) -> Self {
         ErrorReply::new(ErrorCode::Busy, message).into()
     }
 
-    /// The status and the sentence for people.
+    /// Returns the status and the message.
     pub(crate) fn into_parts(self) -> (StatusCode, String) {
         (self.status, self.message)
     }
@@ -47,20 +48,20 @@ impl Refusal {
         &self.code
     }
 
-    /// The same with another fact.
+    /// Adds a detail field to the body.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.more.insert(name.to_owned(), value.into());
         self
     }
 
-    /// The same with these facts.
+    /// Adds several detail fields to the body.
     pub(crate) fn with_all(mut self, facts: Map<String, Value>) -> Self {
         self.more.extend(facts);
         self
     }
 
-    /// The same with more to its message.
+    /// Appends `more` to the message, after a semicolon.
     pub(crate) fn saying(mut self, more: &str) -> Self {
         self.message = format!("{}; {more}", self.message);
         self
@@ -93,20 +94,20 @@ impl IntoResponse for Refusal {
             let seconds = wait.as_millis().div_ceil(1000).max(1);
             let seconds = HeaderValue::from_str(&seconds.to_string()).expect("digits");
             response.headers_mut().insert(header::RETRY_AFTER, seconds);
-            // Others may need the connection meanwhile, metrics for example.
+            // Closing frees the connection slot for other clients, such as a metrics scraper.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         response
     }
 }
 
-/// A document and a newline, so that a terminal goes on in the next line.
+/// Formats a document with a trailing newline, so that a terminal's prompt starts on a new line.
 #[must_use]
 pub fn json_line(document: &Value) -> String {
     format!("{document}\n")
 }
 
-/// An answer that no browser keeps, or takes for something else than it is.
+/// Builds a response with headers that disable caching and content type sniffing.
 pub fn answer(status: StatusCode, content_type: &'static str, body: impl IntoResponse) -> Response {
     let headers = [
         (header::CONTENT_TYPE, content_type),
@@ -116,7 +117,7 @@ pub fn answer(status: StatusCode, content_type: &'static str, body: impl IntoRes
     (status, headers, body).into_response()
 }
 
-/// The status that says most about an error to programs that look at nothing else.
+/// Maps an error code to the closest HTTP status, for clients that check only the status.
 fn status(code: ErrorCode) -> StatusCode {
     match code {
         ErrorCode::UnknownLog

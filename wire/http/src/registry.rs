@@ -1,7 +1,9 @@
-//! The schema registry that serializers of Kafka's clients call, with the paths, answers and error codes of Confluent's.
+//! The schema registry for the serializers of Kafka clients. It has the same paths, responses and error codes as
+//! Confluent Schema Registry.
 //!
-//! A request is decided by what the registry has ([`operations`]), and may lead to records in [its log](store). If others write there
-//! at the same time, it is decided again. Comparing schemas takes a thread of its own, so that metrics do not wait.
+//! Each request is evaluated against the registry's current state ([`operations`]), and may append records to [the
+//! registry's log](store). If another writer appends concurrently, the request is evaluated again. Schemas are compared
+//! on a separate thread, so that metrics requests are not blocked.
 
 mod avro;
 mod json_schema;
@@ -34,21 +36,21 @@ use crate::refusal::{Refusal, answer, json_line};
 use operations::Outcome;
 use store::Store;
 
-/// Why a request is not carried out, as clients of a registry expect to be told.
+/// An error response in the format that schema registry clients expect.
 #[derive(Debug)]
 struct Failure {
     status: StatusCode,
-    /// Begins with the status, mostly.
+    /// The registry error code, which usually starts with the HTTP status.
     code: u32,
     message: String,
 }
 
-/// A request, taken apart.
+/// A parsed schema registry request.
 struct Asked {
     method: Method,
     path: Vec<String>,
     options: HashMap<String, String>,
-    /// `null` if there is none.
+    /// The JSON body, or `null` if the request has none.
     body: Value,
 }
 
@@ -101,19 +103,19 @@ async fn handle(
     guest.rights.require(permission, Scope::Schema, subject)?;
     let document = carry_out(&store, &asked).await?;
     Ok(match document {
-        // The text of a schema, as it is.
+        // A string is the text of a schema, and is sent without JSON quoting.
         Value::String(text) => answer(StatusCode::OK, "application/json", text),
         document => answer(StatusCode::OK, "application/json", json_line(&document)),
     })
 }
 
-/// The answer to a request, once what it changes is in the log.
+/// Executes a request, and returns the response after its changes are in the log.
 async fn carry_out(store: &Store, asked: &Asked) -> Result<Value, Failure> {
     let deadline = Instant::now() + BUSY_MAX;
     loop {
         match attempt(store, asked).await {
             Ok(Some(document)) => return Ok(document),
-            // The server is at its limits, or a partition is being opened.
+            // A `503` is retried, because the server is busy or a partition is being opened.
             Err(failure)
                 if failure.status != StatusCode::SERVICE_UNAVAILABLE
                     || Instant::now() > deadline =>
@@ -121,7 +123,7 @@ async fn carry_out(store: &Store, asked: &Asked) -> Result<Value, Failure> {
                 return Err(failure);
             }
             Ok(None) if Instant::now() > deadline => {
-                let text = "others change the registry all the time: try again";
+                let text = "too many concurrent changes to the registry: try again";
                 return Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, 503, text));
             }
             _ => sleep(APPEND_LINGER).await,
@@ -129,7 +131,7 @@ async fn carry_out(store: &Store, asked: &Asked) -> Result<Value, Failure> {
     }
 }
 
-/// As [`carry_out`], or `None` if others have changed the registry meanwhile.
+/// Makes one attempt for [`carry_out`]. Returns `None` if another writer changed the registry in the meantime.
 async fn attempt(store: &Store, asked: &Asked) -> Result<Option<Value>, Failure> {
     let (outcome, place) = {
         let known = store.known().await?;
@@ -155,7 +157,7 @@ impl Asked {
         let (head, body) = request.into_parts();
         let decode = |part| percent_decode_str(part).decode_utf8().map(String::from);
         let path = head.uri.path().split('/').skip(1).map(decode).collect::<Result<_, _>>();
-        let path = path.map_err(|error| Refusal::invalid(format!("the path: {error}")))?;
+        let path = path.map_err(|error| Refusal::invalid(format!("invalid path: {error}")))?;
         let options = parameters(&head.uri).map(|(name, value)| (name.into(), value.into()));
         let options = options.collect();
         let mut asked = Self { method: head.method, path, options, body: Value::Null };
@@ -164,23 +166,25 @@ impl Asked {
         }
         let kind = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
         let kind = kind.unwrap_or_default().split(';').next().unwrap_or_default().trim();
-        // A page of another site may not send this without asking.
+        // A cross-site page cannot send a JSON content type without a CORS preflight.
         if !kind.to_ascii_lowercase().ends_with("json") {
             let text = format!(
-                "expected Content-Type: application/vnd.schemaregistry.v1+json, and not {kind:?}"
+                "expected Content-Type: application/vnd.schemaregistry.v1+json, got {kind:?}"
             );
             return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, 415, text));
         }
         let body = to_bytes(body, SCHEMA_REQUEST_BYTES_MAX).await.map_err(|error| {
-            let text = format!("at most {SCHEMA_REQUEST_BYTES_MAX} bytes are taken: {error}");
+            let text = format!("cannot read the request body (the limit is {SCHEMA_REQUEST_BYTES_MAX} bytes): \
+                 {error}");
             Failure::new(StatusCode::PAYLOAD_TOO_LARGE, 413, text)
         })?;
         asked.body = serde_json::from_slice(&body)
-            .map_err(|error| Refusal::invalid(format!("the body is no JSON: {error}")))?;
+            .map_err(|error| Refusal::invalid(format!("the body is not valid JSON: {error}")))?;
         Ok(asked)
     }
 
-    /// The permission that it takes, and on which subject: on all of them if it names none.
+    /// Returns the permission that the request requires and the subject it applies to, or `*` if the request names no
+    /// subject.
     fn needs(&self) -> (Permission, &str) {
         let path: Vec<&str> = self.path.iter().map(String::as_str).collect();
         let permission = match (self.method.as_str(), &*path) {
@@ -195,7 +199,7 @@ impl Asked {
         }
     }
 
-    /// Whether an option is set.
+    /// Returns whether the query parameter `option` is `true`.
     fn wants(&self, option: &str) -> bool {
         self.options.get(option).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }

@@ -1,4 +1,4 @@
-//! The paths, and what a server must be able to say to fill them.
+//! The routes for metrics, health and status, and the trait through which a server supplies their data.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -15,41 +15,42 @@ use crate::limits::ANSWER_MAX;
 /// Content type of `/metrics` for clients that accept the `OpenMetrics` text format, as Prometheus does.
 pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Content type of `/metrics` for all other clients: the text format of Prometheus.
+/// Content type of `/metrics` for all other clients: the Prometheus text format.
 pub const METRICS_TEXT_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// The cores did not answer; the message says which and why, in one line.
+/// The error for unresponsive cores. Its one-line message says which cores and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unavailable(pub String);
 
-/// Whether the node serves everything that it should.
+/// The result of a readiness check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
-    /// All of it.
+    /// The node serves everything that it should.
     Ready,
-    /// Not all of it; one reason a line, each a sentence a person can act on.
+    /// The node is not fully ready. Each reason is one line that an operator can act on.
     NotReady(Vec<String>),
 }
 
-/// Where the answers come from. Called on the HTTP thread; several calls may overlap.
+/// The source of the node's metrics, readiness and status. Its methods are called on the HTTP thread, possibly
+/// concurrently.
 pub trait AdminSource: Send + Sync + 'static {
-    /// All metrics in the `OpenMetrics` text format.
+    /// Returns all metrics in the `OpenMetrics` text format.
     ///
     /// # Errors
-    /// [`Unavailable`] if the cores did not answer in time. Dropping the future leaves nothing behind.
+    /// Returns [`Unavailable`] if the cores do not respond in time. The future is safe to cancel.
     fn metrics(&self) -> impl Future<Output = Result<String, Unavailable>> + Send;
 
-    /// Whether the node is ready. Dropping the future leaves nothing behind.
+    /// Returns whether the node is ready. The future is safe to cancel.
     fn readiness(&self) -> impl Future<Output = Readiness> + Send;
 
-    /// The state of the node as one JSON object.
+    /// Returns the state of the node as one JSON object.
     ///
     /// # Errors
-    /// [`Unavailable`] if the cores did not answer in time. Dropping the future leaves nothing behind.
+    /// Returns [`Unavailable`] if the cores do not respond in time. The future is safe to cancel.
     fn status(&self) -> impl Future<Output = Result<String, Unavailable>> + Send;
 }
 
@@ -77,7 +78,7 @@ async fn index(headers: HeaderMap) -> Response {
     )
 }
 
-/// What a browser gets: the way to the console, which another program serves.
+/// Returns the index page for browsers. It links to the console, which a separate program serves.
 fn page(host: Option<&str>) -> String {
     let name = host.unwrap_or_default();
     let port = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -124,11 +125,11 @@ async fn status<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     answer(JSON, within(source.status()).await)
 }
 
-/// The second line of defence: the source has a deadline of its own, and a source that forgets it must not pile up
-/// requests.
+/// Applies a fallback timeout. The source should enforce its own deadline, but requests must not pile up if it does
+/// not.
 async fn within<T>(answer: impl Future<Output = T>) -> Result<T, Unavailable> {
     tokio::time::timeout(ANSWER_MAX, answer).await.map_err(|_elapsed| {
-        Unavailable(format!("the cores did not answer within {} s", ANSWER_MAX.as_secs()))
+        Unavailable(format!("the cores did not respond within {} s", ANSWER_MAX.as_secs()))
     })
 }
 

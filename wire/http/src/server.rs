@@ -1,4 +1,4 @@
-//! The thread with the Tokio runtime on it: bind first, so that an address in use is an error of the start.
+//! The HTTP thread and its Tokio runtime. The socket is bound first, so that an address in use causes a startup error.
 
 use std::fmt;
 use std::future::IntoFuture;
@@ -24,9 +24,9 @@ use crate::tls::{self, Certificates, Peer};
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum HttpError {
-    /// The address cannot be listened on.
+    /// The address could not be bound.
     Bind {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
         /// What the kernel said.
         source: io::Error,
@@ -54,7 +54,7 @@ impl std::error::Error for HttpError {
     }
 }
 
-/// A running HTTP listener. Dropping it stops it as [`HttpServer::stop`] does.
+/// A running HTTP listener. Dropping it has the same effect as [`HttpServer::stop`].
 #[derive(Debug)]
 pub struct HttpServer {
     address: SocketAddr,
@@ -63,10 +63,11 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Listens and answers until stopped: about the node from `source`, about records from `service`. From an ordinary thread.
+    /// Starts a listener that serves node information from `source` and records from `service` until it is stopped.
+    /// Call this from an ordinary thread.
     ///
     /// # Errors
-    /// [`HttpError`] if the address is taken or the thread cannot be made; nothing is left running.
+    /// Returns [`HttpError`] if the address is in use or the thread cannot be spawned. Nothing is left running.
     pub fn start(
         config: HttpConfig,
         source: impl AdminSource,
@@ -93,29 +94,29 @@ impl HttpServer {
             .spawn(move || {
                 if let Err(error) = runtime.block_on(serve(listener, certificates, routes, stopped))
                 {
-                    tracing::error!(%error, "the HTTP listener ended");
+                    tracing::error!(%error, "the HTTP listener failed");
                 }
-                // Connections that outlived the grace are cut here instead of being waited for.
+                // Connections that outlive the grace period are closed without waiting for them.
                 runtime.shutdown_background();
             })
             .map_err(HttpError::Start)?;
         Ok(Self { address: bound, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// The address listened on, with its real port.
+    /// Returns the bound address, with the actual port.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Stops listening, gives answers under way [`STOP_GRACE`], and joins the thread.
+    /// Stops listening, waits up to [`STOP_GRACE`] for in-flight responses, and joins the thread.
     pub fn stop(mut self) {
         self.finish();
     }
 
     fn finish(&mut self) {
         if let Some(stop) = self.stop.take() {
-            // The thread has ended already if nobody receives: then there is nothing to stop.
+            // The send fails only if the thread has already exited, and then there is nothing to stop.
             stop.send(()).ok();
         }
         if let Some(thread) = self.thread.take()
@@ -143,12 +144,12 @@ async fn serve(
     let routes = routes.into_make_service_with_connect_info::<Peer>();
     let (drain, draining) = oneshot::channel::<()>();
     let serving = axum::serve(listener, routes).with_graceful_shutdown(async {
-        // A dropped sender means stop as well; and if nobody waits for the drain, the loop below has ended.
+        // A dropped sender also means stop. If `drain` has no receiver, the code below has already returned.
         stopped.await.ok();
         drain.send(()).ok();
     });
     let serving = tokio::spawn(serving.into_future());
-    // An error here says that serving ended by itself: its outcome follows at once.
+    // An error here means that the server task exited by itself, so its result is available immediately.
     draining.await.ok();
     match tokio::time::timeout(STOP_GRACE, serving).await {
         Ok(Ok(ended)) => ended,

@@ -1,25 +1,25 @@
-//! Where reading a log begins, in words: `earliest`, `last:10`, `time:1h ago`.
+//! The text format of a start position for reading a log: `earliest`, `last:10`, `time:1h ago`.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::moment::Moment;
 
-/// Most records that `last:N` counts: 24 bytes of memory for each.
+/// Maximum `N` in `last:N`. Each record counted needs 24 bytes of memory.
 const LAST_RECORDS_MAX: u64 = 1_000_000;
 
-/// A place to begin reading a log.
+/// The position at which to start reading a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// The oldest record that is kept.
+    /// The oldest retained record.
     Earliest,
-    /// After the newest record.
+    /// The position after the newest record.
     Latest,
-    /// The record of this offset, in each partition.
+    /// The record at this offset, in each partition.
     Offset(u64),
-    /// The first record of each partition that was created then or later.
+    /// The first record of each partition that was created at or after this time.
     Time(Moment),
-    /// The newest records of the log, so many in all partitions together.
+    /// The newest `N` records of the log, counted across all partitions.
     Last(u64),
 }
 
@@ -33,10 +33,10 @@ impl FromStr for Start {
             Some(("offset", number)) => number
                 .parse()
                 .map(Self::Offset)
-                .map_err(|_| "an offset is a whole number, such as offset:1000".to_owned()),
+                .map_err(|_| "the offset must be a whole number, such as offset:1000".to_owned()),
             Some(("last", number)) => match number.parse() {
                 Ok(count @ 0..=LAST_RECORDS_MAX) => Ok(Self::Last(count)),
-                _ => Err(format!("from 0 to {LAST_RECORDS_MAX} records, such as last:10")),
+                _ => Err(format!("expected a record count from 0 to {LAST_RECORDS_MAX}, such as last:10")),
             },
             Some(("time", time)) => time.parse().map(Self::Time),
             _ => Err("expected last:N, earliest, latest, offset:N or time:T".to_owned()),

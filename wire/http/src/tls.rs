@@ -1,8 +1,8 @@
-//! The certificate that a program shows to its clients: reading it from files, and reading it again when they change.
+//! Loads the server's TLS certificate from files, and reloads it when they change.
 //!
-//! All listeners of a program share one [`Certificates`]. Those on Tokio accept with [`Listener`] or
-//! [`Certificates::accept`]; the cores take [`Certificate::rustls`]. A thread reads the files every [`CERTIFICATE_PERIOD`] and
-//! compares their contents, because times of modification miss a link that was pointed elsewhere.
+//! All listeners of a program share one [`Certificates`]. Tokio listeners accept connections with [`Listener`] or
+//! [`Certificates::accept`], and the cores use [`Certificate::rustls`]. A thread reads the files every
+//! [`CERTIFICATE_PERIOD`] and compares their contents, because modification times do not reveal a retargeted symlink.
 
 mod listener;
 mod x509;
@@ -28,31 +28,32 @@ use crate::moment::rfc3339;
 pub use listener::{Listener, Peer, Stream, refuse_plain};
 pub use x509::Subject;
 
-/// The folder that `pyralog tls init` makes in a data directory.
+/// The directory that `pyralog tls init` creates in a data directory.
 pub const FOLDER: &str = "tls";
-/// The certificate of the authority in [`FOLDER`].
+/// The file name of the CA certificate in [`FOLDER`].
 pub const AUTHORITY_FILE: &str = "ca.pem";
-/// The certificate of the server in [`FOLDER`].
+/// The file name of the server certificate in [`FOLDER`].
 pub const CERTIFICATE_FILE: &str = "server.pem";
-/// The key of the server in [`FOLDER`].
+/// The file name of the server's private key in [`FOLDER`].
 pub const KEY_FILE: &str = "server.key";
 
-/// Seconds of a day.
+/// The number of seconds in a day.
 pub const DAY_SECONDS: u64 = 86_400;
 
-/// The settings `tls.*`: PEM files. Without `certificate` and `key`, those in [`FOLDER`] are used once they exist.
+/// The `tls.*` settings, which are paths of PEM files. If `certificate` and `key` are unset, the files in [`FOLDER`]
+/// are used once they exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// The certificate of the server, followed by those of intermediate authorities.
+    /// The server certificate, followed by any intermediate CA certificates.
     pub certificate: Option<PathBuf>,
-    /// Its private key.
+    /// The private key of the server certificate.
     pub key: Option<PathBuf>,
-    /// The authorities of client certificates. There is no default: the authority in [`FOLDER`] lies beside its key, and a copy of
-    /// the data directory must not let anybody in.
+    /// The CAs that are trusted to sign client certificates. There is no default, because the CA in [`FOLDER`] is
+    /// stored next to its private key, and a copy of the data directory must not grant access.
     pub client_ca: Option<PathBuf>,
 }
 
-/// A file cannot be used. Displays as a sentence that says what to do.
+/// An error in a certificate or key file. It displays as the path and an actionable message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsError {
     path: PathBuf,
@@ -67,40 +68,41 @@ impl fmt::Display for TlsError {
 
 impl std::error::Error for TlsError {}
 
-/// A certificate whose key matches it, ready for handshakes.
+/// A certificate with its matching private key, ready for handshakes.
 #[derive(Debug)]
 pub struct Certificate {
-    /// The file that it was read from.
+    /// The file that the certificate was read from.
     pub file: PathBuf,
-    /// The file that clients have to trust, if `pyralog tls init` made the certificate.
+    /// The CA file that clients must trust, if `pyralog tls init` created the certificate.
     pub authority: Option<PathBuf>,
-    /// The authorities of client certificates, if clients may show one.
+    /// The CA file for client certificates, if they are enabled.
     pub client_ca: Option<PathBuf>,
-    /// The host names and addresses for which it is valid.
+    /// The host names and IP addresses for which the certificate is valid.
     pub names: Vec<String>,
-    /// When the first certificate of its chain expires, in seconds since 1970.
+    /// The earliest expiry time in the certificate chain, in seconds since 1970.
     pub expires: u64,
-    /// The file of its key, if every user of the machine can read that.
+    /// The path of the key file, if that file is world-readable.
     exposed_key: Option<PathBuf>,
     rustls: Arc<ServerConfig>,
 }
 
 impl Certificate {
-    /// Reads the certificate of a server with these settings and this data directory; `None` if it has none. Blocks.
+    /// Loads a server's certificate, given its settings and data directory. Returns `None` if there is no certificate.
+    /// Blocks on file I/O.
     ///
     /// # Errors
-    /// If a file cannot be read or is not what it should be, or the key belongs to another certificate.
+    /// Fails if a file is unreadable or invalid, or if the key does not match the certificate.
     pub fn load(config: &TlsConfig, data: Option<&Path>) -> Result<Option<Self>, TlsError> {
         Files::read(config, data)?.as_ref().map(Files::parse).transpose()
     }
 
-    /// The settings for handshakes: TLS 1.3, without resumption.
+    /// Returns the rustls configuration: TLS 1.3 only, without session resumption.
     #[must_use]
     pub fn rustls(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.rustls)
     }
 
-    /// The host that clients should name to reach a listener at this address, so that they accept this certificate.
+    /// Returns the host name that clients should use for a listener at `address`, so that they accept this certificate.
     #[must_use]
     pub fn host(&self, address: IpAddr, advertised: Option<&String>) -> String {
         let is_shared = |name: &&String| *name != "localhost" && !name.contains('*');
@@ -108,13 +110,13 @@ impl Certificate {
         named.filter(|_| !address.is_loopback()).cloned().unwrap_or(address.to_string())
     }
 
-    /// What the operator should do soon, a sentence each. `now` is in seconds since 1970.
+    /// Returns warnings that the operator should act on soon, one sentence each. `now` is in seconds since 1970.
     #[must_use]
     pub fn warnings(&self, now: u64) -> Vec<String> {
         let mut warnings = Vec::new();
         let (file, date) = (self.file.display(), date(self.expires));
         let renew = match self.authority {
-            Some(_) => "`pyralog tls init` renews it",
+            Some(_) => "renew it with `pyralog tls init`",
             None => "replace the file",
         };
         if self.expires < now + EXPIRY_WARNING_DAYS * DAY_SECONDS {
@@ -122,37 +124,41 @@ impl Certificate {
             warnings.push(format!("the certificate {file} {when} on {date}: {renew}"));
         }
         warnings.extend(self.exposed_key.iter().map(|key| {
-            format!("every user of this machine can read {}: run chmod 600 on it", key.display())
+            format!("every user on this host can read {}: run chmod 600 on it", key.display())
         }));
         warnings
     }
 }
 
-/// The certificate that a program has now, if any. Clones follow the same files; the default never has a certificate.
+/// A handle to the program's current certificate, if any. Clones watch the same files. The default value never has a
+/// certificate.
 ///
-/// Asking takes a read lock that is contended only while a pointer is replaced. Do it per connection, not per record.
+/// Each access takes a read lock, which is contended only while a pointer is replaced. Access it once per connection,
+/// not per record.
 #[derive(Clone, Debug, Default)]
 pub struct Certificates(Option<Watched>);
 
 #[derive(Clone, Debug)]
 struct Watched {
     state: watch::Receiver<State>,
-    /// The thread ends when the last clone is dropped.
+    /// Keeps the watcher thread running until the last clone is dropped.
     _alive: mpsc::Sender<()>,
 }
 
 #[derive(Debug)]
 struct State {
     current: Option<Arc<Certificate>>,
-    /// Why the files are not in use as they are now.
+    /// The error that prevents the current files from being used.
     refused: Option<TlsError>,
 }
 
 impl Certificates {
-    /// Reads the certificate as [`Certificate::load`] does, and starts a thread that follows its files. Blocks.
+    /// Loads the certificate like [`Certificate::load`], and starts a thread that watches its files. Blocks on file
+    /// I/O.
     ///
     /// # Errors
-    /// As there. Later errors keep the certificate that is in use, and become [warnings](Self::warnings).
+    /// Fails in the same cases as `Certificate::load`. A later reload error keeps the current certificate in use, and
+    /// is reported in the [warnings](Self::warnings).
     pub fn watch(config: &TlsConfig, data: Option<&Path>) -> Result<Self, TlsError> {
         let mut seen = Files::read(config, data);
         let current = seen.clone()?.as_ref().map(Files::parse).transpose()?.map(Arc::new);
@@ -163,7 +169,7 @@ impl Certificates {
         let follow = move || {
             let mut logged = (0, Vec::new());
             loop {
-                // Each warning is logged when it appears, and then once a day.
+                // Each warning is logged when it first appears, and then once a day.
                 let due = (now() / DAY_SECONDS, sender.borrow().warnings());
                 if due != logged {
                     due.1.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -186,20 +192,20 @@ impl Certificates {
         Ok(Self(Some(Watched { state, _alive: alive })))
     }
 
-    /// The certificate for new connections.
+    /// Returns the certificate to use for new connections.
     #[must_use]
     pub fn current(&self) -> Option<Arc<Certificate>> {
         self.0.as_ref()?.state.borrow().current.clone()
     }
 
-    /// Whether a client at this address must use TLS: there is a certificate, and the client is on another machine. The
-    /// caller makes the exception for `--insecure`.
+    /// Returns whether a client at this address must use TLS, which is the case if there is a certificate and the
+    /// client is on another host. The caller handles the exception for `--insecure`.
     #[must_use]
     pub fn are_required_of(&self, client: IpAddr) -> bool {
         !client.to_canonical().is_loopback() && self.current().is_some()
     }
 
-    /// What the operator should do soon, a sentence each.
+    /// Returns warnings that the operator should act on soon, one sentence each.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         self.0.as_ref().map(|watched| watched.state.borrow().warnings()).unwrap_or_default()
@@ -207,7 +213,7 @@ impl Certificates {
 }
 
 impl State {
-    /// The state after the files have changed.
+    /// Returns the new state after the files have changed.
     fn after(&self, found: Result<Option<Files>, TlsError>) -> Self {
         let current = self.current.clone();
         match found.and_then(|files| files.as_ref().map(Files::parse).transpose()) {
@@ -216,9 +222,9 @@ impl State {
                 tracing::info!(%file, expires, "loaded a certificate for new connections");
                 Self { current: Some(Arc::new(new)), refused: None }
             }
-            // A file that disappears must not open the server to plain text.
+            // A deleted file must not open the server to plaintext connections.
             Ok(None) => {
-                let gone = |old: &Certificate| refused(&old.file, "the file is gone");
+                let gone = |old: &Certificate| refused(&old.file, "the file no longer exists");
                 Self { refused: current.as_deref().map(gone), current }
             }
             Err(error) => Self { current, refused: Some(error) },
@@ -236,7 +242,7 @@ impl State {
     }
 }
 
-/// The files of a certificate at one moment.
+/// A snapshot of the contents of the certificate, key and CA files.
 #[derive(Clone, PartialEq, Eq)]
 struct Files {
     certificate: File,
@@ -285,7 +291,7 @@ impl Files {
         let provider = provider();
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&version::TLS13])
-            .expect("the ciphers are those of TLS 1.3");
+            .expect("the provider has TLS 1.3 cipher suites");
         let builder = match &self.client_ca {
             None => builder.with_no_client_auth(),
             Some(file) => {
@@ -299,16 +305,16 @@ impl Files {
         let mut rustls = builder.with_single_cert(chain, key).map_err(|error| {
             let file = self.certificate.path.display();
             let problem = match error {
-                Error::InconsistentKeys(_) => format!("this is not the key of {file}"),
+                Error::InconsistentKeys(_) => format!("the key does not match the certificate {file}"),
                 error => format!("cannot be used with {file}: {error}"),
             };
             refused(&self.key.path, problem)
         })?;
         rustls.ignore_client_order = true;
-        // A resumed session would outlive a change of the authorities.
+        // A resumed TLS session would stay valid after the trusted CAs change.
         rustls.session_storage = Arc::new(NoServerSessionStorage {});
         rustls.send_tls13_tickets = 0;
-        rustls.enable_secret_extraction = true; // for the record layer of the cores
+        rustls.enable_secret_extraction = true; // The cores' TLS record layer needs the secrets.
         Ok(Certificate {
             file: self.certificate.path.clone(),
             authority: self.authority.clone(),
@@ -335,7 +341,7 @@ impl File {
         Ok(Self { path, bytes, is_public: mode & 0o004 != 0 })
     }
 
-    /// The certificates in it, at least one, and what each says.
+    /// Parses the certificates in the file and their subjects. Fails unless there is at least one.
     fn certificates(&self) -> Result<(Vec<CertificateDer<'static>>, Vec<Subject>), TlsError> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes).collect();
         let chain = chain.unwrap_or_default();
@@ -346,7 +352,7 @@ impl File {
     }
 }
 
-/// All ciphers of TLS 1.3, first the one that is fastest on servers.
+/// Returns a provider with the TLS 1.3 cipher suites. The suite that is fastest on servers comes first.
 fn provider() -> Arc<CryptoProvider> {
     let cipher_suites = vec![
         cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -360,13 +366,13 @@ fn refused(path: &Path, problem: impl fmt::Display) -> TlsError {
     TlsError { path: path.to_owned(), problem: problem.to_string() }
 }
 
-/// Seconds since 1970, by the clock that certificates are checked with.
+/// Returns the current time in seconds since 1970, from the clock that is used to validate certificates.
 #[must_use]
 pub fn now() -> u64 {
     UnixTime::now().as_secs()
 }
 
-/// The day of a time in seconds since 1970, such as `2031-01-31`.
+/// Formats a time in seconds since 1970 as a date, such as `2031-01-31`.
 #[must_use]
 pub fn date(seconds: u64) -> String {
     let time = rfc3339(i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(1_000_000));

@@ -1,4 +1,4 @@
-//! The HTTP listener as a scraper, a probe and a careless client see it.
+//! Tests of the HTTP listener from the viewpoint of a metrics scraper, a health probe and a misbehaving client.
 #![expect(clippy::unwrap_used, reason = "helpers of a test binary")]
 
 use std::io::{Read, Write};
@@ -37,7 +37,7 @@ fn healthy() -> Fixed {
     Fixed { metrics: Ok("# EOF\n".into()), readiness: Readiness::Ready }
 }
 
-/// A node without accounts that is stopping.
+/// A mock node that has no accounts and is shutting down.
 struct Closed;
 
 impl Service for Closed {
@@ -62,12 +62,12 @@ fn start(source: impl AdminSource) -> HttpServer {
     try_start(SocketAddr::from(([127, 0, 0, 1], 0)), source).unwrap()
 }
 
-/// Status line and headers as one string, and the body.
+/// Sends a GET request. Returns the status line and headers as one string, and the body.
 fn get(server: &HttpServer, path: &str) -> (String, String) {
     get_as(server, path, "*/*")
 }
 
-/// The same for a client that accepts only some formats.
+/// Sends a GET request like `get`, with the given `Accept` header.
 fn get_as(server: &HttpServer, path: &str, accept: &str) -> (String, String) {
     let mut stream = TcpStream::connect(server.address()).unwrap();
     let headers = format!("Host: localhost\r\nAccept: {accept}\r\nConnection: close");
@@ -137,7 +137,7 @@ fn stop_does_not_wait_for_an_idle_connection() {
     let idle = TcpStream::connect(address).unwrap();
     server.stop();
     drop(idle);
-    assert!(TcpStream::connect(address).is_err(), "nobody listens after a stop");
+    assert!(TcpStream::connect(address).is_err(), "the port is closed after a stop");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Appends over HTTP to a node that fails on request. What a sound one does is tested with the whole server.
+//! Tests of HTTP appends against a mock node that injects failures. The success cases are tested with the full server.
 #![expect(clippy::unwrap_used, reason = "helpers of a test binary")]
 
 use std::future::pending;
@@ -19,9 +19,9 @@ use pyralog_wire::service::{Guest, PendingReply, ServiceReply};
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response, Service};
 use serde_json::{Value, json};
 
-/// A log with two partitions that counts what it takes.
+/// A mock node with one log of two partitions. It counts appends and records.
 struct Node {
-    /// What to say to the append with this number to this partition, instead of taking it.
+    /// Returns the error to inject, given the number of the append and its partition.
     refuse: fn(u64, u32) -> Option<ErrorCode>,
     appends: AtomicU64,
     records: AtomicU64,
@@ -67,7 +67,7 @@ trait Answers: Send + Sync + 'static {
     fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply;
 }
 
-/// A node without accounts.
+/// A mock node without accounts.
 struct Open(Arc<dyn Answers>);
 
 impl Service for Open {
@@ -113,7 +113,7 @@ fn send(server: &HttpServer, path: &str, body: &str) -> TcpStream {
     stream
 }
 
-/// The status and the document of an answer.
+/// Reads a response, and returns its status and JSON body.
 fn answer(mut stream: TcpStream) -> (u16, Value) {
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
@@ -121,7 +121,7 @@ fn answer(mut stream: TcpStream) -> (u16, Value) {
     (head[9..12].parse().unwrap(), serde_json::from_str(body).unwrap())
 }
 
-/// The answer of a node that refuses, to lines with these keys.
+/// Appends `lines` to a node that injects the errors from `refuse`, and returns the response.
 fn append(refuse: fn(u64, u32) -> Option<ErrorCode>, lines: &str) -> (u16, Value) {
     let node = Node { refuse, appends: AtomicU64::new(0), records: AtomicU64::new(0) };
     answer(send(&start(node), "/logs/orders/records?key=k", lines))
@@ -167,7 +167,7 @@ fn a_bad_line_takes_only_those_with_it_that_were_gathered_with_it() {
     assert_eq!(found["lines_in_log"], json!([[1, APPEND_LINES_MAX]]));
 }
 
-/// Answers nothing, and tells when it was asked.
+/// A mock node that signals each request and never responds.
 struct Silent(Sender<()>);
 
 impl Answers for Silent {

@@ -1,7 +1,8 @@
-//! Kafka's access control lists (ACLs), as another way to write grants.
+//! Maps Kafka access control lists (ACLs) to Pyralog grants.
 //!
-//! An ACL never becomes a grant that allows more than the ACL says. Those without such a grant are refused, except the ones that
-//! `kafka-acls --producer` and `--consumer` send along: these are accepted beside a grant on the same resource, and change nothing.
+//! An ACL never becomes a grant that allows more than the ACL does. ACLs without a matching grant are rejected. The
+//! exceptions are the extra ACLs that `kafka-acls --producer` and `--consumer` send: they are accepted alongside a
+//! grant on the same resource, and have no effect.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +19,13 @@ use crate::messages::access::{
     DescribeAclsResource, DescribeAclsResponse,
 };
 
-/// In a filter: every resource type, pattern type, operation or permission type.
+/// The filter wildcard that matches every resource type, pattern type, operation or permission type.
 const ANY: i8 = 1;
 
-/// Kafka's resource types.
+/// Kafka's resource types, each with the corresponding grant scope.
 const SCOPES: [(i8, Scope); 4] =
     [(2, Scope::Log), (3, Scope::Group), (4, Scope::Server), (5, Scope::Transaction)];
-/// The name of the only resource of its type.
+/// The name of the single cluster resource.
 const CLUSTER: &str = "kafka-cluster";
 
 // Pattern types. `MATCH` in a filter selects the ACLs that apply to a name.
@@ -32,7 +33,7 @@ const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
 
-/// The permission type beside `DENY`.
+/// The permission type `ALLOW`. The other one, `DENY`, is not supported.
 const ALLOW: i8 = 3;
 
 // Operations.
@@ -47,10 +48,10 @@ const DESCRIBE_CONFIGS: i8 = 10;
 const ALTER_CONFIGS: i8 = 11;
 const IDEMPOTENT_WRITE: i8 = 12;
 
-/// The names of operations, from [`ALL`] on.
+/// The names of the operations, in the order of their codes, starting at [`ALL`].
 const OPERATIONS: &str = "All Read Write Create Delete Alter Describe ClusterAction DescribeConfigs AlterConfigs IdempotentWrite";
 
-/// The operation that stands for a permission, if one does.
+/// Returns the ACL operation that corresponds to a permission, if there is one.
 fn operation(permission: Permission, scope: Scope) -> Option<i8> {
     match (permission, scope) {
         (Manage | Admin, _) => Some(ALL),
@@ -61,7 +62,7 @@ fn operation(permission: Permission, scope: Scope) -> Option<i8> {
     }
 }
 
-/// What an account may do with a topic, as a bit for each operation.
+/// Returns the operations that an account may perform on a topic, as a bit mask.
 pub(crate) fn operations_on(rights: &Rights, topic: &str) -> i32 {
     let may = |permission| rights.allow(permission, Scope::Log, topic);
     let allowed: [(bool, &[i8]); 4] = [
@@ -73,14 +74,14 @@ pub(crate) fn operations_on(rights: &Rights, topic: &str) -> i32 {
     allowed.into_iter().filter(|it| it.0).flat_map(|it| it.1).map(|operation| 1 << operation).sum()
 }
 
-/// A grant of an account.
+/// A grant and the account that holds it.
 struct Held {
     account: String,
     grant: Grant,
 }
 
 impl Held {
-    /// As an ACL, if there is one for it.
+    /// Converts the grant to an ACL, if it has an equivalent.
     fn acl(&self) -> Option<Acl> {
         let Grant { permission, scope, pattern } = &self.grant;
         let (name, pattern_type) = match pattern.strip_suffix('*') {
@@ -101,29 +102,29 @@ impl Held {
 }
 
 impl Acl {
-    /// The account, and the scope and pattern of a grant on the resource.
+    /// Returns the account, scope and pattern of the grant for this ACL's principal and resource.
     fn subject(&self) -> Result<(&str, Scope, String), Refusal> {
         let refuse = |text: &str| Err((error::INVALID_REQUEST, text.to_owned()));
         let Some(account) = self.principal.strip_prefix("User:") else {
-            return refuse("a principal is User:NAME, with the name of a user or a role");
+            return refuse("the principal must be User:NAME, where NAME is a user or a role");
         };
         let Some(&(_, scope)) = SCOPES.iter().find(|it| it.0 == self.resource_type) else {
             return refuse("only topics, groups, transactional ids and the cluster have ACLs");
         };
         let pattern = match (self.pattern_type, &*self.resource_name) {
             _ if self.permission_type != ALLOW => {
-                return refuse("DENY is not supported: what no ACL allows is refused");
+                return refuse("DENY is not supported: everything that no ACL allows is already denied");
             }
             _ if self.host != "*" => return refuse("hosts other than * are not supported"),
             (LITERAL, CLUSTER) if scope == Scope::Server => String::new(),
             (LITERAL, name) if name == "*" || !name.contains('*') => name.to_owned(),
             (PREFIXED, name) if !name.is_empty() => format!("{name}*"),
-            _ => return refuse("a resource is a name without *, a prefix, or * for all"),
+            _ => return refuse("the resource must be a name without *, a prefix, or * for all resources"),
         };
         Ok((account, scope, pattern))
     }
 
-    /// Whether a tool sends this along with `main`.
+    /// Returns whether this is one of the extra ACLs that tools send along with `main`.
     fn accompanies(&self, main: &Self) -> bool {
         let is_companion = match self.operation {
             DESCRIBE | DESCRIBE_CONFIGS => true,
@@ -135,9 +136,10 @@ impl Acl {
 
     fn unsupported(&self) -> Refusal {
         let name = usize::try_from(self.operation.saturating_sub(ALL)).ok();
-        let name = name.and_then(|at| OPERATIONS.split(' ').nth(at)).unwrap_or("that was given");
+        let name = name.and_then(|at| OPERATIONS.split(' ').nth(at)).unwrap_or("(unknown)");
         let text = format!(
-            "no grant allows just the operation {name} on this resource: use Read, Write or All, which include Describe"
+            "the operation {name} cannot be granted by itself on this resource: use Read, Write \
+             or All, which include Describe"
         );
         (error::INVALID_REQUEST, text)
     }
@@ -165,7 +167,7 @@ impl AclFilter {
 }
 
 impl Broker {
-    /// The grants that the client may see and that have an ACL.
+    /// Returns the grants that the client may see and that have an equivalent ACL.
     async fn acls(&self) -> Result<Vec<(Acl, Held)>, Refusal> {
         let (mut acls, mut after) = (Vec::new(), String::new());
         loop {
@@ -183,10 +185,10 @@ impl Broker {
         }
     }
 
-    /// Gives the grant for an ACL. `None` if it has no such grant.
+    /// Creates the grant for an ACL. Returns `None` if the ACL has no equivalent grant.
     async fn grant(&self, acl: &Acl) -> Option<Result<(), Refusal>> {
         let (account, scope, pattern) = match acl.subject() {
-            // Every account may.
+            // Every account may write idempotently, so no grant is needed.
             Ok((_, Scope::Server, _)) if acl.operation == IDEMPOTENT_WRITE => return Some(Ok(())),
             Ok(subject) => subject,
             Err(refusal) => return Some(Err(refusal)),
@@ -198,9 +200,9 @@ impl Broker {
         Some(ask!(self, ChangeAccount, change).map(drop).map_err(refusal))
     }
 
-    /// Revokes the grants that a filter selects.
+    /// Revokes the grants that match a filter.
     async fn revoke(&self, filter: &AclFilter) -> Result<Vec<DeleteAclsMatchingAcl>, Refusal> {
-        // Others see only their own grants, and would be told that there is nothing to revoke.
+        // Non-administrators see only their own grants, and would wrongly get an empty result.
         self.require(Admin, Scope::Server, "")?;
         let mut revoked = Vec::new();
         for (acl, held) in self.acls().await?.into_iter().filter(|it| filter.selects(&it.0)) {
@@ -223,7 +225,7 @@ impl Broker {
     }
 }
 
-/// Lists the grants that a filter selects.
+/// Handles `DescribeAcls` by listing the grants that match the filter.
 pub(crate) async fn describe(broker: Broker, filter: AclFilter) -> DescribeAclsResponse {
     let mut resources: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let listed = broker.acls().await.map(|acls| {
@@ -242,9 +244,10 @@ pub(crate) async fn describe(broker: Broker, filter: AclFilter) -> DescribeAclsR
     DescribeAclsResponse { throttle_time_ms: 0, error_code, error_message, resources }
 }
 
-/// Gives grants.
+/// Handles `CreateAcls` by creating grants.
 pub(crate) async fn create(broker: Broker, request: CreateAclsRequest) -> CreateAclsResponse {
-    // What became of the ACLs of each principal and resource. Those that it has count too, because tools leave them out.
+    // `mains` holds the result for each ACL, by principal and resource. It includes the existing ACLs, because tools do
+    // not resend them.
     let key = |acl: &Acl| (acl.principal.clone(), acl.resource_name.clone());
     let mut mains: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (acl, _) in broker.acls().await.unwrap_or_default() {
@@ -270,7 +273,7 @@ pub(crate) async fn create(broker: Broker, request: CreateAclsRequest) -> Create
     CreateAclsResponse { throttle_time_ms: 0, results: results.collect() }
 }
 
-/// Revokes grants.
+/// Handles `DeleteAcls` by revoking grants.
 pub(crate) async fn delete(broker: Broker, request: DeleteAclsRequest) -> DeleteAclsResponse {
     let mut answer = DeleteAclsResponse::default();
     for filter in &request.filters {

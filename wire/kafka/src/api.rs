@@ -1,4 +1,4 @@
-//! Which requests are understood, in which versions, and what frames them.
+//! The supported Kafka APIs and versions, and the framing of requests and responses.
 //!
 //! ```text
 //! request   length i32 | api i16 | version i16 | correlation i32 | client | tagged fields | message
@@ -11,19 +11,19 @@ use bytes::Bytes;
 
 use crate::codec::{Field, Malformed, Reader, Writer};
 
-/// A kind of request.
+/// A Kafka API (request type) and its supported versions.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Api {
     pub(crate) key: i16,
     pub(crate) versions: RangeInclusive<i16>,
-    /// The first version with varints and tagged fields.
+    /// The first flexible version, which uses varints and tagged fields.
     flexible: i16,
 }
 
 macro_rules! apis {
     ($($name:ident = $key:literal, $versions:expr, $flexible:literal;)+) => {
         $(pub(crate) const $name: Api = Api { key: $key, versions: $versions, flexible: $flexible };)+
-        /// Those that are understood.
+        /// All supported APIs.
         pub(crate) const ALL: &[Api] = &[$($name,)+];
     };
 }
@@ -85,7 +85,7 @@ impl Api {
     }
 }
 
-/// What all requests begin with.
+/// The header of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Head {
     pub(crate) api: &'static Api,
@@ -94,17 +94,17 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Reads the head of a request, without its length. The rest is the message.
+    /// Parses the header of a request frame that has no length prefix. Returns it with a reader for the message.
     ///
     /// # Errors
-    /// If it is none, or of a kind that is not understood.
+    /// Fails if the header is malformed or its API key is not supported.
     pub(crate) fn read(frame: Bytes) -> Result<(Self, Reader), Malformed> {
         let mut reader = Reader::new(frame, 0, false);
         let (key, version) = (i16::read(&mut reader)?, i16::read(&mut reader)?);
         let api = ALL.iter().find(|api| api.key == key);
-        let api = api.ok_or(Malformed("an unknown kind of request"))?;
+        let api = api.ok_or(Malformed("unknown API key"))?;
         let head = Self { api, version, correlation: i32::read(&mut reader)? };
-        Option::<String>::read(&mut reader)?; // the name of the client
+        Option::<String>::read(&mut reader)?; // Skips the client id.
         let mut reader = reader.of_version(version, api.is_flexible(version));
         if head.is_understood() {
             reader.skip_tagged()?;
@@ -112,25 +112,25 @@ impl Head {
         Ok((head, reader))
     }
 
-    /// The name that the client gives itself.
+    /// Returns the client id from the header of a request frame.
     pub(crate) fn client(frame: Bytes) -> Result<String, Malformed> {
         let mut reader = Reader::new(frame, 0, false);
-        i64::read(&mut reader)?; // kind, version, number
+        i64::read(&mut reader)?; // Skips the API key, version and correlation id.
         Ok(Option::<String>::read(&mut reader)?.unwrap_or_default())
     }
 
-    /// That of a request in its newest version.
+    /// Creates a header for the newest version of `api`.
     pub(crate) fn of(api: &'static Api) -> Self {
         Self { api, version: *api.versions.end(), correlation: 0 }
     }
 
-    /// A request to another core, in its newest version and without its length.
+    /// Encodes a request to another core, in the newest version and without a length prefix.
     pub(crate) fn ask(api: &'static Api, message: &impl Field) -> (Self, Vec<u8>) {
         let head = Self::of(api);
         (head, head.request(message))
     }
 
-    /// A request without its length.
+    /// Encodes a request without a length prefix.
     pub(crate) fn request(&self, message: &impl Field) -> Vec<u8> {
         let mut frame = Vec::new();
         for number in [self.api.key, self.version, 0, 0, -1] {
@@ -142,11 +142,11 @@ impl Head {
         writer.finish()
     }
 
-    /// The message in the answer to [`Head::request`].
+    /// Decodes the message in the response to [`Head::request`].
     pub(crate) fn read_answer<A: Field>(&self, frame: impl Into<Bytes>) -> Result<A, Malformed> {
         let is_flexible = self.api.is_flexible(self.version);
         let mut reader = Reader::new(frame.into(), self.version, is_flexible);
-        i64::read(&mut reader)?; // length, number
+        i64::read(&mut reader)?; // Skips the length and correlation id.
         reader.skip_tagged()?;
         A::read(&mut reader)
     }
@@ -155,27 +155,28 @@ impl Head {
         self.api.versions.contains(&self.version)
     }
 
-    /// The frame of the answer.
+    /// Encodes the response frame.
     pub(crate) fn answer(&self, message: &impl Field) -> Vec<u8> {
         self.answer_in_pieces(message).concat()
     }
 
-    /// The frame of an answer that may have many records.
+    /// Encodes the response frame as several buffers, so that large record data is not copied.
     pub(crate) fn answer_in_pieces(&self, message: &impl Field) -> Vec<Bytes> {
         let mut frame = vec![0; 4];
         frame.extend_from_slice(&self.correlation.to_be_bytes());
         let is_flexible = self.api.is_flexible(self.version);
-        // Clients read this answer before they know what the server understands.
+        // The `ApiVersions` response header is never flexible, because clients parse it before they know the server's
+        // versions.
         if is_flexible && *self.api != API_VERSIONS {
             frame.push(0);
         }
         let mut writer = Writer::new(frame, self.version, is_flexible);
         message.write(&mut writer);
-        let len = i32::try_from(writer.len() - 4).expect("answers are limited");
+        let len = i32::try_from(writer.len() - 4).expect("the size of a response is limited");
         writer.in_pieces(&len.to_be_bytes())
     }
 
-    /// The same request in another version.
+    /// Returns a copy of this header with a different version.
     pub(crate) fn in_version(self, version: i16) -> Self {
         Self { version, ..self }
     }

@@ -1,8 +1,8 @@
-//! What a connection asks, and who answers it.
+//! Dispatches the requests of a Kafka connection to their handlers.
 //!
-//! A topic is a log of the same name. Each node is a broker, or each core if the cores have their own ports. A broker sends clients to
-//! the node that leads a partition. The [`Service`](pyralog_wire::service) forwards the rest: requests for another core, and those for
-//! a node that clients cannot reach.
+//! A topic is the log of the same name. Each node is a broker, or each core is one if the cores have their own ports. A
+//! broker directs clients to the node that leads a partition. The [`Service`](pyralog_wire::service) forwards requests
+//! for another core, and requests for a node that clients cannot reach.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -28,48 +28,49 @@ use crate::{
     topics,
 };
 
-/// The answer to a [`Request`], and the records that belong to it.
+/// A future for the response to a [`Request`] and its record payload.
 pub type Answer = LocalBoxFuture<'static, Result<(Response, Pieces), ErrorReply>>;
 
-/// The core of a connection, which carries out requests in the name of its client. The provided methods are those of a core without
-/// accounts.
+/// The core that serves a connection and executes requests on behalf of its client. The default methods describe a core
+/// without accounts.
 pub trait Core {
-    /// Hands a request over, behind those of before. Resolves when the core has taken it, to its answer.
+    /// Submits a request, ordered after earlier ones. Resolves to the future of the response once the core has accepted
+    /// the request.
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer>;
 
-    /// The same core, asked in the name of the server.
+    /// Returns a handle to the same core that has the server's own rights.
     fn as_server(&self) -> Option<Rc<dyn Core>> {
         None
     }
 
-    /// What the client may do now.
+    /// Returns the client's current rights.
     ///
     /// # Errors
-    /// If it has to log in first.
+    /// Fails if the client must authenticate first.
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
         Ok(Rc::new(Rights::of_everybody()))
     }
 
-    /// Whether the client has a permission.
+    /// Checks that the client has a permission.
     ///
     /// # Errors
-    /// What it lacks. The audit log hears of that.
+    /// Returns an error that names the missing permission. The denial is recorded in the audit log.
     fn require(&self, permission: Permission, scope: Scope, name: &str) -> Result<(), ErrorReply> {
         self.rights()?.require(permission, scope, name)
     }
 
-    /// The name of a log, whether or not the client may see it.
+    /// Returns the name of a log, even if the client may not see the log.
     fn name_of(&self, _log: LogId) -> Option<String> {
         None
     }
 
-    /// A random number that clients cannot guess.
+    /// Returns a random number that clients cannot guess.
     fn random(&self) -> u64;
 
-    /// The time of day.
+    /// Returns the current wall-clock time.
     fn now(&self) -> Timestamp;
 
-    /// Resolves after this time; on a core without a clock, at once.
+    /// Resolves after the given duration, or immediately on a core without a clock.
     fn sleep(&self, _duration: Duration) -> LocalBoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
@@ -89,49 +90,50 @@ pub trait Core {
         LeaderLocation::ThisBroker
     }
 
-    /// Whether new producer ids are [bound to their owner](crate::producer_id).
+    /// Returns whether new producer ids are [bound to their owner](crate::producer_id).
     fn binds_producer_ids(&self) -> bool {
         false
     }
 
-    /// Tells the operator of a client that sends what cannot be taken. Clients may do so all the time.
+    /// Logs that a client sent something that cannot be accepted. A client may trigger this continuously.
     fn complain(&self, _client: &str, _problem: &str) {}
 }
 
-/// What clients are told of the server.
+/// The server and connection settings that a broker needs to serve a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The cluster that the server belongs to.
+    /// The id of the server's cluster.
     pub cluster: u64,
     /// The id of the broker that the client has connected to.
     pub broker: i32,
-    /// The address of the client, for people.
+    /// The client's address, for display.
     pub client: String,
-    /// Whether a topic is made when a client first asks for it.
+    /// Whether a topic is created automatically when a client first requests it.
     pub creates_topics: bool,
-    /// The configuration of logs whose creator does not say otherwise.
+    /// The default configuration of new logs.
     pub log_defaults: LogConfig,
 }
 
-/// The end of a request.
+/// The result of handling a request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// This frame is to be sent, piece by piece.
+    /// Send this response frame, buffer by buffer.
     Frame(Vec<Bytes>),
-    /// The client wants no answer.
+    /// Send nothing, because the client expects no response.
     Nothing,
-    /// There is none: the connection is to be closed, and the client asks again.
+    /// Close the connection without a response, so that the client retries.
     Close,
 }
 
-/// The end of a request, when it is there.
+/// A future for the result of a request.
 pub type Pending = LocalBoxFuture<'static, Reply>;
 
-/// Answers the requests of one connection. Clones are the same.
+/// The request handler of one connection. Clones share the same state.
 #[derive(Clone)]
 pub struct Broker {
     pub(crate) core: Rc<dyn Core>,
-    /// For the coordinator and the log of positions: the same as `core`, unless the [`guard`] has allowed the request.
+    /// The core handle for the coordinator and the offsets log. It equals `core`, but has the server's rights once the
+    /// [`guard`] has authorized the request.
     pub(crate) keeper: Rc<dyn Core>,
     pub(crate) settings: Rc<Settings>,
     /// Identifies the connection to the transaction coordinator.
@@ -142,7 +144,7 @@ pub struct Broker {
     pub(crate) share_session: Rc<RefCell<shares::session::Session>>,
 }
 
-/// Asks a core, and takes the answer of the same kind apart.
+/// Sends a request to a core, and returns the response of the same kind with its payload.
 macro_rules! ask {
     ($broker:expr, $kind:ident, $request:expr) => {
         ask!($broker, $kind, $request, Vec::new())
@@ -150,7 +152,7 @@ macro_rules! ask {
     ($broker:expr, $kind:ident, $request:expr, $payload:expr) => {
         match $broker.ask($request.into(), $payload).await.await {
             Ok((pyralog_wire::Response::$kind(answer), payload)) => Ok((answer, payload.joined())),
-            Ok((other, _)) => unreachable!("a request was answered as {}", other.kind()),
+            Ok((other, _)) => unreachable!("unexpected response kind {}", other.kind()),
             Err(error) => Err(error),
         }
     };
@@ -158,7 +160,7 @@ macro_rules! ask {
 pub(crate) use ask;
 
 impl Broker {
-    /// For one connection.
+    /// Creates the broker for one connection.
     #[must_use]
     pub fn new(core: Rc<dyn Core>, settings: Settings) -> Self {
         Self {
@@ -173,11 +175,12 @@ impl Broker {
         }
     }
 
-    /// Begins what a request asks for; `frame` is without its length. Records that are to be appended are taken when this resolves,
-    /// so those of the next request follow them. A step of a login is done by then.
+    /// Starts handling a request. `frame` has no length prefix. When this resolves, the core has accepted any records
+    /// to append, so the records of the next request are ordered after them. An authentication step is also complete by
+    /// then.
     ///
     /// # Errors
-    /// If the bytes are no request that can be answered: the connection is to be closed.
+    /// Fails if the frame is malformed or unsupported. The caller must then close the connection.
     pub async fn begin(&self, frame: Bytes) -> Result<Pending, Malformed> {
         let (head, mut reader) = Head::read(frame.clone())?;
         if self.login.get() == login::Stage::Failed {
@@ -185,7 +188,7 @@ impl Broker {
         }
         if !head.is_understood() {
             if *head.api != api::API_VERSIONS {
-                return Err(Malformed("a version that was not offered"));
+                return Err(Malformed("unsupported API version"));
             }
             let answer = versions(error::UNSUPPORTED_VERSION);
             return Ok(ready(head.in_version(0).answer(&answer)));
@@ -206,13 +209,13 @@ impl Broker {
         Ok(ready(answer))
     }
 
-    /// Begins as much of a request as the account of the client may ask for.
+    /// Authorizes a request, and starts the parts that the client's account is allowed to perform.
     async fn admit(&self, head: Head, reader: Reader, frame: Bytes) -> Result<Pending, Malformed> {
         let verdict = match self.core.rights() {
             Ok(rights) if rights.are_unlimited() => Verdict::ForCore,
             Ok(rights) => guard::judge(self, rights, head.api, frame.clone())?,
             Err(refused) => {
-                self.complain(&format!("a request without a login by SASL ({})", refused.message));
+                self.complain(&format!("a request without SASL authentication ({})", refused.message));
                 return Ok(close());
             }
         };
@@ -280,7 +283,7 @@ impl Broker {
             78 => self.answer(head, reader, shares::session::fetch),
             79 => self.answer(head, reader, shares::session::acknowledge),
             90 => self.answer(head, reader, shares::admin::offsets),
-            _ => unreachable!("the list of kinds has those above"),
+            _ => unreachable!("every supported API key is handled above"),
         }
     }
 
@@ -298,7 +301,8 @@ impl Broker {
         self.core.ask(request, payload).await
     }
 
-    /// Tries for two seconds while the server is busy, as it is just after a log was made. `code` is Kafka's for an error.
+    /// Retries `attempt` for two seconds while the server is busy, as it is just after a log is created. `code` returns
+    /// the Kafka error code of an error.
     pub(crate) async fn patiently<T, E>(
         &self,
         attempt: impl AsyncFn() -> Result<T, E>,
@@ -315,7 +319,7 @@ impl Broker {
         attempt().await
     }
 
-    /// Tells the operator what is wrong with this client.
+    /// Logs a problem with this client for the operator.
     pub(crate) fn complain(&self, problem: &str) {
         self.core.complain(&self.settings.client, problem);
     }
@@ -338,17 +342,17 @@ impl Broker {
         self.now().get().div_euclid(1000)
     }
 
-    /// The logs of these names that exist.
+    /// Looks up logs by name, and omits those that do not exist.
     pub(crate) async fn logs(&self, names: Vec<String>) -> Result<Vec<LogRoute>, ErrorReply> {
         Ok(ask!(self, Metadata, Metadata { names })?.0.logs)
     }
 
-    /// The log of a topic, by its id if the request has it, otherwise by its name.
+    /// Returns the log of a topic. Uses the topic id if it is not 0, and the name otherwise.
     pub(crate) async fn log(&self, name: &str, id: u128) -> Result<LogId, i16> {
         self.log_or(name, id, error::of_read).await
     }
 
-    /// As [`Self::log`]; `code` selects the error code if the catalog cannot be read.
+    /// Works like [`Self::log`], but `code` selects the error code if the catalog cannot be read.
     pub(crate) async fn log_or(
         &self,
         name: &str,
@@ -364,12 +368,12 @@ impl Broker {
         }
     }
 
-    /// The name of the cluster.
+    /// Returns the cluster id in the form that clients see.
     pub(crate) fn cluster_id(&self) -> String {
         format!("{:016x}", self.settings.cluster)
     }
 
-    /// The id of a topic: that of its log, which is unique in its cluster.
+    /// Returns the topic id of a log. It combines the cluster id with the log id, which is unique within the cluster.
     pub(crate) fn topic_id(&self, log: LogId) -> u128 {
         topic_id(self.settings.cluster, log)
     }
@@ -387,7 +391,7 @@ pub(crate) fn log_of_id(cluster: u64, id: u128) -> Option<LogId> {
     u64::try_from(id ^ topic_id(cluster, LogId::new(0))).ok().map(LogId::new)
 }
 
-/// The partition with this number.
+/// Converts a Kafka partition index to a partition id.
 pub(crate) fn partition(index: i32) -> Result<PartitionId, i16> {
     let index = u32::try_from(index).map_err(|_| error::UNKNOWN_TOPIC_OR_PARTITION)?;
     Ok(PartitionId::new(index))

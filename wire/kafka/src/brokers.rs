@@ -1,4 +1,4 @@
-//! What clients are told of the brokers: where they are, which has what, and how much they store.
+//! Broker metadata for clients: addresses, partition leaders and disk usage.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::messages::admin::{
     DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 
-/// What [`DescribeClusterRequest`] calls servers that have topics.
+/// The endpoint type for brokers in a [`DescribeClusterRequest`].
 const BROKERS: i8 = 1;
 
 /// A broker as clients see it: a node, or one of its cores.
@@ -30,9 +30,9 @@ pub struct BrokerInfo {
     pub port: u16,
     /// The rack of the node, if it has one.
     pub rack: Option<String>,
-    /// Whether clients can be sent to it.
+    /// Whether clients can be directed to this broker.
     pub is_available: bool,
-    /// Whether metadata lists it even if it leads none of the requested partitions.
+    /// Whether metadata responses list this broker even if it leads none of the requested partitions.
     pub is_listed: bool,
 }
 
@@ -52,15 +52,15 @@ pub struct PartitionLeader {
 /// The location of a partition's leader, relative to the broker that a client has connected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaderLocation {
-    /// This broker leads it, or forwards to a leader that the client cannot reach.
+    /// This broker leads the partition, or forwards to a leader that the client cannot reach.
     ThisBroker,
-    /// Another broker of this node leads it, and requests are forwarded to that core.
+    /// Another broker of this node leads the partition, and requests are forwarded to its core.
     OtherCore,
-    /// Another node leads it, and the client should connect to that node.
+    /// Another node leads the partition, and the client should connect to that node.
     OtherNode,
 }
 
-/// Tells where the brokers are.
+/// Handles `DescribeCluster`, which returns the addresses of the brokers.
 pub(crate) async fn cluster(
     broker: Broker,
     request: DescribeClusterRequest,
@@ -68,7 +68,7 @@ pub(crate) async fn cluster(
     if request.endpoint_type != BROKERS {
         return DescribeClusterResponse {
             error_code: error::MISMATCHED_ENDPOINT_TYPE,
-            error_message: Some("there are no controllers: ask for the brokers".to_owned()),
+            error_message: Some("this cluster has no controller endpoints: request the broker endpoints instead".to_owned()),
             ..Default::default()
         };
     }
@@ -89,7 +89,7 @@ pub(crate) async fn cluster(
     }
 }
 
-/// Tells how many bytes the partitions of topics have, as if all were in one directory.
+/// Handles `DescribeLogDirs`. Reports the sizes of the partitions as if all were in one directory.
 pub(crate) async fn log_dirs(
     broker: Broker,
     request: DescribeLogDirsRequest,
@@ -120,13 +120,13 @@ impl Broker {
         }
     }
 
-    /// Whether the client has chosen another broker than the leader of a partition. Clients ask each broker for its part of a list,
-    /// and would count twice what two of them name.
+    /// Returns whether another broker leads the partition. Clients merge the lists from all brokers, and would count an
+    /// entry twice if two brokers reported it.
     fn is_elsewhere(&self, log: LogId, partition: PartitionId) -> bool {
         self.core.locate(log, partition) != LeaderLocation::ThisBroker
     }
 
-    /// A list of groups or transactions, or `none` if another broker coordinates them.
+    /// Responds with `list`, a list of groups or transactions, or with `none` if another broker is their coordinator.
     pub(crate) fn if_coordinator(&self, list: Pending, none: Vec<u8>) -> Pending {
         let broker = self.clone();
         Box::pin(async move {
@@ -137,7 +137,7 @@ impl Broker {
         })
     }
 
-    /// The sizes of this broker's partitions of these topics, or of all.
+    /// Returns the sizes of this broker's partitions of the `wanted` topics, or of all topics.
     async fn measure(
         &self,
         wanted: Option<Vec<String>>,

@@ -1,10 +1,11 @@
-//! Fields of Kafka's messages, as they are on the wire.
+//! The wire encoding of the fields of Kafka messages.
 //!
-//! Each message is declared once, with the versions that have each field ([`messages!`]). From its *flexible* version on, lengths are
-//! varints and every structure ends with tagged fields, which we skip and never send.
+//! Each message is declared once, with the versions that have each field ([`messages!`]). From a message's first
+//! *flexible* version on, lengths are varints and every structure ends with tagged fields. Tagged fields are skipped
+//! when reading and never written.
 //!
-//! Rejected: the crate `kafka-protocol`. It reserves memory for as many elements as a length says, so twenty bytes from a stranger
-//! could end the server. Tests use it as the other side.
+//! The `kafka-protocol` crate is not used, because it preallocates as many elements as a length field claims. Twenty
+//! bytes from an untrusted client could crash the server. The tests use that crate as the peer.
 
 use std::fmt;
 
@@ -12,28 +13,28 @@ use bytes::{Buf, Bytes};
 
 use crate::limits::ELEMENTS_MAX;
 
-/// Longer fields are sent from where they are.
+/// Maximum size of a field that is copied into a response. Longer fields are sent from their own buffer.
 pub(crate) const COPY_BYTES_MAX: usize = 16 << 10;
 
-/// The bytes are not the message that they should be.
+/// The error for bytes that are not a valid Kafka message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed(pub(crate) &'static str);
 
 impl fmt::Display for Malformed {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "not a sound request of Kafka's protocol: {}", self.0)
+        write!(formatter, "malformed Kafka message: {}", self.0)
     }
 }
 
 impl std::error::Error for Malformed {}
 
-/// What is left of a message.
+/// A decoder over the unread part of a message.
 #[derive(Debug)]
 pub(crate) struct Reader {
     bytes: Bytes,
     version: i16,
     is_flexible: bool,
-    /// Elements of lists so far.
+    /// The total number of array elements read so far.
     elements: usize,
 }
 
@@ -42,7 +43,7 @@ impl Reader {
         Self { bytes, version, is_flexible, elements: 0 }
     }
 
-    /// The rest, which is of a version of its own.
+    /// Returns a reader that decodes the remaining bytes with a different version.
     pub(crate) fn of_version(self, version: i16, is_flexible: bool) -> Self {
         Self { version, is_flexible, ..self }
     }
@@ -51,7 +52,7 @@ impl Reader {
         self.version
     }
 
-    /// What is behind the message.
+    /// Returns the bytes after the message.
     pub(crate) fn rest(self) -> Bytes {
         self.bytes
     }
@@ -63,7 +64,7 @@ impl Reader {
 
     fn take(&mut self, len: usize) -> Result<Bytes, Malformed> {
         if len > self.bytes.len() {
-            return Err(Malformed("it ends within a field"));
+            return Err(Malformed("the message ends in the middle of a field"));
         }
         Ok(self.bytes.split_to(len))
     }
@@ -80,7 +81,7 @@ impl Reader {
         Err(Malformed("a varint is too long"))
     }
 
-    /// A length, in a type of its own where messages are not flexible. `None` stands for null.
+    /// Reads a length, which is a varint in flexible versions and a `Plain` otherwise. `None` means null.
     fn length<Plain: Field + Into<i64>>(&mut self) -> Result<Option<usize>, Malformed> {
         let len = if self.is_flexible {
             i64::from(self.varint()?) - 1
@@ -106,18 +107,18 @@ impl Reader {
     }
 }
 
-/// A message that is being written.
+/// An encoder for a message.
 #[derive(Debug)]
 pub(crate) struct Writer {
     bytes: Vec<u8>,
-    /// Long fields, each with the position in `bytes` where it belongs: they are not copied.
+    /// Long fields that are not copied, each with its position in `bytes`.
     apart: Vec<(usize, Bytes)>,
     version: i16,
     is_flexible: bool,
 }
 
 impl Writer {
-    /// Goes on behind `bytes`.
+    /// Creates a writer that appends to `bytes`.
     pub(crate) fn new(bytes: Vec<u8>, version: i16, is_flexible: bool) -> Self {
         Self { bytes, apart: Vec::new(), version, is_flexible }
     }
@@ -126,7 +127,7 @@ impl Writer {
         self.version
     }
 
-    /// The length of all that was written.
+    /// Returns the total number of bytes written.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len() + self.apart.iter().map(|(_, field)| field.len()).sum::<usize>()
     }
@@ -135,7 +136,7 @@ impl Writer {
         self.in_pieces(&[]).concat()
     }
 
-    /// What was written, in pieces. `head` is written over its beginning.
+    /// Returns the output as a list of buffers, with `head` written over its first bytes.
     pub(crate) fn in_pieces(mut self, head: &[u8]) -> Vec<Bytes> {
         self.bytes[..head.len()].copy_from_slice(head);
         let (mut rest, mut at, mut pieces) = (Bytes::from(self.bytes), 0, Vec::new());
@@ -163,13 +164,13 @@ impl Writer {
         self.bytes.push(value.to_le_bytes()[0]);
     }
 
-    /// Writes a length; `None` is null.
+    /// Writes a length. `None` means null.
     fn length<Plain: Field + TryFrom<i64>>(&mut self, len: Option<usize>) {
         let len = len.map_or(-1, |len| i64::try_from(len).unwrap_or(i64::MAX));
         if self.is_flexible {
-            self.varint(u32::try_from(len + 1).expect("answers are shorter than 4 GiB"));
+            self.varint(u32::try_from(len + 1).expect("responses are shorter than 4 GiB"));
         } else {
-            let plain = Plain::try_from(len).ok().expect("names are short, and answers limited");
+            let plain = Plain::try_from(len).ok().expect("names are short, and the size of a response is limited");
             plain.write(self);
         }
     }
@@ -181,7 +182,7 @@ impl Writer {
     }
 }
 
-/// Something that messages consist of.
+/// A value that can be encoded and decoded as a field of a message.
 pub(crate) trait Field: Sized {
     fn read(reader: &mut Reader) -> Result<Self, Malformed>;
     fn write(&self, writer: &mut Writer);
@@ -219,17 +220,17 @@ impl Field for bool {
     }
 }
 
-const NULL: Malformed = Malformed("a field is null that must not be");
+const NULL: Malformed = Malformed("a non-nullable field is null");
 
 impl Field for Option<String> {
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         let Some(len) = reader.length::<i16>()? else { return Ok(None) };
-        // As in Kafka. Versions that are not flexible, and the keys of positions, have 16 bits for a length.
+        // Kafka has the same limit. Non-flexible versions and the keys of committed offsets have 16-bit lengths.
         if i16::try_from(len).is_err() {
-            return Err(Malformed("a text is too long"));
+            return Err(Malformed("a string is too long"));
         }
         let text = String::from_utf8(reader.take(len)?.into());
-        text.map(Some).map_err(|_| Malformed("a text is not UTF-8"))
+        text.map(Some).map_err(|_| Malformed("a string is not valid UTF-8"))
     }
 
     fn write(&self, writer: &mut Writer) {
@@ -263,7 +264,7 @@ impl Field for Option<Bytes> {
     }
 }
 
-/// Bytes that need not lie together, as the records of an answer.
+/// A byte sequence in several buffers, such as the records of a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pieces(pub Vec<Bytes>);
 
@@ -272,7 +273,7 @@ impl Pieces {
         self.0.iter().map(Bytes::len).sum()
     }
 
-    /// All of them in one.
+    /// Concatenates the buffers.
     pub(crate) fn joined(mut self) -> Bytes {
         if self.0.len() > 1 { self.0.concat().into() } else { self.0.pop().unwrap_or_default() }
     }
@@ -284,7 +285,7 @@ impl From<Vec<u8>> for Pieces {
     }
 }
 
-/// Null is read as none.
+/// A null field is decoded as empty.
 impl Field for Pieces {
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         Ok(Self(Option::<Bytes>::read(reader)?.into_iter().collect()))
@@ -312,7 +313,7 @@ impl<T: Field> Field for Option<Vec<T>> {
         let Some(len) = reader.length::<i32>()? else { return Ok(None) };
         reader.elements = reader.elements.saturating_add(len);
         if reader.elements > ELEMENTS_MAX {
-            return Err(Malformed("its lists have too many elements: ask for less at once"));
+            return Err(Malformed("the arrays have too many elements: split the request into smaller ones"));
         }
         (0..len).map(|_| T::read(reader)).collect::<Result<_, _>>().map(Some)
     }
@@ -336,7 +337,7 @@ impl<T: Field> Field for Vec<T> {
     }
 }
 
-/// A structure that may be missing.
+/// A nullable structure.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Nullable<T>(pub(crate) Option<T>);
 
@@ -362,8 +363,8 @@ impl<T: Field> Field for Nullable<T> {
     }
 }
 
-/// Declares messages. Behind the type of a field are the versions that have it, and its value in the others if that is not the
-/// default of the type.
+/// Declares messages. Each field's type is followed by the versions that have the field, and optionally by its value in
+/// other versions if that differs from the type's default.
 macro_rules! messages {
     (@default) => { Default::default() };
     (@default $value:expr) => { $value };

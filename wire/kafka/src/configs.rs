@@ -1,7 +1,7 @@
-//! The settings of topics: Kafka's names for those of logs.
+//! Maps Kafka topic configs to the settings of logs.
 //!
-//! One table serves new topics, changes and descriptions. Some settings are the same for all topics: they are told as they are, and
-//! a change to something else is refused, because a setting that does nothing would be a surprise.
+//! One table is used to create, alter and describe topics. Some settings are fixed for all topics. They are reported
+//! with their actual value, and any other value is rejected, because a setting without effect would mislead users.
 
 use std::collections::BTreeSet;
 
@@ -21,32 +21,32 @@ use crate::shares::admin::is_name;
 use crate::shares::settings::DEFAULTS;
 use crate::{error, source};
 
-// What has settings.
+// Resource types.
 pub(crate) const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 pub(crate) const GROUP: i8 = 32;
 
-// Where a setting comes from.
+// Config sources.
 const OF_TOPIC: i8 = 1;
 const OF_SERVER: i8 = 4;
 const DEFAULT: i8 = 5;
 const OF_GROUP: i8 = 8;
 
-// What to do with a setting.
+// Operations of `IncrementalAlterConfigs`.
 const SET: i8 = 0;
 const RESET: i8 = 1;
 
-/// What a setting of Kafka's is here.
+/// The mapping of a Kafka topic config to a log's settings.
 enum Setting {
-    /// `delete`, `compact` or both.
+    /// The cleanup policy: `delete`, `compact` or both.
     Policy,
-    /// A number, which is 0 in a log where Kafka has `none`.
+    /// A numeric setting. Kafka's value `none` corresponds to 0 in the log's configuration.
     Number { none: i64, get: fn(&LogConfig) -> u64, set: fn(&mut LogChanges) -> &mut Option<u64> },
-    /// Whether segments go to the object store.
+    /// Whether segments are tiered to the object store.
     Tiered,
-    /// The same for all topics.
+    /// A value that is the same for all topics.
     Fixed(&'static str),
-    /// Longest batch of all topics. A topic may promise less.
+    /// The maximum batch size, which is the same for all topics. A lower value is accepted but not enforced.
     BatchBytes,
 }
 use Setting::{BatchBytes, Fixed, Number, Policy, Tiered};
@@ -113,7 +113,7 @@ fn retention_bytes(log: &LogConfig) -> u64 {
 }
 
 impl Setting {
-    /// Kafka's number for the type of its values.
+    /// Returns Kafka's `config_type` code for the setting.
     fn kind(&self) -> i8 {
         match self {
             Tiered | Fixed("false") => 1,
@@ -140,7 +140,7 @@ impl Setting {
         }
     }
 
-    /// Puts a value into the changes of a log; `None` if it is not one that a log can have.
+    /// Applies `value` to `changes`. Returns `None` if a log cannot have this value.
     fn set(&self, changes: &mut LogChanges, value: &str) -> Option<()> {
         match self {
             Policy => {
@@ -152,9 +152,9 @@ impl Setting {
             Number { none, set, .. } => {
                 let number = match value.parse().ok()? {
                     number if number == *none => 0,
-                    // Other ways to say that there is no limit.
+                    // These values also mean "no limit".
                     i64::MAX | -1 if *none != 0 => 0,
-                    // Kafka keeps nothing then, and 0 would mean everything here.
+                    // In Kafka 0 retains nothing, but in a log's configuration it would retain everything.
                     0 => 1,
                     number => u64::try_from(number).ok()?,
                 };
@@ -173,7 +173,8 @@ impl Setting {
     }
 }
 
-/// What a client wants of the settings of a log, which are `now`. Those without a value are to be as in `defaults`.
+/// Converts the configs that a client requests into changes to a log whose configuration is `now`. A config without a
+/// value is reset to its value in `defaults`.
 pub(crate) fn changes<'a>(
     wanted: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
     now: &LogConfig,
@@ -188,13 +189,13 @@ pub(crate) fn changes<'a>(
             (_, value) => value.unwrap_or_default().to_owned(),
         };
         let set = found.and_then(|(_, setting)| setting.set(&mut changes, &value));
-        set.ok_or_else(|| format!("{name}={value} is not supported: leave it out"))?;
+        set.ok_or_else(|| format!("{name}={value} is not supported: remove this setting"))?;
         if name == "cleanup.policy" {
             is_only_compacted = !value.contains("delete");
         }
     }
     if is_only_compacted && changes != LogChanges::default() {
-        // As in Kafka, the newest record of a key stays then, however old it is.
+        // As in Kafka, a compact-only topic keeps the newest record of each key regardless of its age.
         (changes.retention_ms, changes.retention_bytes) = (Some(0), Some(0));
     }
     if now.storage == LogStorage::Memory {
@@ -204,12 +205,12 @@ pub(crate) fn changes<'a>(
     Ok(changes)
 }
 
-/// What the settings of a topic of another Kafka are for a log here, and those of them that no log can have. Where nobody set something for
-/// the topic, the defaults of its brokers count only if they say how long records stay.
+/// Converts the configs of a topic in another Kafka cluster into log settings, and also returns the unsupported
+/// configs. Values inherited from that cluster's broker defaults are used only for retention and the cleanup policy.
 #[must_use]
 pub fn carried_over(settings: &[source::Setting]) -> (LogChanges, Vec<&source::Setting>) {
     let stays = |name: &str| matches!(name, "cleanup.policy" | "retention.ms" | "retention.bytes");
-    // Object stores belong to servers.
+    // Tiering configs are not carried over, because the object store is specific to a server.
     let is_tiered = |name: &str| name.starts_with("remote.") || name.starts_with("local.");
     let wanted = settings.iter().filter(|it| it.is_of_topic || stays(&it.name));
     let log = LogConfig::default();
@@ -222,7 +223,7 @@ pub fn carried_over(settings: &[source::Setting]) -> (LogChanges, Vec<&source::S
     (changes(kept, &log, &log).unwrap_or_default(), left)
 }
 
-/// The settings of a log, as clients are told.
+/// Returns the settings of a log as Kafka config entries.
 fn told(log: &LogConfig, defaults: &LogConfig) -> Vec<DescribeConfigsResourceResult> {
     let settings = SETTINGS.iter().map(|(name, setting)| {
         let value = setting.of(log);
@@ -239,7 +240,7 @@ fn told(log: &LogConfig, defaults: &LogConfig) -> Vec<DescribeConfigsResourceRes
     settings.collect()
 }
 
-/// The same for a new topic.
+/// Returns the settings of a new log as the config entries of a `CreateTopics` response.
 pub(crate) fn of_new(log: &LogConfig, defaults: &LogConfig) -> Vec<CreatableTopicConfigs> {
     let settings = told(log, defaults).into_iter().map(|it| CreatableTopicConfigs {
         name: it.name,
@@ -251,7 +252,7 @@ pub(crate) fn of_new(log: &LogConfig, defaults: &LogConfig) -> Vec<CreatableTopi
     settings.collect()
 }
 
-/// Tells the settings of topics and of the server.
+/// Handles `DescribeConfigs` for topics, groups and brokers.
 pub(crate) async fn describe(
     broker: Broker,
     request: DescribeConfigsRequest,
@@ -292,7 +293,7 @@ impl Broker {
                 let log = self.config(&resource.resource_name).await?;
                 Ok(told(&log, defaults))
             }
-            // Changes of all brokers, which there are none.
+            // An empty name requests the dynamic configs of all brokers, and there are none.
             BROKER if resource.resource_name.is_empty() => Ok(Vec::new()),
             BROKER => {
                 let settings = [
@@ -338,7 +339,7 @@ impl Broker {
         logs.first().map(|log| log.config).ok_or_else(unknown)
     }
 
-    /// Changes the settings of a topic or group; `wanted` is as for [`changes`].
+    /// Changes the settings of a topic or group. `wanted` has the same meaning as in [`changes`].
     async fn alter(
         &self,
         (kind, topic): (i8, String),
@@ -347,7 +348,7 @@ impl Broker {
     ) -> AlterConfigsResourceResponse {
         let altered = async {
             if kind == GROUP {
-                // Clients do not try this again themselves.
+                // The retry happens here because clients do not retry this request.
                 let change =
                     async || self.change_share_settings(&topic, &wanted, validate_only).await;
                 return self.patiently(change, |(code, _)| *code).await;
@@ -359,7 +360,7 @@ impl Broker {
             let now = self.config(&topic).await?;
             let changes = changes(wanted, &now, &self.settings.log_defaults).map_err(invalid)?;
             if changes == LogChanges::default() {
-                return Ok(()); // what was asked for holds anyway
+                return Ok(()); // There is nothing to change.
             }
             now.changed(&changes).map_err(|error| invalid(error.to_string()))?;
             if !validate_only {
@@ -381,11 +382,11 @@ impl Broker {
 }
 
 fn no_settings() -> (i16, String) {
-    let text = "only topics and groups have settings that clients can change; those of brokers can be read";
+    let text = "only topic and group configs can be changed; broker configs are read-only";
     (error::INVALID_REQUEST, text.to_owned())
 }
 
-/// Replaces the settings of topics.
+/// Handles `AlterConfigs`, which replaces all settings of a resource.
 pub(crate) async fn replace(broker: Broker, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mut answer = AlterConfigsResponse::default();
     for resource in request.resources {
@@ -403,7 +404,7 @@ pub(crate) async fn replace(broker: Broker, request: AlterConfigsRequest) -> Alt
     answer
 }
 
-/// Changes some settings of topics.
+/// Handles `IncrementalAlterConfigs`, which changes individual settings.
 pub(crate) async fn change(
     broker: Broker,
     request: IncrementalAlterConfigsRequest,
@@ -423,7 +424,7 @@ pub(crate) async fn change(
         } else {
             AlterConfigsResourceResponse {
                 error_code: error::INVALID_CONFIG,
-                error_message: Some("values cannot be added to or taken from: set them".to_owned()),
+                error_message: Some("the operations APPEND and SUBTRACT are not supported: use SET".to_owned()),
                 resource_type: of.0,
                 resource_name: of.1,
             }

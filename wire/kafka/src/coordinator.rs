@@ -1,14 +1,15 @@
-//! The members of consumer groups, and the partitions that each reads: Kafka's classic protocol, as a machine without clock and
-//! sockets.
+//! The consumer group coordinator for Kafka's classic protocol. It tracks members and their partitions as a state
+//! machine without clock or I/O.
 //!
 //! ```text
 //!            a member comes or goes            all have joined               the leader has assigned
 //! Stable ---------------------------> Joining -----------------> Assigning ---------------------------> Stable
 //! ```
 //!
-//! A *generation* is one assignment. Members join, the first of them is told of all and assigns partitions in its answer; the server
-//! does not look into that. It refuses members that speak of an earlier generation, so one that it has given up commits nothing.
-//! Members are on the core that owns the positions of their group, and [stored] in the same log for the next coordinator.
+//! A *generation* is one assignment of partitions. After the members join, the group leader receives the member list
+//! and computes the assignment, which is opaque to the server. The server rejects requests from an earlier generation,
+//! so a removed member cannot commit offsets. Membership is kept on the core that owns the group's committed offsets,
+//! and is [stored] in the same log for the next coordinator.
 
 mod admin;
 mod context;
@@ -37,42 +38,43 @@ pub(crate) use modern::assignors::Place;
 pub(crate) use modern::shared::Kind;
 pub use stored::StoredGroups;
 
-/// Names a request to the shell, which has its answer to send.
+/// Identifies a request to the shell, which sends the response.
 pub type Ticket = u64;
 
 /// What the shell is to do.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Send this frame as the answer to a request.
+    /// Send this frame as the response to a request.
     Answer(Ticket, Vec<u8>),
-    /// Append these records to the log of positions, and then answer: the first frame if they are durable, otherwise the second.
+    /// Append these records to the offsets log, then respond with the first frame if they are durable, and with the
+    /// second otherwise.
     Commit(Ticket, Vec<u8>, [Vec<u8>; 2]),
 }
 
-/// A request that waits for the others of its group.
+/// A request whose response is deferred until the other group members are ready.
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
     ticket: Ticket,
     head: Head,
 }
 
-/// A member that joins.
+/// The context of a member's `JoinGroup` request.
 struct Arrival {
     waiting: Waiting,
     now: Duration,
-    /// The name that its program gives itself.
+    /// The client id.
     client: String,
-    /// Its address, if the connection has told it.
+    /// The client's address, if the connection provided it.
     host: String,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// Members join; those that have not by then are left out.
+    /// A rebalance is in progress. Members that have not rejoined by this deadline are removed.
     Joining(Duration),
-    /// The leader assigns partitions.
+    /// The group waits for the leader's assignment.
     Assigning,
-    /// All know what to read.
+    /// The assignment is complete.
     #[default]
     Stable,
 }
@@ -83,7 +85,7 @@ struct Member {
     host: String,
     instance: Option<String>,
     session: Duration,
-    /// How long the others wait for it to join.
+    /// The rebalance timeout, for which the group waits for this member to rejoin.
     patience: Duration,
     protocols: Vec<JoinGroupRequestProtocol>,
     assignment: Bytes,
@@ -91,7 +93,8 @@ struct Member {
     waiting: Option<Waiting>,
 }
 
-/// Invariant: in `Stable` no member waits; `leader` is a member unless there is none.
+/// A classic consumer group. Invariants: in `Stable` no member has a pending request, and `leader` is a member unless
+/// the group is empty.
 #[derive(Clone, Debug, Default)]
 struct Group {
     state: State,
@@ -102,22 +105,23 @@ struct Group {
     members: BTreeMap<String, Member>,
 }
 
-/// The groups of a core.
+/// The consumer and share groups that a core coordinates.
 #[derive(Debug, Default)]
 pub struct Groups {
     classic: BTreeMap<String, Group>,
-    /// Those in which the server assigns partitions. A group with members is in one of the two.
+    /// The groups with server-side assignment. A group with members is in either `classic` or `modern`.
     modern: BTreeMap<String, ModernGroup>,
-    /// The groups that have changed since [`Self::take_changes`].
+    /// The groups that have changed since the last [`Self::take_changes`].
     changed: BTreeSet<String>,
 }
 
 impl Groups {
-    /// Takes a request of a member (joining, assigning, living, leaving, committing) or about groups. `frame` is without its
-    /// length. Behind a member that joins may be its address, behind a group to be deleted the records that do it.
+    /// Handles a member's request (join, sync, heartbeat, leave, offset commit) or an administrative request. `frame`
+    /// has no length prefix. A join request may be followed by the client's address, and a request to delete a group by
+    /// the records that delete it.
     ///
     /// # Errors
-    /// If it is none of these.
+    /// Fails if the frame is malformed or is not a group request.
     pub fn handle(
         &mut self,
         frame: Bytes,
@@ -141,7 +145,8 @@ impl Groups {
                 let member_id = request.member_id.clone();
                 let (client, host) = client(whole, reader)?;
                 let arrival = Arrival { waiting, now: context.now, client, host };
-                // A member that gives up before it has its number would be waited for.
+                // A new member gets its id first. Otherwise the group would wait for a client that gave up before it
+                // learned its id.
                 let joined = if is_new && request.group_instance_id.is_none() && head.version >= 4 {
                     Err(error::MEMBER_ID_REQUIRED)
                 } else {
@@ -182,7 +187,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Removes members that were not heard of for too long. Returns when to look again, if there are any.
+    /// Removes members that have timed out. Returns the next deadline, if there is one.
     pub fn expire(&mut self, now: Duration, commands: &mut Vec<Command>) -> Option<Duration> {
         for (name, group) in &mut self.classic {
             let before = (group.generation, group.members.len());
@@ -211,7 +216,8 @@ impl Groups {
         self.classic.values().filter_map(Group::deadline).chain(modern).min()
     }
 
-    /// Whether a member may commit positions as part of a transaction; otherwise an error code.
+    /// Checks whether a member may commit offsets in a transaction. Returns a Kafka error code, which is `NONE` if it
+    /// may.
     pub fn may_commit_for(&mut self, member: &GroupMember, now: Duration) -> i16 {
         self.may_commit(&member.0, now)
     }
@@ -274,14 +280,14 @@ impl Groups {
         }
         group.members.insert(id.clone(), member);
         match before {
-            // It was restarted, and goes on with its partitions.
+            // A restarted static member keeps its partitions without a rebalance.
             Some((former, _)) if is_same && former != id && group.state == State::Stable => {
                 waiting.answer(&group.joined(&id, Some(former)), commands);
             }
             Some(_) if is_same && group.state == State::Stable && group.leader != id => {
                 waiting.answer(&group.joined(&id, None), commands);
             }
-            // The answer was lost.
+            // The member is retrying because the previous response was lost.
             Some(_) if is_same && group.state == State::Assigning => {
                 waiting.answer(&group.joined(&id, None), commands);
             }
@@ -363,7 +369,7 @@ impl Groups {
             answer.members.push(MemberResponse { member_id, group_instance_id, error_code });
         }
         if answer.members.len() > 1 {
-            answer.error_code = error::NONE; // each has its own
+            answer.error_code = error::NONE; // Each member has its own error code.
         }
         answer
     }
@@ -377,7 +383,7 @@ impl Groups {
         }
         let (id, generation) = (&request.member_id, request.generation_id);
         if generation < 0 && id.is_empty() {
-            // A client that chooses its partitions itself, unless others share them.
+            // A client that assigns partitions manually may commit only if the group has no members.
             let is_shared = self.classic.contains_key(&request.group_id);
             return if is_shared { error::UNKNOWN_MEMBER_ID } else { error::NONE };
         }
@@ -392,7 +398,8 @@ impl Groups {
         }
     }
 
-    /// The group of a member, if it speaks of the generation that counts.
+    /// Returns a member's group, after checking that the member is known, is not fenced and is in the current
+    /// generation.
     fn member_of(
         &mut self,
         group: &str,
@@ -416,17 +423,18 @@ impl Groups {
 
 impl Group {
     fn member(&mut self, id: &str) -> &mut Member {
-        self.members.get_mut(id).expect("the caller has seen it")
+        self.members.get_mut(id).expect("the caller has checked that the member exists")
     }
 
-    /// The member that has taken this name for itself, which it keeps over restarts.
+    /// Returns the id of the static member with this `group.instance.id`, which persists across restarts.
     fn of_instance(&self, instance: &str) -> Option<String> {
         let mut members = self.members.iter();
         let found = members.find(|(_, member)| member.instance.as_deref() == Some(instance));
         found.map(|(id, _)| id.clone())
     }
 
-    /// Whether there is a way to assign partitions that the others know, too.
+    /// Returns whether a joining member has the group's protocol type and an assignment protocol that all members
+    /// support.
     fn takes(&self, kind: &str, protocols: &[JoinGroupRequestProtocol]) -> bool {
         let is_of_kind = self.members.is_empty() || self.kind == kind;
         is_of_kind && protocols.iter().any(|protocol| self.all_know(protocol))
@@ -436,7 +444,8 @@ impl Group {
         self.members.values().all(|member| member.knows(&protocol.name))
     }
 
-    /// Takes out what was known of a member, under its number of now or the one of before it was restarted.
+    /// Removes and returns a member's previous entry, which is under its current id or, for a static member, its id
+    /// from before a restart.
     fn replace(
         &mut self,
         id: &str,
@@ -455,7 +464,7 @@ impl Group {
         Some((former, before))
     }
 
-    /// Removes a member; the others share its partitions.
+    /// Removes a member and starts a rebalance.
     fn remove(&mut self, id: &str, now: Duration, commands: &mut Vec<Command>) -> Option<()> {
         let member = self.members.remove(id)?;
         if let Some(waiting) = member.waiting {
@@ -465,7 +474,7 @@ impl Group {
         Some(())
     }
 
-    /// Has all members join, and begins the next generation once they have.
+    /// Asks every member to rejoin, and starts the next generation once all have.
     fn gather(&mut self, now: Duration, commands: &mut Vec<Command>) {
         if !matches!(self.state, State::Joining(_)) {
             if self.state == State::Assigning {
@@ -473,7 +482,7 @@ impl Group {
                     member.waiting.is_some_and(|waiting| waiting.head.api.key == 14)
                 });
                 for member in others {
-                    let waiting = member.waiting.take().expect("those that wait were chosen");
+                    let waiting = member.waiting.take().expect("the filter selected members with a pending request");
                     waiting.refuse(error::REBALANCE_IN_PROGRESS, commands);
                 }
             }
@@ -485,7 +494,7 @@ impl Group {
         }
     }
 
-    /// Begins the next generation with those that have joined.
+    /// Starts the next generation with the members that have joined.
     fn begin(&mut self, now: Duration, commands: &mut Vec<Command>) {
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.state = State::Assigning;
@@ -514,7 +523,8 @@ impl Group {
         }
     }
 
-    /// What a member is told that has joined. One that has `replaced` another is not told that it leads: the partitions are assigned.
+    /// Builds a member's `JoinGroup` response. A static member that `replaced` its old entry is never named as the
+    /// leader, because the partitions are already assigned.
     fn joined(&self, id: &str, replaced: Option<String>) -> JoinGroupResponse {
         let leads = self.leader == id && replaced.is_none();
         let members =
@@ -543,7 +553,7 @@ impl Group {
         }
     }
 
-    /// When something happens if no member says anything.
+    /// Returns the earliest session or rebalance deadline.
     fn deadline(&self) -> Option<Duration> {
         let silent = self.members.values().filter(|member| member.waiting.is_none());
         let silent = silent.map(|member| member.heard + member.session).min();
@@ -559,7 +569,7 @@ impl Member {
         self.protocols.iter().any(|known| known.name == protocol)
     }
 
-    /// What it says about itself in a protocol.
+    /// Returns the member's metadata for an assignment protocol.
     fn metadata(&self, protocol: &str) -> Bytes {
         let known = self.protocols.iter().find(|known| known.name == protocol);
         known.map(|known| known.metadata.clone()).unwrap_or_default()
@@ -571,7 +581,7 @@ impl Waiting {
         commands.push(Command::Answer(self.ticket, self.head.answer(message)));
     }
 
-    /// Refuses one that joins or asks for its partitions.
+    /// Responds to a pending `JoinGroup` or `SyncGroup` request with an error.
     fn refuse(&self, error_code: i16, commands: &mut Vec<Command>) {
         if self.head.api.key == 11 {
             self.answer(&JoinGroupResponse { error_code, ..Default::default() }, commands);
@@ -581,7 +591,8 @@ impl Waiting {
     }
 }
 
-/// The name that a member gives itself in a request, and its address, which is the `rest` behind the message.
+/// Returns the client id from the request header, and the client's address from the bytes in `rest` that follow the
+/// message.
 fn client(request: Bytes, rest: Reader) -> Result<(String, String), Malformed> {
     Ok((Head::client(request)?, String::from_utf8_lossy(&rest.rest()).into_owned()))
 }

@@ -1,4 +1,4 @@
-//! Kafka's error codes, and which of them stands for an error of ours.
+//! Kafka's error codes, and the mapping from Pyralog errors to them.
 
 use pyralog_formats::batch::kafka::BadRecords;
 use pyralog_wire::{ErrorCode, ErrorReply};
@@ -74,31 +74,32 @@ pub(crate) const INVALID_SHARE_SESSION_EPOCH: i16 = 123;
 pub(crate) const INVALID_REGULAR_EXPRESSION: i16 = 128;
 pub(crate) const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 
-/// Why a request is refused: Kafka's code, and the reason for people.
+/// The reason why a request is rejected: a Kafka error code and a human-readable message.
 pub(crate) type Refusal = (i16, String);
 
-/// The error code and the message of an answer.
+/// Converts a result to the `error_code` and `error_message` fields of a response.
 pub(crate) fn told(outcome: Result<(), Refusal>) -> (i16, Option<String>) {
     outcome.err().map(|(code, text)| (code, Some(text))).unwrap_or_default()
 }
 
-/// The code that has clients do what the error calls for.
+/// Maps an error to the Kafka code that makes clients react appropriately.
 pub(crate) fn of(error: &ErrorReply) -> i16 {
     match error.code() {
         Some(ErrorCode::OffsetOutOfRange) => OFFSET_OUT_OF_RANGE,
         Some(ErrorCode::InvalidBatch | ErrorCode::DataDamaged) => CORRUPT_MESSAGE,
         Some(ErrorCode::UnknownLog | ErrorCode::UnknownPartition) => UNKNOWN_TOPIC_OR_PARTITION,
-        // A client whose login has ended tries again, loses its connection, and hears what is wrong when it logs in.
+        // A client whose login session has ended retries, is disconnected, and gets the real error when it
+        // authenticates again.
         Some(ErrorCode::NotOwner | ErrorCode::ShuttingDown | ErrorCode::LoginRequired) => {
             NOT_LEADER
         }
-        // Nothing was done, or a producer with a session sends it again without harm.
+        // Either the request had no effect, or an idempotent producer can safely resend it.
         Some(ErrorCode::Busy | ErrorCode::DeadlineExceeded) => REQUEST_TIMED_OUT,
         Some(ErrorCode::BatchTooLarge) => MESSAGE_TOO_LARGE,
         Some(ErrorCode::InvalidName) => INVALID_TOPIC,
         Some(ErrorCode::LogExists) => TOPIC_ALREADY_EXISTS,
         Some(ErrorCode::InvalidConfig) => INVALID_CONFIG,
-        // Never DUPLICATE_SEQUENCE_NUMBER: clients report it as a success, and the partition cannot confirm that.
+        // Never return `DUPLICATE_SEQUENCE_NUMBER`: clients report it as a success, which the partition cannot confirm.
         Some(ErrorCode::SequenceGap | ErrorCode::DuplicateTooOld) => OUT_OF_ORDER_SEQUENCE,
         Some(ErrorCode::SessionFenced) => INVALID_PRODUCER_EPOCH,
         Some(ErrorCode::UnknownSession) => UNKNOWN_PRODUCER,
@@ -114,7 +115,7 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
 pub(crate) fn of_append(error: &ErrorReply) -> i16 {
     match error.code() {
         Some(ErrorCode::Busy) => NOT_ENOUGH_REPLICAS,
-        // These may fail an append that a replica already has.
+        // These errors can occur after a replica has already stored the batch.
         Some(ErrorCode::Internal | ErrorCode::StorageFailed | ErrorCode::ShuttingDown) | None => {
             REQUEST_TIMED_OUT
         }
@@ -122,7 +123,7 @@ pub(crate) fn of_append(error: &ErrorReply) -> i16 {
     }
 }
 
-/// Whether a producer sends a batch again, with the same sequence numbers, after this code.
+/// Returns whether a producer retries a batch with the same sequence numbers after this code.
 pub(crate) fn is_retried(code: i16) -> bool {
     matches!(
         code,
@@ -146,12 +147,12 @@ pub(crate) fn of_coordinator(error: &ErrorReply) -> i16 {
     if is_transient(error) { COORDINATOR_NOT_AVAILABLE } else { of(error) }
 }
 
-/// Whether the same request may succeed soon, here or on another node.
+/// Returns whether a retry of the request may succeed soon, on this node or another.
 pub(crate) fn is_transient(error: &ErrorReply) -> bool {
     error.is(ErrorCode::Internal) || matches!(of(error), REQUEST_TIMED_OUT | NOT_LEADER)
 }
 
-/// The code for records that are not taken.
+/// Returns the code for rejected records.
 pub(crate) fn of_records(bad: &BadRecords) -> i16 {
     match bad {
         BadRecords::Corrupt(_) => CORRUPT_MESSAGE,

@@ -1,7 +1,7 @@
-//! Reading records.
+//! The `Fetch` API.
 //!
-//! All partitions are asked at once for what is there. If that is less than the client wants, they are asked again to wait for more, and
-//! the first that has some ends the wait.
+//! All partitions are first read concurrently, without waiting. If they return less than the client's minimum, they are
+//! read again with a wait, which ends when the first partition has new records.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::messages::{
 };
 use crate::records::for_readers;
 
-/// Smallest part of an answer that a partition gets.
+/// Minimum share of a response, in bytes, that each partition gets.
 const PART_BYTES_MIN: usize = 64 << 10;
 
-/// What a client wants of a partition.
+/// The fetch parameters for one partition.
 #[derive(Clone, Copy, Debug)]
 struct Wanted {
-    /// Where the answer has the topic and the partition.
+    /// The indexes of the topic and the partition in the response.
     place: (usize, usize),
     log: Result<LogId, i16>,
     index: i32,
@@ -34,11 +34,11 @@ struct Wanted {
     bytes_max: u32,
 }
 
-/// Reads the records that a client asks for.
+/// Handles a `Fetch` request.
 pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchResponse {
     let mut answer = FetchResponse::default();
     if request.session_id != 0 {
-        // The client forgets the session and says all that it wants.
+        // Fetch sessions are not supported. This error makes the client fall back to full fetches.
         answer.error_code = error::FETCH_SESSION_NOT_FOUND;
         return answer;
     }
@@ -71,7 +71,8 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
         total >= enough || has_failed
     };
     let mut is_enough = enough == 0 || wanted.is_empty();
-    // Each partition gives a whole batch if it has one, so shares alone do not limit an answer. Clients ask the others first next time.
+    // Each partition returns at least one whole batch, so the shares alone do not bound the response. Clients put the
+    // skipped partitions first in their next fetch.
     let read_bytes = Cell::new(0);
     let mut reading = stream::iter(wanted.iter().copied())
         .map(|wanted| {
@@ -105,7 +106,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
     answer
 }
 
-/// [`read`] for those who answer another request.
+/// Calls [`read`] for the handlers of other requests.
 pub(crate) async fn read_from(
     broker: &Broker,
     (log, index): (LogId, i32),
@@ -116,7 +117,7 @@ pub(crate) async fn read_from(
     read(broker, Wanted { place: (0, 0), log: Ok(log), index, offset, bytes_max }, wait_ms).await
 }
 
-/// What a partition has from an offset on, or will have soon.
+/// Reads a partition from an offset, and waits up to `wait_ms` for records.
 async fn read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> PartitionData {
     match try_read(broker, wanted, wait_ms).await {
         Ok(data) => PartitionData { partition_index: wanted.index, ..data },
@@ -135,14 +136,15 @@ async fn try_read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> Result<Parti
         Fetch { log, partition, from, bytes_min, bytes_max: wanted.bytes_max, wait_ms, level };
     let (Fetched { low, high, .. }, ours) = match broker.ask(fetch.into(), Vec::new()).await.await {
         Ok((Response::Fetch(fetched), ours)) => (fetched, ours),
-        Ok((other, _)) => unreachable!("a fetch was answered as {}", other.kind()),
+        Ok((other, _)) => unreachable!("unexpected response kind {} for a fetch", other.kind()),
         Err(refused) => {
             let code = error::of_read(&refused);
             if code != error::OFFSET_OUT_OF_RANGE {
-                tracing::debug!(%refused, "a Kafka client gets no records");
+                tracing::debug!(%refused, "a Kafka fetch failed");
                 return Err(code);
             }
-            // The consumer resets its position after this code, so a deposed leader that lacks the records must not send it.
+            // The consumer resets its offset after this code, so a deposed leader that lacks the records must not send
+            // it.
             let level = ReadLevel::Linearizable;
             let find = FindOffset { log, partition, at: FetchFrom::Latest, level };
             let (found, _) = ask!(broker, FindOffset, find).map_err(|it| error::of_read(&it))?;

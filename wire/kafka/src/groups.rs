@@ -1,6 +1,7 @@
-//! Consumer groups, as far as every core can answer: where they are coordinated, and how far they have read.
+//! The consumer group requests that any core can serve: finding the coordinator and fetching committed offsets.
 //!
-//! Positions are in the internal log that `pyralog consume --group` uses, too. Its partition decides who coordinates the group.
+//! Committed offsets are stored in the internal offsets log, which `pyralog consume --group` also uses. The leader of
+//! that log's partition is the group coordinator.
 
 mod admin;
 
@@ -28,10 +29,10 @@ use crate::messages::{Coordinator, FindCoordinatorRequest, FindCoordinatorRespon
 use crate::shares::queue::{self, Queue};
 pub(crate) use admin::{delete, describe, list};
 
-/// Keys of a [`FindCoordinatorRequest`] up to this are names of groups or transactional ids.
+/// The highest supported key type of a [`FindCoordinatorRequest`]. Type 0 is a group id, and type 1 a transactional id.
 const TRANSACTION: i8 = 1;
 
-/// Tells clients who coordinates their groups: the broker that leads the positions.
+/// Handles `FindCoordinator`. The coordinator is the broker that leads the offsets log.
 pub(crate) async fn find(
     broker: Broker,
     request: FindCoordinatorRequest,
@@ -66,10 +67,11 @@ pub(crate) async fn find(
 }
 
 impl Broker {
-    /// Returns the broker that coordinates groups and transactions, or any available one if an election takes long.
+    /// Returns the broker that coordinates groups and transactions, or any available broker if an election takes too
+    /// long.
     ///
-    /// librdkafka retries after `NOT_COORDINATOR` from that broker. After an error of `FindCoordinator` itself, its
-    /// `send_offsets_to_transaction` blocks until some connection changes its state.
+    /// librdkafka retries after `NOT_COORDINATOR` from that fallback broker. If `FindCoordinator` itself fails,
+    /// librdkafka's `send_offsets_to_transaction` blocks until some connection changes its state.
     async fn coordinator(&self) -> Option<BrokerInfo> {
         let leader = async || {
             let log = self.positions().await.map_err(|_refused| error::UNKNOWN)?;
@@ -81,7 +83,7 @@ impl Broker {
         brokers.find(|it| leader.map_or(it.is_available, |id| it.id == id))
     }
 
-    /// The log of positions, which is made when it is first needed.
+    /// Returns the id of the offsets log, and creates the log on first use.
     pub(crate) async fn positions(&self) -> Result<LogId, ErrorReply> {
         let names = || vec![POSITIONS_LOG.to_owned()];
         if let Some(log) = self.logs(names()).await?.first() {
@@ -90,12 +92,12 @@ impl Broker {
         let create = CreateLog { name: POSITIONS_LOG.to_owned(), config: LogConfig::default() };
         match ask!(self, CreateLog, create) {
             Ok((log, _)) => Ok(log.id),
-            // Another client may have been faster.
+            // Another client may have created the log concurrently.
             Err(refused) => self.logs(names()).await?.first().map(|log| log.id).ok_or(refused),
         }
     }
 
-    /// Hands a request of a member to the coordinator of its group.
+    /// Forwards a member's request to the coordinator of its group.
     pub(crate) fn coordinate(&self, frame: Bytes) -> Pending {
         let broker = self.clone();
         Box::pin(async move {
@@ -103,7 +105,7 @@ impl Broker {
             match broker.ask_coordinator(frame).await {
                 Ok(answer) => Reply::Frame(vec![answer]),
                 Err(refused) => {
-                    tracing::debug!(%refused, "no answer of the coordinator");
+                    tracing::debug!(%refused, "the request to the coordinator failed");
                     Reply::Close
                 }
             }
@@ -115,7 +117,7 @@ impl Broker {
         Ok(ask!(self.keeper, AskCoordinator, AskCoordinator { log, partition }, frame)?.1)
     }
 
-    /// What a group has committed for some partitions, or for all if none are named.
+    /// Returns a group's committed offsets for the given partitions, or for all partitions if `topics` is `None`.
     async fn committed(
         &self,
         group: &str,
@@ -138,7 +140,7 @@ impl Broker {
                     let error_code = denied.unwrap_or(error::UNKNOWN_TOPIC_OR_PARTITION);
                     return Ok(OffsetFetchResponsePartition { error_code, ..none });
                 };
-                // Clients retry only an error of the whole group.
+                // A failure fails the whole group, because clients retry only group-level errors.
                 let found =
                     self.position(positions, group, (log, PartitionId::new(number))).await?;
                 Ok::<_, ErrorReply>(found.map_or(none, |committed| committed.told(index)))
@@ -160,7 +162,7 @@ impl Broker {
         self.kept(positions, key, Committed::of).await
     }
 
-    /// What `read` makes of the newest record with a key in the log of positions.
+    /// Applies `read` to the newest record with `key` in the offsets log.
     pub(crate) async fn kept<T>(
         &self,
         positions: LogId,
@@ -181,8 +183,8 @@ impl Broker {
         Ok(row.and_then(|row| read(&row)))
     }
 
-    /// What the log of positions, which is compacted, has about the groups that are `wanted`. The readers of
-    /// `pyralog consume --group` have no position themselves.
+    /// Scans the compacted offsets log for the entries of the groups that `wanted` selects. The entries for readers of
+    /// `pyralog consume --group` hold no offset, and have the value `None`.
     pub(crate) async fn records(
         &self,
         positions: LogId,
@@ -203,7 +205,8 @@ impl Broker {
         Ok(found)
     }
 
-    /// Shows the records of the log of positions up to an offset, or to its end. Returns where it ended.
+    /// Calls `show` for each record of the offsets log, up to the offset `until` or the end of the log. Returns the
+    /// offset at which reading stopped.
     pub(crate) async fn read_positions(
         &self,
         AskCoordinator { log, partition }: AskCoordinator,
@@ -229,7 +232,7 @@ impl Broker {
         }
     }
 
-    /// All positions of a group.
+    /// Returns all committed offsets of a group.
     async fn all_committed(
         &self,
         group: &str,
@@ -245,18 +248,18 @@ impl Broker {
                 let partitions = Vec::new();
                 found.push(OffsetFetchResponseTopic { name: name.clone(), partitions });
             }
-            let topic = found.last_mut().expect("it was just added");
+            let topic = found.last_mut().expect("an element was just added");
             topic.partitions.push(committed.told(partition.get().cast_signed()));
         }
         Ok(found)
     }
 }
 
-/// What a group has committed of a partition.
+/// A group's committed offset for one partition.
 pub(crate) struct Committed {
     pub(crate) next: Offset,
     metadata: String,
-    /// That of a share group.
+    /// The delivery state of the partition, if the group is a share group.
     pub(crate) queue: Option<Queue>,
 }
 
@@ -278,10 +281,10 @@ impl Committed {
     }
 }
 
-/// Responds to `OffsetFetch`, or closes the connection while the offsets are unavailable.
+/// Responds to `OffsetFetch`, or closes the connection if the offsets are temporarily unavailable.
 ///
-/// librdkafka repeats this request after a lost connection, but not after `COORDINATOR_NOT_AVAILABLE`. Its consumer would then stay
-/// in the group and never read its partitions.
+/// librdkafka retries this request after a lost connection, but not after `COORDINATOR_NOT_AVAILABLE`. Its consumer
+/// would then stay in the group and never read its partitions.
 pub(crate) async fn fetch_offsets(
     broker: Broker,
     head: Head,
@@ -303,7 +306,7 @@ pub(crate) async fn positions(
     frame: Bytes,
 ) -> OffsetFetchResponse {
     let mut answer = OffsetFetchResponse::default();
-    // First of all: what counts meanwhile is in the answer.
+    // This check must come first, so that offsets committed in the meantime are included in the response.
     let is_member = request.groups.iter().any(|group| group.member_id.is_some());
     let (is_pending, refused) = if request.require_stable || is_member {
         broker.check_positions(frame).await
@@ -316,7 +319,7 @@ pub(crate) async fn positions(
             Ok(topics) => answer.topics = topics,
             Err(refused) => {
                 answer.error_code = error::of_coordinator(&refused);
-                // Version 1 has a code for each partition only.
+                // Version 1 has error codes only per partition.
                 let failed = |partition_index| OffsetFetchResponsePartition {
                     partition_index,
                     error_code: answer.error_code,
@@ -347,7 +350,8 @@ pub(crate) async fn positions(
         });
     }
     if is_pending {
-        // A member that began there would read once more what is about to count as read.
+        // A member that started at these offsets would reread records whose offsets a pending transaction is about to
+        // commit.
         let topics = answer.groups.iter_mut().flat_map(|group| &mut group.topics);
         for topic in topics.chain(&mut answer.topics) {
             for partition in &mut topic.partitions {

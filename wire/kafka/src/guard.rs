@@ -1,10 +1,12 @@
-//! What each request takes of an account that may not do everything.
+//! Authorizes the Kafka requests of accounts with limited rights.
 //!
-//! A connection asks the core in the name of its client, and the core judges what is about logs. It lets only admins ask the coordinator
-//! or read the log of positions. So requests about groups and transactions are judged here, and only a request that has passed may ask
-//! for these two in the name of the server. A kind of request that [`judge`] does not list ends the connection.
+//! A connection calls the core on behalf of its client, and the core authorizes operations on logs. The core lets only
+//! admins call the coordinator or read the offsets log. Group and transaction requests are therefore authorized here,
+//! and only an authorized request may perform those two operations with the server's rights. A request type that
+//! [`judge`] does not list closes the connection.
 //!
-//! Where Kafka answers for each topic or group of a request, the refused ones are taken out of the request and put into its answer.
+//! If a response has a result for each topic or group, the denied entries are removed from the request and added to the
+//! response as errors.
 
 mod parts;
 
@@ -34,28 +36,31 @@ use crate::messages::shares::{
 use crate::messages::transactions::{AddOffsetsToTxnRequest, EndTxnRequest, TxnResponse};
 use crate::messages::{InitProducerIdRequest, InitProducerIdResponse};
 
-/// What becomes of a request.
+/// The result of authorizing a request.
 pub(crate) enum Verdict {
-    /// It is carried out in the name of the client alone.
+    /// The request runs with only the client's rights, and the core authorizes it.
     ForCore,
-    /// This request is carried out and may ask the coordinator. The function makes the client's answer of its answer.
+    /// The given frame is executed and may call the coordinator. The function converts its response into the response
+    /// for the client.
     Allowed(Bytes, Box<dyn FnOnce(Pending) -> Pending>),
-    /// Nothing is carried out, and this is the answer.
+    /// The request is denied, and this frame is the response.
     Refused(Vec<u8>),
 }
 
 type Allowed = Result<(), Refusal>;
 
-/// A request, and the rights of its account.
+/// The authorizer for one request, with the rights of the client's account.
 struct Judge<'a> {
     broker: &'a Broker,
     rights: Rc<Rights>,
     frame: Bytes,
-    /// Whether the audit log has heard of a refusal. One is enough for a request, which may name 100,000 things.
+    /// Whether a denial has been written to the audit log. One entry per request is enough, because a request may name
+    /// 100,000 resources.
     has_refused: Cell<bool>,
 }
 
-/// Makes the answer of this type for a refusal, with its message if the field for it is named.
+/// Creates a closure that builds an error response of the given type. If a field is named, it receives the error
+/// message.
 macro_rules! refusal {
     ($answer:ident $(, $message:ident)?) => {
         |refusal: Refusal| $answer {
@@ -66,7 +71,7 @@ macro_rules! refusal {
     };
 }
 
-/// Judges a request; `frame` is without its length.
+/// Authorizes a request. `frame` has no length prefix.
 #[expect(clippy::too_many_lines, reason = "one table")]
 pub(crate) fn judge(
     broker: &Broker,
@@ -78,7 +83,7 @@ pub(crate) fn judge(
     let member = |group: &str| judge.require(Read, Scope::Group, group);
     let producer = |id: &str| judge.require(Write, Scope::Transaction, id);
     match *api {
-        // These tell where the brokers are, or are about logs or accounts.
+        // These requests only return broker addresses, or concern logs or accounts, which the core authorizes.
         api::DESCRIBE_CLUSTER
         | api::FIND_COORDINATOR
         | api::METADATA
@@ -98,7 +103,7 @@ pub(crate) fn judge(
         api::JOIN_GROUP => judge.whole(refusal!(JoinGroupResponse), |it: JoinGroupRequest| {
             member(&it.group_id)?;
             let protocols = it.protocols.iter().filter(|_| it.protocol_type == CONSUMER);
-            // Err: it names no topics that another member could read from it.
+            // Metadata that cannot be parsed names no topics that another member could read from it.
             judge.reads(protocols.flat_map(|it| subscription(&it.metadata).unwrap_or_default()))
         }),
         api::SYNC_GROUP => {
@@ -115,7 +120,8 @@ pub(crate) fn judge(
         }),
         api::SHARE_GROUP_HEARTBEAT => judge
             .heartbeat(|it: ShareGroupHeartbeatRequest| (it.group_id, it.subscribed_topic_names)),
-        // The session judges the topics of these two, because it remembers those of earlier requests.
+        // The share session authorizes the topics of these two requests, because it remembers topics from earlier
+        // requests.
         api::SHARE_FETCH => judge
             .whole(refusal!(ShareFetchResponse, error_message), |it: ShareFetchRequest| {
                 member(&it.group_id.unwrap_or_default())
@@ -158,7 +164,7 @@ pub(crate) fn judge(
         api::DESCRIBE_CONFIGS => judge.in_parts(parts::describe_configs),
         api::ALTER_CONFIGS => judge.in_parts(parts::replace_configs),
         api::INCREMENTAL_ALTER_CONFIGS => judge.in_parts(parts::change_configs),
-        _ => Err(Malformed("no permission allows this kind of request")),
+        _ => Err(Malformed("no permission allows this request type")),
     }
 }
 
@@ -172,7 +178,7 @@ impl Judge<'_> {
         }
     }
 
-    /// Whether the account has any permission on it.
+    /// Checks that the account has at least one permission on the resource.
     fn sees(&self, scope: Scope, name: &str) -> Allowed {
         if self.rights.show(scope, name) { Ok(()) } else { self.require(Read, scope, name) }
     }
@@ -181,7 +187,7 @@ impl Judge<'_> {
         topics.into_iter().try_for_each(|topic| self.require(Read, Scope::Log, &topic))
     }
 
-    /// Judges a request that is carried out as it is, or not at all.
+    /// Authorizes a request that is either allowed or denied as a whole.
     fn whole<Q: Field, A: Field>(
         &self,
         refuse: impl FnOnce(Refusal) -> A,
@@ -189,7 +195,8 @@ impl Judge<'_> {
     ) -> Result<Verdict, Malformed> {
         let (head, mut reader) = Head::read(self.frame.clone())?;
         Ok(match needs(Q::read(&mut reader)?) {
-            // Without what the client has put behind the message: the coordinator trusts what it finds there.
+            // Strip any bytes that the client put after the message, because the coordinator trusts the data in that
+            // position.
             Ok(()) => {
                 let len = self.frame.len() - reader.rest().len();
                 Verdict::Allowed(self.frame.slice(..len), Box::new(|answer| answer))
@@ -198,8 +205,9 @@ impl Judge<'_> {
         })
     }
 
-    /// Judges the heartbeat of a member by its group and topics. The coordinator finds topics by regular expression and keeps
-    /// subscriptions, so each heartbeat tells it what the account may read now: see [`readable`].
+    /// Authorizes a member's heartbeat by its group and topics. The coordinator resolves regular expressions and
+    /// remembers subscriptions, so the account's current grants on logs are appended to each heartbeat. See
+    /// [`readable`].
     fn heartbeat<Q: Field>(
         &self,
         named: fn(Q) -> (String, Option<Vec<String>>),
@@ -215,7 +223,7 @@ impl Judge<'_> {
         Ok(Verdict::Allowed([&frame, grants.as_bytes(), b"\0"].concat().into(), amend))
     }
 
-    /// Judges a request from which `sift` takes out what is refused.
+    /// Authorizes each part of a request separately. `sift` removes the denied parts.
     fn in_parts<Q: Field, A: Field + Default + 'static>(
         &self,
         sift: fn(&Self, &mut Q) -> parts::Sifted<A>,
@@ -244,12 +252,13 @@ impl Judge<'_> {
 }
 
 impl Broker {
-    /// Whether the client has a permission. The audit log hears of a refusal.
+    /// Checks that the client has a permission. A denial is recorded in the audit log.
     pub(crate) fn require(&self, permission: Permission, scope: Scope, name: &str) -> Allowed {
         self.core.require(permission, scope, name).map_err(|denied| refusal(scope, &denied))
     }
 
-    /// Whether the client may read the topic with this id. One on which it has no permission is like one that does not exist.
+    /// Checks that the client may read the topic with this id, and returns its log. A topic on which the client has no
+    /// permission at all is reported as unknown.
     pub(crate) fn may_read(&self, topic_id: u128) -> Result<LogId, i16> {
         let log = self.log_of_id(topic_id).ok_or(error::UNKNOWN_TOPIC_ID)?;
         let rights = self.core.rights().map_err(|refused| error::of(&refused))?;
@@ -262,7 +271,8 @@ impl Broker {
     }
 }
 
-/// Takes apart what follows a heartbeat: the member's address, and before it the grants on logs if its account is limited.
+/// Parses the data after a heartbeat: the account's grants on logs if its rights are limited, followed by the member's
+/// address.
 pub(crate) fn readable(rest: &str) -> (Option<Rights>, &str) {
     let Some((grants, host)) = rest.split_once('\0') else { return (None, rest) };
     let grants = grants.split(' ').flat_map(str::parse).collect();
@@ -276,6 +286,6 @@ fn refusal(scope: Scope, denied: &ErrorReply) -> Refusal {
         Scope::Transaction => error::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         _ => error::CLUSTER_AUTHORIZATION_FAILED,
     };
-    // The message repeats the name, which may be as long as a text can be.
+    // The message is truncated because it contains the name, which may already have the maximum string length.
     (code, format!("{:.1024}", denied.message))
 }

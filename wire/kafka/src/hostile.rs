@@ -1,4 +1,4 @@
-//! Requests that are well formed and make no sense, and such that are not well formed: each is answered or refused.
+//! Fuzz tests with nonsensical and malformed requests. Each request must get a response or be rejected.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -31,7 +31,7 @@ use crate::{
     Answer, Broker, Command, Context, Core, Groups, Reply, Settings, Topics, Transactions,
 };
 
-/// A value that dice have made: often a plausible one.
+/// A type whose values can be generated randomly, with a bias toward plausible ones.
 pub(crate) trait Thrown: Sized {
     fn thrown(dice: &mut Gen) -> Self;
 }
@@ -49,7 +49,7 @@ macro_rules! numbers {
 
 numbers! { i8 i16 i32 i64 }
 
-/// The id of a topic.
+/// Generates a topic id.
 impl Thrown for u128 {
     fn thrown(dice: &mut Gen) -> Self {
         let any = Self::arbitrary(dice);
@@ -103,7 +103,7 @@ impl<T: Thrown> Thrown for Vec<T> {
     }
 }
 
-/// A request without its length.
+/// Generates a random request frame without a length prefix.
 fn frame<Q: Thrown + Field>(api: &Api, version: i16, dice: &mut Gen) -> Vec<u8> {
     let mut head = Vec::new();
     for number in [api.key, version, 0, 7, -1] {
@@ -118,7 +118,8 @@ fn frame<Q: Thrown + Field>(api: &Api, version: i16, dice: &mut Gen) -> Vec<u8> 
 
 macro_rules! requests {
     ($($api:ident $request:ident;)+) => {
-        /// A request of this kind; nothing but its head if the kind is newer than this list.
+        /// Generates a random request for `api`. An API that is missing from this list gets a header without a real
+        /// message.
         fn request(api: &Api, version: i16, dice: &mut Gen) -> Vec<u8> {
             $(if *api == api::$api {
                 return frame::<$request>(api, version, dice);
@@ -179,7 +180,7 @@ requests! {
     DELETE_SHARE_GROUP_OFFSETS DeleteShareGroupOffsetsRequest;
 }
 
-/// What a client sends over one connection.
+/// The requests that a client sends over one connection.
 #[derive(Clone, Debug)]
 struct Session(Vec<Vec<u8>>);
 
@@ -194,7 +195,7 @@ impl Arbitrary for Session {
             match u8::arbitrary(dice) {
                 0..40 => request[place] = u8::arbitrary(dice),
                 40..50 => request.truncate(place),
-                // Lengths that are far too large are the likeliest to do harm.
+                // Huge lengths are the most likely to cause harm.
                 50..60 => drop(request.splice(place..place, [0x7f, 0xff, 0xff, 0xff, 0x0f])),
                 _ => {}
             }
@@ -204,18 +205,18 @@ impl Arbitrary for Session {
     }
 }
 
-/// A server that has two logs, and answers at once.
+/// A mock server that has two logs and responds immediately.
 #[derive(Default)]
 struct Server {
     groups: RefCell<Groups>,
     asked: Cell<u64>,
-    /// Those of the client, if the server has accounts.
+    /// The client's rights, if the server has accounts.
     rights: Option<Rc<Rights>>,
 }
 
 const LOG: LogId = LogId::new(2);
 
-/// The value of the only record.
+/// The size in bytes of the only record's value.
 const STORED_BYTES: usize = 10_000;
 
 fn description(name: String) -> LogDescription {
@@ -223,7 +224,7 @@ fn description(name: String) -> LogDescription {
     LogDescription { id: LOG, created, name, config, partitions: Vec::new() }
 }
 
-/// What the logs answer.
+/// Returns the mock response to a native request.
 fn carry_out(request: Request, payload: &[u8]) -> Result<Response, ErrorReply> {
     let offset = Offset::new(3);
     Ok(match request {
@@ -276,7 +277,7 @@ fn carry_out(request: Request, payload: &[u8]) -> Result<Response, ErrorReply> {
     })
 }
 
-/// Rights that allow some of the names that dice make.
+/// Returns rights that cover some of the randomly generated names.
 fn limited() -> Rights {
     let grants = ["manage:log:a", "manage:group:g*", "read:group:a", "write:transaction:a"];
     Rights { grants: grants.map(|it| it.parse().unwrap()).into(), ..Rights::default() }
@@ -297,7 +298,7 @@ impl Topics for Server {
 }
 
 impl Server {
-    /// The answer of the coordinator, unless it waits for other members.
+    /// Returns the coordinator's response, or `None` if the request waits for other members.
     fn coordinate(&self, frame: Vec<u8>) -> Option<Result<Vec<u8>, ErrorReply>> {
         if Transactions::handles(&frame) {
             return Some(Err(ErrorCode::Busy.into()));
@@ -320,7 +321,7 @@ impl Server {
     }
 }
 
-/// A batch of a log.
+/// Returns a batch as it is stored in a log.
 fn stored() -> Vec<u8> {
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     let value = Some(&[b'x'; STORED_BYTES][..]);
@@ -381,8 +382,8 @@ fn no_request_makes_it_panic_or_answer_without_end() {
         let server = Server { rights: is_limited.then(|| limited().into()), ..Server::default() };
         let broker = Broker::new(Rc::new(server), settings());
         requests.into_iter().all(|request| {
-            broker.login.take(); // after a failed login nothing else would be tried
-            let begun = broker.begin(request.into()).now_or_never().expect("the server is quick");
+            broker.login.take(); // A failed login would reject all later requests.
+            let begun = broker.begin(request.into()).now_or_never().expect("the mock server responds immediately");
             match begun.map(FutureExt::now_or_never) {
                 Ok(Some(Reply::Frame(frame))) => frame.concat().len() < 1 << 20,
                 _ => true,
@@ -407,7 +408,7 @@ fn a_refusal_of_the_longest_name_fits_its_answer() {
     assert_eq!(answer.responses[0].error_code, crate::error::GROUP_AUTHORIZATION_FAILED);
 }
 
-/// These requests get as far as a queue with locked records, which those above seldom do.
+/// These requests reach a queue with locked records, which the fully random requests above seldom do.
 #[test]
 fn no_request_of_a_member_makes_a_share_group_panic() {
     for seed in 0..500 {
@@ -440,7 +441,7 @@ fn no_request_of_a_member_makes_a_share_group_panic() {
     }
 }
 
-/// Answers to requests that name the same thing ten thousand times.
+/// Checks the response size for requests that name the same resource 10,000 times.
 #[test]
 fn an_answer_does_not_grow_with_what_is_asked_for_again() {
     fn len(api: &'static Api, request: &impl Field) -> usize {

@@ -1,6 +1,7 @@
-//! The log of positions as the memory of a coordinator: how it writes there, and how the next one takes over.
+//! Persists a coordinator's state in the offsets log, and lets the next coordinator take over.
 //!
-//! A coordinator is a session of the log. The next one has a higher epoch, so the log takes nothing more from the one before.
+//! Each coordinator writes as a producer session of the log. Its successor uses a higher epoch, which fences the old
+//! coordinator.
 
 use std::cell::Cell;
 
@@ -12,10 +13,10 @@ use pyralog_wire::{ErrorCode, ErrorDetail};
 use crate::broker::{Broker, ask};
 use crate::error;
 
-/// So often an append takes another number, if many are under way.
+/// Maximum number of attempts for an append, which needs a new sequence number if it conflicts with concurrent appends.
 const TRIES: usize = 100;
 
-/// A record of the log of positions.
+/// A record to append to the offsets log.
 #[derive(Debug, Default)]
 pub(crate) struct Kept {
     pub(crate) key: Vec<u8>,
@@ -23,12 +24,12 @@ pub(crate) struct Kept {
     pub(crate) header: Option<(&'static str, Vec<u8>)>,
 }
 
-/// The writer of one coordinator, on the core that owns the log of positions.
+/// One coordinator's writer for the offsets log. It runs on the core that owns that log.
 pub(crate) struct Journal {
     broker: Broker,
     log: AskCoordinator,
     session: SessionId,
-    /// The key of the record that has the epoch.
+    /// The key of the record that stores the coordinator's epoch.
     epoch_key: Vec<u8>,
     life: Cell<Life>,
     epoch: Cell<u32>,
@@ -38,15 +39,15 @@ pub(crate) struct Journal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Life {
     New,
-    /// It reads what others have left.
+    /// The coordinator is loading the state that its predecessors wrote.
     Loading,
     Ready,
-    /// There is another one.
+    /// The coordinator has been replaced, or has failed to load.
     Over,
 }
 
 impl Journal {
-    /// Reads nothing yet.
+    /// Creates the journal without reading the log.
     pub(crate) fn new(
         broker: Broker,
         log: AskCoordinator,
@@ -61,12 +62,13 @@ impl Journal {
         self.epoch.get()
     }
 
-    /// Whether another coordinator has taken its place.
+    /// Returns whether this coordinator has been replaced, or has failed to load.
     pub(crate) fn is_over(&self) -> bool {
         self.life.get() == Life::Over
     }
 
-    /// Appends to the log of positions, unless another coordinator has done so. Returns the offset.
+    /// Appends records to the offsets log and returns their base offset. Fails if a newer coordinator has written to
+    /// the log.
     pub(crate) async fn append(&self, records: &[Kept]) -> Result<Offset, i16> {
         let AskCoordinator { log, partition } = self.log;
         let mut builder = RowsBuilder::new(BuilderConfig::default());
@@ -87,10 +89,10 @@ impl Journal {
             match ask!(self.broker, Append, append, batch.clone()) {
                 Ok((appended, _)) if !appended.duplicate => return Ok(appended.base_offset),
                 Ok(_) if self.life.get() == Life::Loading => return Err(self.end_life()),
-                // Another record of this coordinator has got the number.
+                // Another append of this coordinator has already used the sequence number.
                 Ok(_) => {}
                 Err(refused) => match (refused.code(), refused.detail) {
-                    // An append before this one was refused, or came behind it.
+                    // An earlier append was rejected, or arrived after this one.
                     (_, ErrorDetail::SequenceGap { expected }) => self.next_sequence.set(expected),
                     (Some(ErrorCode::DuplicateTooOld), _) => {}
                     (Some(ErrorCode::SessionFenced | ErrorCode::UnknownSession), _) => {
@@ -107,26 +109,27 @@ impl Journal {
         Err(error::COORDINATOR_NOT_AVAILABLE)
     }
 
-    /// Appends the epoch of this coordinator, which fails if it was replaced. Returns the offset.
+    /// Appends this coordinator's epoch and returns the record's offset. Fails if the coordinator has been replaced.
     pub(crate) async fn confirm(&self) -> Result<Offset, i16> {
         let value = Some(self.epoch.get().to_le_bytes().to_vec());
         self.append(&[Kept { key: self.epoch_key.clone(), value, header: None }]).await
     }
 
-    /// The session of this coordinator, with the numbers of the next records.
+    /// Reserves `count` sequence numbers, and returns the producer session that starts at the first of them.
     fn next(&self, count: u64) -> Session {
         let first_sequence = self.next_sequence.get();
         self.next_sequence.set(first_sequence + count);
         Session { id: self.session, epoch: self.epoch.get(), first_sequence }
     }
 
-    /// There is another coordinator.
+    /// Marks this coordinator as replaced, and returns `NOT_COORDINATOR`.
     pub(crate) fn end_life(&self) -> i16 {
         self.life.set(Life::Over);
         error::NOT_COORDINATOR
     }
 
-    /// The first time, shows what others have left and makes sure that they write nothing more.
+    /// Checks that the coordinator is ready. The first call replays the existing records through `show` and fences
+    /// earlier coordinators.
     pub(crate) async fn be_ready(&self, show: impl Fn(&RecordView<'_>)) -> Result<(), i16> {
         match self.life.get() {
             Life::Ready => return Ok(()),
@@ -151,7 +154,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Reads the log up to an offset, or to its end. Returns where it ended.
+    /// Reads the log up to the offset `until`, or to its end. Returns the offset at which reading stopped.
     async fn read(
         &self,
         from: FetchFrom,

@@ -1,9 +1,10 @@
-//! The protocol of Kafka for a server of ours: a topic is a log of the same name.
+//! The Kafka protocol for a Pyralog server. A topic is the log of the same name.
 //!
-//! A core gives each connection a [`Broker`], which turns requests into those of the native protocol and has the core carry them out.
-//! The members of consumer groups are in [`Groups`], on the core that owns their positions.
+//! A core gives each connection a [`Broker`], which translates Kafka requests into native requests for the core to
+//! execute. Consumer group membership is kept in [`Groups`], on the core that owns the groups' committed offsets.
 //!
-//! Batches are stored as they came and sent back as they are. Those of other producers are converted when they are read.
+//! Batches from Kafka producers are stored and served unchanged. Batches from other producers are converted when they
+//! are read.
 
 #![forbid(unsafe_code)]
 
@@ -42,6 +43,7 @@ pub use coordinator::{Command, Context, Groups, SESSION_TIMEOUT, StoredGroups, T
 pub use shares::Shares;
 pub use transactions::{GroupMember, MayCommit, TransactionStatus, Transactions};
 
-/// The sessions in which coordinators write to the log of positions. Who appends in one of them can fence its coordinator.
+/// The producer sessions in which coordinators write to the offsets log. Any client that appends in one of them can
+/// fence its coordinator.
 pub const COORDINATOR_SESSIONS: [pyralog_formats::ids::SessionId; 2] =
     [shares::COORDINATOR, transactions::kept::COORDINATOR];

@@ -1,4 +1,4 @@
-//! Every maximum of the protocol of Kafka, with its unit and derivation.
+//! The limits of the Kafka protocol, each with its unit and derivation.
 
 use std::time::Duration;
 
@@ -8,82 +8,91 @@ declare_limits! {
     /// All limits, in the order in which they are printed.
     list LISTED;
 
-    /// Longest request: some batches of the largest size, for partitions that are written together.
+    /// Maximum size of a request. It fits several batches of the maximum size, for partitions that are written
+    /// together.
     pub const REQUEST_BYTES_MAX: usize = 32 << 20, "bytes";
 
-    /// Longest request of a client that has yet to log in: a step of a login, and as much for the name of the client.
+    /// Maximum size of a request before authentication. It fits one SASL message, and the same amount again for the
+    /// client id.
     pub const STRANGER_REQUEST_BYTES_MAX: usize = 2 * pyralog_wire::limits::LOGIN_BYTES_MAX, "bytes";
 
-    /// Elements of all lists of a request: those of 10,000 partitions, each with some fields. They take 20 MB.
+    /// Maximum total number of array elements in a request. It allows for 10,000 partitions with several fields
+    /// each, which need 20 MB.
     pub const ELEMENTS_MAX: usize = 100_000, "elements";
 
-    /// Records in one answer. Clients allow for 50 MB, and a core has many clients.
+    /// Maximum size of the records in one response. Clients accept 50 MB, but a core serves many clients.
     pub const ANSWER_BYTES_MAX: usize = 8 << 20, "bytes";
 
-    /// Requests of a connection that wait for their answers. Clients have 5 under way.
+    /// Maximum number of in-flight requests per connection. Clients keep 5 in flight.
     pub const REQUESTS_AT_ONCE_MAX: usize = 16, "requests";
 
-    /// Silence after which a connection is closed, as in Kafka.
+    /// Idle time after which a connection is closed, as in Kafka.
     pub const IDLE_MAX: Duration = Duration::from_mins(10), "ms";
 
-    /// Longest wait for new records.
+    /// Maximum time that a fetch waits for new records.
     pub const WAIT_MAX: Duration = Duration::from_secs(30), "ms";
 
-    /// Longest wait of a request for the quota of its user: after so long clients have given it up.
+    /// Maximum time that a request is throttled by its user's quota. Clients time out after this long.
     pub const THROTTLE_MAX: Duration = Duration::from_secs(30), "ms";
 
-    /// Partitions that one request asks at the same time.
+    /// Maximum number of partitions that one request accesses concurrently.
     pub const PARTITIONS_AT_ONCE: usize = 64, "partitions";
 
-    /// Groups with members on a core, each of some hundred bytes and those of its members.
+    /// Maximum number of non-empty groups on a core. Each needs a few hundred bytes, plus the memory for its members.
     pub const GROUPS_MAX: usize = 10_000, "groups";
 
-    /// Members of a group: more than a log has partitions read nothing.
+    /// Maximum number of members in a group. Members beyond a log's partition count would be idle.
     pub const MEMBERS_MAX: usize = 1024, "members";
 
-    /// Longest regular expression by which a member subscribes to topics: four names of the longest kind.
+    /// Maximum length of a regular expression in a subscription. It fits four topic names of the maximum length.
     pub const PATTERN_BYTES_MAX: usize = 1024, "bytes";
 
-    /// Memory that a compiled one may take: 64 bytes for each letter, and as much for repetitions. `orders-.*` takes 1 KiB.
+    /// Maximum memory for a compiled regular expression: 64 bytes per character, and the same again for repetitions.
+    /// `orders-.*` needs 1 KiB.
     pub const PATTERN_MEMORY_MAX: usize = 128 << 10, "bytes";
 
-    /// Partitions that share groups read, counted once for each group. One takes 100 bytes, and 40 more for each open record.
+    /// Maximum number of partitions that share groups read, counted once per group. Each needs 100 bytes, plus 40 per
+    /// in-flight record.
     pub const SHARE_QUEUES_MAX: usize = 10_000, "partitions";
 
-    /// Open records that a share group may allow in a partition, as in Kafka. Stored, they take at most 48 KB.
+    /// Maximum number of in-flight records that a share group may allow per partition, as in Kafka. Their stored state
+    /// needs at most 48 KB.
     pub const SHARE_WINDOW_MAX: usize = 4000, "records";
 
-    /// Attempts that a share group may allow for a record: ten times what Kafka does.
+    /// Maximum number of delivery attempts that a share group may allow per record. It is ten times Kafka's limit.
     pub const SHARE_ATTEMPTS_MAX: u16 = 100, "attempts";
 
-    /// Longest lock on a record, as the longest that Kafka can be set to.
+    /// Maximum duration of a record lock. It equals the longest that can be configured in Kafka.
     pub const SHARE_LOCK_MAX: Duration = Duration::from_hours(1), "ms";
 
-    /// Longest name of a share group or of its member: four names of logs.
+    /// Maximum length of a share group id or member id. It fits four log names.
     pub const SHARE_NAME_BYTES_MAX: usize = 1024, "bytes";
 
-    /// Transactional ids that are known, each of some hundred bytes.
+    /// Maximum number of known transactional ids. Each needs a few hundred bytes.
     pub const TRANSACTION_IDS_MAX: usize = 100_000, "ids";
 
-    /// Longest time-out that a producer may ask for, as in Kafka: so long readers may have to wait for it.
+    /// Maximum transaction timeout that a producer may request, as in Kafka. Readers may have to wait this long for a
+    /// transaction.
     pub const TRANSACTION_MAX: Duration = Duration::from_mins(15), "ms";
 
-    /// After so long without a transaction an id is forgotten, as in Kafka.
+    /// Time without a transaction after which a transactional id expires, as in Kafka.
     pub const TRANSACTION_ID_UNUSED_MAX: Duration = Duration::from_hours(7 * 24), "ms";
 
-    /// What a client may say about a committed position, as in Kafka.
+    /// Maximum size of the metadata of a committed offset, as in Kafka.
     pub const METADATA_BYTES_MAX: usize = 4096, "bytes";
 
-    /// Longest answer of another Kafka from which topics move over: some of its fetches, which it makes longer for a large batch.
+    /// Maximum size of a response from the source cluster of a migration. It is several times the fetch size, which
+    /// Kafka exceeds for a large batch.
     pub const SOURCE_ANSWER_BYTES_MAX: usize = 256 << 20, "bytes";
 
-    /// Records that are asked for in one partition of another Kafka at once.
+    /// Amount of record data requested per partition in one fetch from the source cluster of a migration.
     pub const SOURCE_FETCH_BYTES: usize = 4 << 20, "bytes";
 
-    /// What one of its batches may become when it is decompressed: brokers limit the compressed length only, by default to 1 MB.
+    /// Maximum decompressed size of a batch from the source cluster of a migration. Brokers limit only the compressed
+    /// size, by default to 1 MB.
     pub const SOURCE_BATCH_BYTES_MAX: usize = 256 << 20, "bytes";
 
-    /// Longest silence of a member, and longest wait for one, as in Kafka.
+    /// Maximum session timeout and maximum rebalance timeout of a group member, as in Kafka.
     pub const SESSION_MAX: Duration = Duration::from_mins(30), "ms";
 }
 

@@ -1,4 +1,4 @@
-//! Logging in with SASL. The core checks the password; this keeps the steps in order.
+//! SASL authentication. The core verifies the password, and this module enforces the order of the steps.
 
 use pyralog_wire::message::{Login, Mechanism};
 
@@ -8,19 +8,20 @@ use crate::messages::access::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
 
-/// How far a connection is with a login.
+/// The authentication state of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// None is under way.
+    /// No authentication is in progress.
     #[default]
     Idle,
     /// The client has chosen this mechanism.
     Begun(Mechanism),
-    /// It has failed. The next request ends the connection.
+    /// Authentication has failed. The next request closes the connection.
     Failed,
 }
 
-/// Takes the choice of a mechanism. A server without accounts takes it too: only the next answer has a field to say what is wrong.
+/// Handles `SaslHandshake`, which selects the mechanism. A server without accounts accepts it too, because only the
+/// next response has a field for an error message.
 pub(crate) fn handshake(
     broker: &Broker,
     request: &SaslHandshakeRequest,
@@ -28,7 +29,8 @@ pub(crate) fn handshake(
 ) -> SaslHandshakeResponse {
     let chosen = Mechanism::ALL.into_iter().find(|it| it.name() == request.mechanism);
     let (stage, error_code) = match (broker.login.get(), chosen) {
-        // After version 0 the messages come without a header. It is offered only because librdkafka looks for it.
+        // After a version 0 handshake, SASL messages come without a Kafka header. That version is advertised only
+        // because librdkafka checks for it.
         _ if version == 0 => (Stage::Failed, error::UNSUPPORTED_VERSION),
         (Stage::Idle, Some(mechanism)) => (Stage::Begun(mechanism), error::NONE),
         (Stage::Idle, None) => (Stage::Idle, error::UNSUPPORTED_SASL_MECHANISM),
@@ -39,7 +41,8 @@ pub(crate) fn handshake(
     SaslHandshakeResponse { error_code, mechanisms }
 }
 
-/// Takes a step of the chosen mechanism. After the last one the connection has the rights of the account.
+/// Handles `SaslAuthenticate`, which is one step of the selected mechanism. After the last step, the connection has the
+/// account's rights.
 pub(crate) async fn authenticate(
     broker: &Broker,
     request: SaslAuthenticateRequest,
@@ -59,7 +62,8 @@ pub(crate) async fn authenticate(
         }
         Err(refused) => match error::of(&refused) {
             error::UNKNOWN => failed(error::SASL_AUTHENTICATION_FAILED, refused.message),
-            // The server is busy, or the user has too many connections. With the code above, Java's client would not try again.
+            // The server is busy, or the user has too many connections. Java's client would not retry after
+            // `SASL_AUTHENTICATION_FAILED`.
             code => failed(code, refused.message),
         },
     }

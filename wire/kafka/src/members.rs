@@ -1,6 +1,6 @@
-//! Members of groups, for programs that reach the coordinator over another protocol: who they are, and being one.
+//! Lets programs that reach the coordinator over another protocol list group members and act as a member.
 //!
-//! The functions make requests and read answers of `AskCoordinator`, which are those of Kafka.
+//! These functions encode and decode the payloads of `AskCoordinator`, which are Kafka requests and responses.
 
 mod heartbeat;
 
@@ -16,64 +16,64 @@ use crate::messages::groups::{
 };
 pub use heartbeat::heartbeat;
 
-/// The protocol type of groups that read topics.
+/// The protocol type of consumer groups.
 pub(crate) const CONSUMER: &str = "consumer";
 
 /// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The group.
+    /// The name of the group.
     pub group: String,
-    /// The number that it got when it joined.
+    /// The member id, assigned when the member joined.
     pub id: String,
-    /// The name that its program gives itself; may be empty.
+    /// The client id, which may be empty.
     pub client: String,
-    /// Its address; empty if the coordinator has not heard it.
+    /// The client's address, or empty if the coordinator does not know it.
     pub host: String,
-    /// The partitions that it reads, by the names of their logs.
+    /// The member's assigned partitions, by log name.
     pub reads: Vec<(String, Vec<i32>)>,
 }
 
 messages! {
-    /// What the leader of a group tells a member; version 0 is how all begin.
+    /// The assignment that a group leader sends to a member. All later versions start with the fields of version 0.
     Assignment {
         _version: i16 [0..],
         topics: Vec<AssignedTopic> [0..],
     }
 
-    /// Partitions of a topic.
+    /// The assigned partitions of one topic.
     AssignedTopic {
         topic: String [0..],
         partitions: Vec<i32> [0..],
     }
 }
 
-/// Asks for the names of all groups that have members.
+/// Encodes a request for the names of all groups that have members.
 #[must_use]
 pub fn ask_names() -> Vec<u8> {
     Head::ask(&api::LIST_GROUPS, &ListGroupsRequest::default()).1
 }
 
-/// The answer to [`ask_names`]: each name, and Kafka's name for the type of the group.
+/// Decodes the response to [`ask_names`] into a map from each group's name to Kafka's name for its type.
 ///
 /// # Errors
-/// If it is none.
+/// Fails if the response is malformed.
 pub fn read_names(answer: Vec<u8>) -> Result<BTreeMap<String, String>, Malformed> {
     let answer: ListGroupsResponse = Head::of(&api::LIST_GROUPS).read_answer(answer)?;
     Ok(answer.groups.into_iter().map(|group| (group.group_id, group.group_type)).collect())
 }
 
-/// Asks for the members of groups.
+/// Encodes a request for the members of `groups`.
 #[must_use]
 pub fn ask_members(groups: Vec<String>) -> Vec<u8> {
     let request = DescribeGroupsRequest { groups, ..Default::default() };
     Head::ask(&api::DESCRIBE_GROUPS, &request).1
 }
 
-/// The answer to [`ask_members`], in the order of the groups and of the numbers.
+/// Decodes the response to [`ask_members`]. The members are ordered by group, then by member id.
 ///
 /// # Errors
-/// If it is none.
+/// Fails if the response is malformed.
 pub fn read_members(answer: Vec<u8>) -> Result<Vec<Member>, Malformed> {
     let answer: DescribeGroupsResponse = Head::of(&api::DESCRIBE_GROUPS).read_answer(answer)?;
     let members = answer.groups.into_iter().flat_map(|group| {
@@ -96,15 +96,15 @@ impl Member {
     }
 }
 
-/// The topics that a member has subscribed to: what consumers say about themselves begins with a version and these.
+/// Returns the topics that a member subscribes to. A consumer's metadata starts with a version and this list.
 pub(crate) fn subscription(metadata: &Bytes) -> Result<Vec<String>, Malformed> {
     let mut reader = Reader::new(metadata.clone(), 0, false);
     i16::read(&mut reader)?;
     Vec::read(&mut reader)
 }
 
-/// The partitions that the leader has given a member.
+/// Decodes the partitions that the group leader has assigned to a member.
 pub(crate) fn assignment(bytes: &Bytes) -> Vec<AssignedTopic> {
-    // Err: it has no partitions yet, or is no reader of topics.
+    // Decoding fails if the member has no assignment yet or is not a consumer.
     Assignment::read(&mut Reader::new(bytes.clone(), 0, false)).unwrap_or_default().topics
 }

@@ -1,6 +1,6 @@
-//! The messages that are understood, with the versions that have each field.
+//! The supported Kafka messages, with the versions that have each field.
 //!
-//! Fields that begin with `_` are read and not used. The lists of Kafka's protocol guide have the same names.
+//! Fields that start with `_` are decoded but not used. The names match those in Kafka's protocol guide.
 
 pub(crate) mod access;
 pub(crate) mod admin;
@@ -14,42 +14,43 @@ use bytes::Bytes;
 use crate::codec::{Pieces, messages};
 
 messages! {
-    /// Who asks; the rest of the header is in [`crate::api`].
+    /// Requests the supported API versions, and identifies the client software. The request header is in
+    /// [`crate::api`].
     ApiVersionsRequest {
         client_software_name: String [3..],
         client_software_version: String [3..],
     }
 
-    /// Versions that are understood.
+    /// The supported version range of one API.
     ApiVersion {
         api_key: i16 [0..],
         min_version: i16 [0..],
         max_version: i16 [0..],
     }
 
-    /// Answers an [`ApiVersionsRequest`].
+    /// The response to an [`ApiVersionsRequest`].
     ApiVersionsResponse {
         error_code: i16 [0..],
         api_keys: Vec<ApiVersion> [0..],
         throttle_time_ms: i32 [1..],
     }
 
-    /// Which brokers and topics are there?
+    /// Requests the metadata of brokers and topics.
     MetadataRequest {
-        /// `None` stands for all.
+        /// The requested topics, or `None` for all topics.
         topics: Option<Vec<MetadataRequestTopic>> [0..],
         allow_auto_topic_creation: bool [4..] = true,
         _include_cluster_authorized_operations: bool [8..=10],
         include_topic_authorized_operations: bool [8..],
     }
 
-    /// One of them.
+    /// A topic whose metadata is requested.
     MetadataRequestTopic {
         topic_id: u128 [10..],
         name: Option<String> [0..],
     }
 
-    /// Answers a [`MetadataRequest`].
+    /// The response to a [`MetadataRequest`].
     MetadataResponse {
         throttle_time_ms: i32 [3..],
         brokers: Vec<MetadataResponseBroker> [0..],
@@ -60,7 +61,7 @@ messages! {
         error_code: i16 [13..],
     }
 
-    /// Where clients reach a broker.
+    /// The address of a broker.
     MetadataResponseBroker {
         node_id: i32 [0..],
         host: String [0..],
@@ -68,7 +69,7 @@ messages! {
         rack: Option<String> [1..],
     }
 
-    /// A topic, or why there is none.
+    /// The metadata of a topic, or an error.
     MetadataResponseTopic {
         error_code: i16 [0..],
         name: Option<String> [0..],
@@ -78,26 +79,27 @@ messages! {
         topic_authorized_operations: i32 [8..] = i32::MIN,
     }
 
-    /// Who leads a partition.
+    /// The leader and replicas of a partition.
     MetadataResponsePartition {
         error_code: i16 [0..],
         partition_index: i32 [0..],
         leader_id: i32 [0..],
-        /// -1: clients need not check it, because acknowledged records are never replaced.
+        /// The leader epoch, or -1 if the partition has none. Clients need not check it, because acknowledged records
+        /// are never replaced.
         leader_epoch: i32 [7..] = -1,
         replica_nodes: Vec<i32> [0..],
         isr_nodes: Vec<i32> [0..],
         offline_replicas: Vec<i32> [5..],
     }
 
-    /// Which broker coordinates a group?
+    /// Requests the coordinator of groups or transactional ids.
     FindCoordinatorRequest {
         key: String [0..=3],
         key_type: i8 [1..],
         coordinator_keys: Vec<String> [4..],
     }
 
-    /// Answers a [`FindCoordinatorRequest`].
+    /// The response to a [`FindCoordinatorRequest`].
     FindCoordinatorResponse {
         throttle_time_ms: i32 [1..],
         error_code: i16 [0..=3],
@@ -108,7 +110,7 @@ messages! {
         coordinators: Vec<Coordinator> [4..],
     }
 
-    /// That of one group.
+    /// The coordinator of one group or transactional id.
     Coordinator {
         key: String [0..],
         node_id: i32 [0..],
@@ -118,7 +120,7 @@ messages! {
         error_message: Option<String> [0..],
     }
 
-    /// Records to be appended.
+    /// Appends records.
     ProduceRequest {
         transactional_id: Option<String> [3..],
         acks: i16 [3..],
@@ -126,33 +128,33 @@ messages! {
         topic_data: Vec<TopicProduceData> [3..],
     }
 
-    /// Those for a topic.
+    /// The records to append to one topic.
     TopicProduceData {
         name: String [3..=12],
         topic_id: u128 [13..],
         partition_data: Vec<PartitionProduceData> [3..],
     }
 
-    /// Those for a partition.
+    /// The records to append to one partition.
     PartitionProduceData {
         index: i32 [3..],
         records: Option<Bytes> [3..],
     }
 
-    /// Answers a [`ProduceRequest`].
+    /// The response to a [`ProduceRequest`].
     ProduceResponse {
         responses: Vec<TopicProduceResponse> [3..],
         throttle_time_ms: i32 [3..],
     }
 
-    /// What became of the records for a topic.
+    /// The produce results for one topic.
     TopicProduceResponse {
         name: String [3..=12],
         topic_id: u128 [13..],
         partition_responses: Vec<PartitionProduceResponse> [3..],
     }
 
-    /// What became of those for a partition.
+    /// The produce result for one partition.
     PartitionProduceResponse {
         index: i32 [3..],
         error_code: i16 [3..],
@@ -163,7 +165,7 @@ messages! {
         error_message: Option<String> [8..],
     }
 
-    /// What is wrong with a record; never said, as batches are taken or refused as a whole.
+    /// An error in a single record. It is never sent, because batches are accepted or rejected as a whole.
     BatchIndexAndErrorMessage {
         batch_index: i32 [8..],
         batch_index_error_message: Option<String> [8..],
@@ -183,14 +185,14 @@ messages! {
         _rack_id: String [11..],
     }
 
-    /// Those of a topic.
+    /// The partitions to fetch from one topic.
     FetchTopic {
         topic: String [4..=12],
         topic_id: u128 [13..],
         partitions: Vec<FetchPartition> [4..],
     }
 
-    /// Those of a partition.
+    /// The fetch offset and size limit for one partition.
     FetchPartition {
         partition: i32 [4..],
         _current_leader_epoch: i32 [9..] = -1,
@@ -200,14 +202,14 @@ messages! {
         partition_max_bytes: i32 [4..],
     }
 
-    /// Belongs to sessions, which are never opened.
+    /// A topic to remove from a fetch session. It is unused, because fetch sessions are never created.
     ForgottenTopic {
         _topic: String [7..=12],
         _topic_id: u128 [13..],
         _partitions: Vec<i32> [7..],
     }
 
-    /// Answers a [`FetchRequest`].
+    /// The response to a [`FetchRequest`].
     FetchResponse {
         throttle_time_ms: i32 [4..],
         error_code: i16 [7..],
@@ -215,14 +217,14 @@ messages! {
         responses: Vec<FetchableTopicResponse> [4..],
     }
 
-    /// The records of a topic.
+    /// The fetched records of one topic.
     FetchableTopicResponse {
         topic: String [4..=12],
         topic_id: u128 [13..],
         partitions: Vec<PartitionData> [4..],
     }
 
-    /// The records of a partition.
+    /// The fetched records of one partition.
     PartitionData {
         partition_index: i32 [4..],
         error_code: i16 [4..],
@@ -234,46 +236,46 @@ messages! {
         records: Pieces [4..],
     }
 
-    /// There is none yet.
+    /// An aborted transaction in a fetch response. The server currently never sends one.
     AbortedTransaction {
         producer_id: i64 [4..],
         first_offset: i64 [4..],
     }
 
-    /// Which offset does a time stand for?
+    /// Requests the offsets that correspond to timestamps.
     ListOffsetsRequest {
         _replica_id: i32 [1..] = -1,
         _isolation_level: i8 [2..],
         topics: Vec<ListOffsetsTopic> [1..],
     }
 
-    /// In a topic.
+    /// The partitions to look up in one topic.
     ListOffsetsTopic {
         name: String [1..],
         partitions: Vec<ListOffsetsPartition> [1..],
     }
 
-    /// In a partition.
+    /// The timestamp to look up in one partition.
     ListOffsetsPartition {
         partition_index: i32 [1..],
         _current_leader_epoch: i32 [4..] = -1,
-        /// In milliseconds; -1 is the end, -2 the beginning.
+        /// The time in milliseconds. -1 requests the end offset, and -2 the start offset.
         timestamp: i64 [1..],
     }
 
-    /// Answers a [`ListOffsetsRequest`].
+    /// The response to a [`ListOffsetsRequest`].
     ListOffsetsResponse {
         throttle_time_ms: i32 [2..],
         topics: Vec<ListOffsetsTopicResponse> [1..],
     }
 
-    /// The offsets in a topic.
+    /// The offsets found in one topic.
     ListOffsetsTopicResponse {
         name: String [1..],
         partitions: Vec<ListOffsetsPartitionResponse> [1..],
     }
 
-    /// That in a partition.
+    /// The offset found in one partition.
     ListOffsetsPartitionResponse {
         partition_index: i32 [1..],
         error_code: i16 [1..],
@@ -282,7 +284,7 @@ messages! {
         leader_epoch: i32 [4..] = -1,
     }
 
-    /// Requests the ends of leader epochs, so that a consumer can detect truncation after a failover.
+    /// Requests the end offsets of leader epochs, so that a consumer can detect truncation after a failover.
     OffsetForLeaderEpochRequest {
         _replica_id: i32 [3..] = -2,
         topics: Vec<OffsetForLeaderTopic> [0..],
@@ -313,7 +315,7 @@ messages! {
         partitions: Vec<EpochEndOffset> [0..],
     }
 
-    /// The end of an epoch in a partition.
+    /// The end offset of a leader epoch in one partition.
     EpochEndOffset {
         error_code: i16 [0..],
         partition: i32 [0..],
@@ -321,7 +323,7 @@ messages! {
         end_offset: i64 [0..] = -1,
     }
 
-    /// Who may say "this record is the same as that one"?
+    /// Requests a producer id and epoch for idempotent or transactional writes.
     InitProducerIdRequest {
         transactional_id: Option<String> [0..],
         transaction_timeout_ms: i32 [0..],
@@ -329,7 +331,7 @@ messages! {
         producer_epoch: i16 [3..] = -1,
     }
 
-    /// Answers an [`InitProducerIdRequest`].
+    /// The response to an [`InitProducerIdRequest`].
     InitProducerIdResponse {
         throttle_time_ms: i32 [0..],
         error_code: i16 [0..],
@@ -337,14 +339,14 @@ messages! {
         producer_epoch: i16 [0..],
     }
 
-    /// Makes topics.
+    /// Creates topics.
     CreateTopicsRequest {
         topics: Vec<CreatableTopic> [2..],
         _timeout_ms: i32 [2..],
         validate_only: bool [2..],
     }
 
-    /// One of them.
+    /// A topic to create.
     CreatableTopic {
         name: String [2..],
         num_partitions: i32 [2..],
@@ -353,25 +355,25 @@ messages! {
         configs: Vec<CreatableTopicConfig> [2..],
     }
 
-    /// Where the client wants replicas.
+    /// The replica placement that the client requests for a partition.
     CreatableReplicaAssignment {
         _partition_index: i32 [2..],
         _broker_ids: Vec<i32> [2..],
     }
 
-    /// A setting.
+    /// A config of a topic to create.
     CreatableTopicConfig {
         name: String [2..],
         value: Option<String> [2..],
     }
 
-    /// Answers a [`CreateTopicsRequest`].
+    /// The response to a [`CreateTopicsRequest`].
     CreateTopicsResponse {
         throttle_time_ms: i32 [2..],
         topics: Vec<CreatableTopicResult> [2..],
     }
 
-    /// What became of one.
+    /// The result of creating one topic.
     CreatableTopicResult {
         name: String [2..],
         topic_id: u128 [7..],
@@ -382,7 +384,7 @@ messages! {
         configs: Option<Vec<CreatableTopicConfigs>> [5..],
     }
 
-    /// A setting as it is now.
+    /// An effective config of a created topic.
     CreatableTopicConfigs {
         name: String [5..],
         value: Option<String> [5..],
@@ -398,19 +400,19 @@ messages! {
         _timeout_ms: i32 [1..],
     }
 
-    /// One of them.
+    /// A topic to delete.
     DeleteTopicState {
         name: Option<String> [6..],
         topic_id: u128 [6..],
     }
 
-    /// Answers a [`DeleteTopicsRequest`].
+    /// The response to a [`DeleteTopicsRequest`].
     DeleteTopicsResponse {
         throttle_time_ms: i32 [1..],
         responses: Vec<DeletableTopicResult> [1..],
     }
 
-    /// What became of one.
+    /// The result of deleting one topic.
     DeletableTopicResult {
         name: Option<String> [1..],
         topic_id: u128 [6..],
@@ -418,32 +420,32 @@ messages! {
         error_message: Option<String> [5..],
     }
 
-    /// Gives topics more partitions.
+    /// Adds partitions to topics.
     CreatePartitionsRequest {
         topics: Vec<CreatePartitionsTopic> [0..],
         _timeout_ms: i32 [0..],
         validate_only: bool [0..],
     }
 
-    /// One of them.
+    /// A topic and its new partition count.
     CreatePartitionsTopic {
         name: String [0..],
         count: i32 [0..],
         _assignments: Option<Vec<CreatePartitionsAssignment>> [0..],
     }
 
-    /// Where the client wants replicas.
+    /// The replica placement that the client requests for a new partition.
     CreatePartitionsAssignment {
         _broker_ids: Vec<i32> [0..],
     }
 
-    /// Answers a [`CreatePartitionsRequest`].
+    /// The response to a [`CreatePartitionsRequest`].
     CreatePartitionsResponse {
         throttle_time_ms: i32 [0..],
         results: Vec<CreatePartitionsTopicResult> [0..],
     }
 
-    /// What became of one.
+    /// The result of adding partitions to one topic.
     CreatePartitionsTopicResult {
         name: String [0..],
         error_code: i16 [0..],

@@ -1,4 +1,4 @@
-//! The offsets that correspond to times and to leader epochs.
+//! Looks up offsets by timestamp and by leader epoch.
 
 use futures_util::{StreamExt, stream};
 use pyralog_formats::batch::{Decoder, Items, RecordView};
@@ -18,7 +18,7 @@ use crate::messages::{
 const END: i64 = -1;
 const BEGINNING: i64 = -2;
 
-/// Finds the offsets that clients ask for.
+/// Handles `ListOffsets`.
 pub(crate) async fn list(broker: Broker, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let mut answer = ListOffsetsResponse::default();
     for topic in request.topics {
@@ -46,7 +46,8 @@ pub(crate) async fn list(broker: Broker, request: ListOffsetsRequest) -> ListOff
     answer
 }
 
-/// Reports that every epoch lasts to the end of its partition. Consumers read only committed records, which no failover truncates.
+/// Handles `OffsetForLeaderEpoch` by reporting that every epoch extends to the end of its partition. Consumers read
+/// only committed records, which no failover truncates.
 pub(crate) async fn epoch_ends(
     broker: Broker,
     request: OffsetForLeaderEpochRequest,
@@ -74,7 +75,8 @@ async fn end_for_validation(broker: &Broker, log: LogId, index: i32) -> Result<i
     let latest =
         ListOffsetsPartition { partition_index: index, timestamp: END, ..Default::default() };
     let (end, _) = find(broker, log, &latest).await?;
-    // A new leader may still hold back a transaction that the previous one has shown. It then responds with `Busy` beyond the end.
+    // A new leader may still hide a transaction that the previous leader has exposed. It then responds with `Busy` to a
+    // read beyond its end offset.
     let from = FetchFrom::Offset(Offset::new(end.unsigned_abs() + 1));
     let (partition, level) = (partition(index)?, ReadLevel::default());
     let probe = Fetch { log, partition, from, bytes_min: 0, bytes_max: 1, wait_ms: 0, level };
@@ -82,7 +84,8 @@ async fn end_for_validation(broker: &Broker, log: LogId, index: i32) -> Result<i
     Ok(if is_held_back { i64::MAX } else { end })
 }
 
-/// An offset, and the time of its record; -1 for both if no record is so late.
+/// Returns the requested offset and the timestamp of its record. Both are -1 if no record is at or after the requested
+/// time.
 async fn find(
     broker: &Broker,
     log: LogId,
@@ -96,12 +99,12 @@ async fn find(
         time @ 0.. => FetchFrom::Time(Timestamp::new(time.saturating_mul(1000))),
         _ => return Err(error::UNSUPPORTED_VERSION),
     };
-    // A deposed leader would report an end that lies before acknowledged records.
+    // A deposed leader would report an end offset that is below acknowledged records.
     let find = FindOffset { log, partition, at, level: ReadLevel::Linearizable };
     let (found, _) = ask!(broker, FindOffset, find).map_err(|refused| error::of_read(&refused))?;
     let OffsetFound { offset, high, .. } = found;
     let FetchFrom::Time(time) = at else { return Ok((offset.get().cast_signed(), -1)) };
-    // That is where its batch begins.
+    // `offset` is only the start of the batch, so the exact record is found by scanning.
     let mut from = offset;
     while from < high {
         let at = FetchFrom::Offset(from);

@@ -1,8 +1,9 @@
-//! Appending the records of producers.
+//! The `Produce` API.
 //!
-//! A producer numbers its records, so that one which is sent again is not appended twice. For us it is a
-//! [session](pyralog_formats::batch::Session). Kafka's numbers have 31 bits and begin again at 0; ours go on. The partition knows
-//! which number comes next, and tells it if a batch does not fit.
+//! An idempotent producer gives its records sequence numbers, so that a retry is not appended twice. Pyralog represents
+//! the producer as a [session](pyralog_formats::batch::Session). Kafka's sequence numbers have 31 bits and wrap to 0,
+//! whereas a session's do not wrap. The partition tracks the next expected number, and reports it when a batch does not
+//! match.
 
 mod duplicates;
 
@@ -30,32 +31,35 @@ use crate::messages::{
 use crate::producer_id::{self, Owner};
 use duplicates::RecordChecksums;
 
-/// After so many records of a producer in a partition, Kafka's numbers begin again.
+/// The number of records per producer and partition after which Kafka's sequence numbers wrap to 0.
 const SEQUENCES: u64 = 1 << 31;
 
-/// The last version of `Produce` that `KafkaJS` sends. Two of its faults would lose records, so up to this version a broker
-/// - forwards instead of redirecting. In a retry, `KafkaJS` skips the brokers that have responded to that `send`. It would drop the
-///   records of a partition that has moved to one of them, and report a success.
+/// The newest version of `Produce` that `KafkaJS` sends. Two of its bugs would lose records, so up to this version the
+/// broker:
+/// - forwards requests instead of redirecting them. In a retry, `KafkaJS` skips the brokers that have already responded
+///   to that `send`. It would drop the records of a partition that has moved to one of them, and report success.
 /// - compares the records of [`duplicates`], which costs a second pass over each batch.
 const KAFKAJS_VERSION_MAX: i16 = 7;
 
-/// For producers whose numbers have begun again: what to add to those of a partition.
+/// The amount to add to a producer's sequence numbers in a partition, for producers whose numbers have wrapped.
 pub(crate) type Sequences = RefCell<BTreeMap<ProducerPartition, u64>>;
 
 /// A producer id, and a partition to which that producer writes.
 type ProducerPartition = (i64, LogId, PartitionId);
 
-/// The producers of a connection whose last batch for a partition has to be retried, each with the epoch and first sequence number of that batch.
+/// The producers of a connection whose last batch for a partition must be retried, each with the epoch and first
+/// sequence number of that batch.
 ///
-/// A producer has several batches in flight. If one fails with an uncertain outcome, the outcome of a later one misleads it. librdkafka
-/// takes `OUT_OF_ORDER_SEQUENCE_NUMBER` as proof that the earlier batch is missing and resends it in a new epoch, which duplicates it.
-/// It takes a success as proof that the earlier batch is stored, which is false if that batch reused a sequence number. So each batch
-/// after a failed one times out, until the producer goes back and retries.
+/// A producer has several batches in flight. If one fails with an uncertain outcome, the outcome of a later batch
+/// misleads the producer. librdkafka takes `OUT_OF_ORDER_SEQUENCE_NUMBER` as proof that the earlier batch is missing
+/// and resends it in a new epoch, which duplicates it. It takes a success as proof that the earlier batch is
+/// stored, which is false if that batch reused a sequence number. So every batch after a failed one is reported as
+/// timed out, until the producer retries the failed batch.
 #[derive(Debug, Default)]
 pub(crate) struct Pipelines(BTreeMap<ProducerPartition, (i16, i32)>);
 
 impl Pipelines {
-    /// Returns the outcome to report for a batch. Call it in the order of the responses.
+    /// Returns the outcome to report for a batch. Must be called in the order of the responses.
     fn report(
         &mut self,
         key: ProducerPartition,
@@ -82,10 +86,10 @@ impl Pipelines {
     }
 }
 
-/// Why records were not appended: the code, and what people are told.
+/// The reason why records were not appended: a Kafka error code and a human-readable message.
 type Refused = (i16, String);
 
-/// Begins to append; resolves when the core has taken all records.
+/// Starts handling a `Produce` request. Resolves once the core has accepted all its records.
 pub(crate) async fn produce(
     broker: &Broker,
     head: Head,
@@ -104,7 +108,7 @@ pub(crate) async fn produce(
     let transaction = request.transactional_id.unwrap_or_default();
     let terms = RequestTerms { version: head.version, wants_answer, transaction };
     if broker.pipelines.borrow().0.len() > ELEMENTS_MAX {
-        return Err(Malformed("too many of its producers have left a failed batch unresolved"));
+        return Err(Malformed("too many producers on this connection have not retried a failed batch"));
     }
     let mut topics = Vec::new();
     for topic in request.topic_data {
@@ -128,7 +132,8 @@ pub(crate) async fn produce(
                 };
                 let mut answer = answer(index, appended);
                 if answer.error_code == error::UNKNOWN_PRODUCER {
-                    // One that was silent for long begins anew if it is told this, and gives up otherwise.
+                    // A producer that was idle for a long time resets its sequence if it gets the log start offset, and
+                    // fails otherwise.
                     answer.log_start_offset = log_start(&broker, log, index).await.unwrap_or(-1);
                 }
                 answer
@@ -179,16 +184,16 @@ struct RequestTerms {
     transaction: String,
 }
 
-/// Records that the core has taken, or that are redirected.
+/// An append that has been submitted to the core, or that is being redirected.
 struct Begun {
     append: Append,
     producer: Option<Producer>,
     is_transactional: bool,
-    /// The session of the producer, with the number of the first record as the partition counts.
+    /// The producer's session, with the first sequence number as the partition counts it, without wrapping.
     session: Option<Session>,
-    /// Present if a duplicate has to be compared with its original.
+    /// The record checksums, if a duplicate must be compared with its original.
     checksums: Option<RecordChecksums>,
-    /// An error code if the records were not handed to the core.
+    /// The pending response, or an error code if the records were not submitted to the core.
     answer: Result<Answer, i16>,
 }
 
@@ -210,13 +215,13 @@ impl Begun {
             broker.complain(&text);
             (error::of_records(&bad), text)
         };
-        // All clients send one batch to a partition at a time.
+        // All clients send one batch per partition in a request.
         let batch = KafkaBatch::parse(records).map_err(bad)?;
         let (producer, is_transactional) = (batch.producer(), batch.is_transactional());
         if is_transactional {
             broker.require(Permission::Write, Scope::Transaction, transaction)?;
             if transaction.is_empty() && producer.is_some_and(|it| producer_id::is_bound(it.id)) {
-                let text = "a transactional batch needs its transactional id".to_owned();
+                let text = "a transactional batch requires a transactional id".to_owned();
                 return Err((error::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text));
             }
         }
@@ -235,7 +240,7 @@ impl Begun {
         let is_compared = may_be_kafkajs && producer.is_some();
         let checksums =
             is_compared.then(|| RecordChecksums::of(&batch)).transpose().map_err(bad)?;
-        // The records of other producers are forwarded to the leader.
+        // If the producer cannot be redirected, its records are forwarded to the leader.
         let can_redirect = terms.wants_answer && !may_be_kafkajs;
         let answer = match can_redirect.then(|| broker.check_leader(append.log, append.partition)) {
             Some(Err(code)) => Err(code),
@@ -265,7 +270,7 @@ impl Begun {
                 }
                 return Ok(appended);
             }
-            Ok((other, _)) => unreachable!("an append was answered as {}", other.kind()),
+            Ok((other, _)) => unreachable!("unexpected response kind {} for an append", other.kind()),
             Err(refused) => refused,
         };
         if let (Some(producer), Some(session)) = (self.producer, self.session) {
@@ -275,10 +280,10 @@ impl Begun {
             if let Some(meant) = meant.filter(|meant| *meant != session.first_sequence) {
                 let ahead = meant - u64::from(producer.first_sequence.unsigned_abs());
                 broker.sequences.borrow_mut().insert(key(producer, &self.append), ahead);
-                let text = "its numbers have begun again since it connected: send it again";
+                let text = "the producer's sequence numbers have wrapped around: send the batch again";
                 return Err((error::REQUEST_TIMED_OUT, text.to_owned()));
             }
-            // It has overtaken an earlier batch, for example when the route to the leader changed.
+            // The batch has overtaken an earlier one, for example after the route to the leader changed.
             if !refused.is(ErrorCode::DuplicateTooOld) && expected >= Some(session.first_sequence) {
                 let text = "the batch arrived before an earlier one: send it again";
                 return Err((error::REQUEST_TIMED_OUT, text.to_owned()));
@@ -313,7 +318,8 @@ async fn expected_sequence(
     {
         return Ok(None);
     }
-    // Only a gap is reported with the number, so provoke one. No session gets this far, and the batch is never appended.
+    // Only a gap error includes the expected number, so this probe provokes one. No session reaches its sequence
+    // number, so it is never appended.
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     builder.push(&Record::default()).expect("an empty record fits");
     let probe = builder.finish(Some(Session { first_sequence: 1 << 62, ..session }));
@@ -323,7 +329,7 @@ async fn expected_sequence(
     }
 }
 
-/// The number that a producer means by one of 31 bits, where `expected` comes next: the closest one.
+/// Expands a 31-bit sequence number to the full sequence number that is closest to `expected`.
 fn meant(sequence: i32, expected: u64) -> u64 {
     let sequence = u64::from(sequence.unsigned_abs());
     let behind = expected.wrapping_sub(sequence) % SEQUENCES;
@@ -334,7 +340,8 @@ fn meant(sequence: i32, expected: u64) -> u64 {
     }
 }
 
-/// Issues an id to a producer without transactions. As in Kafka, it is a new one even if the request names the current one.
+/// Issues an id to a non-transactional producer. As in Kafka, the id is new even if the request includes the current
+/// one.
 pub(crate) fn init_producer(broker: &Broker) -> InitProducerIdResponse {
     let producer_id = broker.new_producer();
     InitProducerIdResponse { producer_id, producer_epoch: 0, ..Default::default() }

@@ -1,9 +1,10 @@
-//! Producer ids, and the sessions by which partitions know them.
+//! Maps Kafka producer ids to the producer sessions that partitions track.
 //!
-//! Every reader of a topic sees the producer ids in its batches. So on a server with accounts an id is *bound*: its session is a hash
-//! of the id and its owner, which is the user, or the transactional id for a transactional producer. Another account that presents the
-//! id gets another session, and so cannot fence the producer, use up its sequence numbers or add records to its transaction. Nothing is
-//! stored, so the binding holds on every node and after every restart.
+//! Every reader of a topic sees the producer ids in its batches. On a server with accounts, an id is therefore *bound*:
+//! its session id is a hash of the producer id and its owner. The owner is the user, or the transactional id for a
+//! transactional producer. Another account that presents the same id gets a different session, so it cannot fence the
+//! producer, use up its sequence numbers or add records to its transaction. The binding needs no stored state, so it
+//! holds on every node and across restarts.
 //!
 //! ```text
 //!           producer id                 session id           session epoch
@@ -11,7 +12,8 @@
 //! unbound   any other                   1 | producer id      producer epoch
 //! ```
 //!
-//! Native clients choose their session ids freely. The high epochs, which limited accounts may not use, keep them out of bound sessions.
+//! Native clients choose their session ids freely. They cannot write to a bound session, because limited accounts may
+//! not use its high epochs.
 
 use pyralog_formats::batch::{BatchHeader, Session};
 use pyralog_formats::ids::SessionId;
@@ -50,7 +52,8 @@ impl Owner<'_> {
     }
 }
 
-/// Whether a batch could take over a bound session or end its transaction, so that a limited account must not append it directly.
+/// Returns whether a batch could take over a bound session or end its transaction. A limited account must not append
+/// such a batch directly.
 #[must_use]
 pub fn is_reserved(header: &BatchHeader) -> bool {
     let is_bound = |it: Session| it.id.get() >> 62 == 1 && it.epoch >= BOUND_EPOCH_MIN;
@@ -77,14 +80,14 @@ pub(crate) fn for_marker_request(session: SessionId) -> i64 {
 
 /// Inverts [`for_marker_request`].
 pub(crate) fn from_marker_request(producer_id: i64) -> SessionId {
-    SessionId::new((producer_id.cast_unsigned() ^ UNBOUND_SESSION).max(1)) // 0 stands for no session
+    SessionId::new((producer_id.cast_unsigned() ^ UNBOUND_SESSION).max(1)) // 0 means no session.
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Sessions are in data directories, so a producer must keep its session across upgrades.
+    /// Session ids are stored in data directories, so a producer must keep its session across upgrades.
     #[test]
     fn sessions_of_producers_never_change() {
         let session = |owner: Owner<'_>, id| {

@@ -1,7 +1,8 @@
-//! Batches of a log as Kafka's clients read them. [`pyralog_formats::batch::kafka`] has a picture of the format.
+//! Converts a log's batches to the format that Kafka clients read. [`pyralog_formats::batch::kafka`] has a diagram of
+//! that format.
 //!
-//! What one of them has written goes back as it came, from where it lies, behind 16 new bytes with its offset. Columns are
-//! converted.
+//! A batch from a Kafka producer is sent unchanged from its existing buffer, after 16 new bytes that hold its offset.
+//! Columnar batches are converted.
 
 use std::mem;
 
@@ -14,13 +15,13 @@ use pyralog_formats::ids::Timestamp;
 
 use crate::codec::{COPY_BYTES_MAX, Pieces};
 
-/// Those of a batch that ends a transaction: transactional, control.
+/// The attributes of a transaction marker batch: transactional and control.
 const MARKER_ATTRIBUTES: i16 = 16 | 32;
 
-/// The batches in `ours`, which the server has verified, in Kafka's format. No piece of `ours` ends within a batch.
+/// Converts the verified batches in `ours` to Kafka's format. No buffer of `ours` may end in the middle of a batch.
 ///
 /// # Errors
-/// If one cannot be opened.
+/// Fails if a batch cannot be decoded.
 pub(crate) fn for_readers(ours: &Pieces) -> Result<Pieces, BatchError> {
     let (mut pieces, mut out, mut decoder) = (Vec::new(), Vec::new(), Decoder::new());
     for piece in &ours.0 {
@@ -35,7 +36,7 @@ pub(crate) fn for_readers(ours: &Pieces) -> Result<Pieces, BatchError> {
             KafkaBatch::parse(body).map_err(|_| BatchError::BodyKind { found })?;
             out.extend_from_slice(&header.owner.base_offset.get().to_be_bytes());
             out.extend_from_slice(&body[8..PREFIX_BYTES]);
-            out.extend_from_slice(&[0; FORMAT_AT - PREFIX_BYTES]); // the epoch of the leader
+            out.extend_from_slice(&[0; FORMAT_AT - PREFIX_BYTES]); // leader epoch
             if body.len() <= COPY_BYTES_MAX {
                 out.extend_from_slice(&body[FORMAT_AT..]);
             } else {
@@ -47,7 +48,7 @@ pub(crate) fn for_readers(ours: &Pieces) -> Result<Pieces, BatchError> {
     Ok(Pieces(pieces))
 }
 
-/// Appends a batch of columns to `out` in Kafka's format.
+/// Converts a columnar batch to Kafka's format and appends it to `out`.
 fn convert(batch: &Batch<'_>, decoder: &mut Decoder, out: &mut Vec<u8>) -> Result<(), BatchError> {
     let (header, start) = (batch.header(), out.len());
     out.extend_from_slice(&header.owner.base_offset.get().to_be_bytes());
@@ -69,21 +70,21 @@ fn convert(batch: &Batch<'_>, decoder: &mut Decoder, out: &mut Vec<u8>) -> Resul
     } else {
         put(57, &header.record_count.to_be_bytes());
         let len = header.uncompressed_len as usize;
-        out.reserve(len + len / 8); // small records take a little more than in columns
+        out.reserve(len + len / 8); // Small records need slightly more space than in columns.
         write_rows(&decoder.rows(batch)?, header.owner.base_offset.get(), first_time, out);
     }
-    let len = u32::try_from(out.len() - start - PREFIX_BYTES).expect("a batch is short");
+    let len = u32::try_from(out.len() - start - PREFIX_BYTES).expect("a batch is smaller than 4 GiB");
     out[start + 8..][..4].copy_from_slice(&len.to_be_bytes());
     let crc = crc32c::crc32c(&out[start + ATTRIBUTES_AT..]);
     out[start + CRC_AT..][..4].copy_from_slice(&crc.to_be_bytes());
     Ok(())
 }
 
-/// Writes what stands for the log's own records and for aborted ones: the end of a transaction that had no producer, which clients
-/// step over. A batch without records would do for most, but `kafkajs` asks for it again for ever.
+/// Writes the placeholder for internal and aborted records: a transaction marker without a producer, which clients
+/// skip. An empty batch would work for most clients, but `kafkajs` would refetch it forever.
 fn write_marker(delta: i64, out: &mut Vec<u8>) {
     let (committed, of_no_epoch) = ([0, 0, 0, 1], [0; 6]);
-    let mut record = vec![0, 0]; // attributes, time
+    let mut record = vec![0, 0]; // attributes, timestamp
     put_number(delta, &mut record);
     put_bytes(Some(&committed), &mut record);
     put_bytes(Some(&of_no_epoch), &mut record);
@@ -126,7 +127,7 @@ fn write_rows(rows: &Rows<'_>, base_offset: u64, first_time: i64, out: &mut Vec<
 }
 
 fn signed(len: usize) -> i64 {
-    i64::try_from(len).expect("no memory is so large")
+    i64::try_from(len).expect("a length in memory fits in i64")
 }
 
 fn zigzag(number: i64) -> u64 {

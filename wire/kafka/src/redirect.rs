@@ -1,8 +1,8 @@
-//! Requests of group members and transactional producers that reach a broker which cannot coordinate them.
+//! Handles requests of group members and transactional producers that reach a broker other than their coordinator.
 //!
-//! They are not forwarded to a coordinator that the client can reach itself. A request may wait in the socket of a paused node while
-//! its client continues elsewhere. Forwarded later, an old commit would move an offset back, and an old `EndTxn` would end the next
-//! transaction.
+//! These requests are not forwarded if the client can reach the coordinator itself. A request may wait in the socket of
+//! a paused node while its client continues on another node. If it were forwarded later, a stale commit would move an
+//! offset back, and a stale `EndTxn` would end the next transaction.
 
 use bytes::Bytes;
 use pyralog_formats::ids::PartitionId;
@@ -25,7 +25,8 @@ use crate::messages::transactions::{
 use crate::transactions::Transactions;
 
 impl Broker {
-    /// Hands a request to the coordinator, or responds with a code after which the client looks the coordinator up and retries.
+    /// Passes a request to the coordinator, or responds with a code that makes the client look up the coordinator and
+    /// retry.
     pub(crate) fn coordinate_or_redirect(&self, frame: Bytes) -> Pending {
         let broker = self.clone();
         Box::pin(async move {
@@ -41,12 +42,12 @@ impl Broker {
             let request = [&frame, client].concat();
             match broker.ask_coordinator(request).await {
                 Ok(answer) => Reply::Frame(vec![answer]),
-                // Clients take the outcome as unknown after this code.
+                // Clients treat the outcome as unknown after this code.
                 Err(refused) if error::is_transient(&refused) => {
                     failure(frame, error::COORDINATOR_NOT_AVAILABLE).unwrap_or(Reply::Close)
                 }
                 Err(refused) => {
-                    tracing::debug!(%refused, "the coordinator rejects a request");
+                    tracing::debug!(%refused, "the coordinator rejected a request");
                     Reply::Close
                 }
             }
@@ -54,7 +55,7 @@ impl Broker {
     }
 }
 
-/// Returns the response that fails a whole request with one code.
+/// Builds the response that fails a whole request with one code.
 fn failure(frame: Bytes, error_code: i16) -> Result<Reply, Malformed> {
     let (head, mut reader) = Head::read(frame)?;
     macro_rules! failed {
@@ -99,7 +100,7 @@ fn failure(frame: Bytes, error_code: i16) -> Result<Reply, Malformed> {
                 results: results.collect(),
             })
         }
-        _ => return Err(Malformed("not a request of a member or a producer")),
+        _ => return Err(Malformed("not a group member or transaction request")),
     };
     Ok(Reply::Frame(vec![response.into()]))
 }

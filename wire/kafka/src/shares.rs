@@ -1,19 +1,21 @@
-//! Share groups (KIP-932): a log as a queue, whose records are locked for one member at a time and acknowledged one by one.
+//! Share groups (KIP-932) use a log as a queue. Each record is locked for one member at a time and is acknowledged
+//! individually.
 //!
 //! ```text
 //! member --ShareFetch--> its connection --Exchange--> coordinator: which offsets are the member's now
 //!                              \--------Fetch-------> partitions: the records at these offsets
 //! ```
 //!
-//! The members are in [`Groups`], like those of other groups. This is the coordinator of the queues, on the same core. It sees
-//! offsets only: connections read the records ([`session`]). An acknowledgement is answered when it is in the log of positions; those
-//! that arrive during a write share the next one. Locks are not stored, so the next coordinator delivers locked records again.
+//! Membership is kept in [`Groups`], as for other groups. This module is the coordinator of the queues, and runs on the
+//! same core. It handles only offsets, and the connections read the records ([`session`]). An acknowledgement is
+//! confirmed once it is in the offsets log. Those that arrive during a write are batched into the next write. Locks are
+//! not stored, so the next coordinator redelivers locked records.
 //!
-//! A queue is read from that log when a member first asks, and forgotten when no member reads its topic. So a tool that changes or deletes
-//! the positions of a group without members need not tell the coordinator.
+//! A queue is loaded from the offsets log when a member first fetches from it, and is unloaded when no member reads its
+//! topic. A tool that changes or deletes the offsets of an empty group therefore need not notify the coordinator.
 //!
-//! Rejected: a queue on the core of its partition, as Kafka has it. It would save a message for each fetch, but need a second fence
-//! against former leaders, and a way to learn of members and resets.
+//! Unlike in Kafka, a queue is not kept on the core of its partition. That would save one message per fetch, but would
+//! need a second fence against former leaders, and a way to learn about membership changes and resets.
 
 pub(crate) mod admin;
 mod exchange;
@@ -48,33 +50,35 @@ use exchange::{Exchange, Exchanged, Ranges, Refused};
 use queue::{Holder, Lock, Queue, Room, offsets};
 use settings::{Begin, Settings};
 
-/// The session by which the log of positions knows the coordinator of share groups.
+/// The producer session in which the share group coordinator writes to the offsets log.
 pub(crate) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYSHRCOO"));
 
-/// The queues of a cluster's share groups, on the core that owns the log of positions.
+/// The coordinator of the queues of a cluster's share groups. It runs on the core that owns the offsets log.
 pub struct Shares {
     broker: Broker,
     log: AskCoordinator,
     journal: Journal,
     groups: RefCell<BTreeMap<String, Group>>,
-    /// What the next write has to take, by key.
+    /// The records for the next write, by key.
     unwritten: RefCell<BTreeMap<Vec<u8>, Kept>>,
-    /// Whether a task has the [`Turn`].
+    /// Whether a task holds the [`Turn`].
     is_taken: Cell<bool>,
     waiting: RefCell<Vec<Waker>>,
     given_up: Cell<u64>,
 }
 
-/// The queues of a group that are in use.
+/// The loaded queues of one share group.
 struct Group {
-    /// Another number each time that the group has been without members. Its positions may have been changed meanwhile.
+    /// The group's incarnation, which changes each time the group has been empty. Its offsets may have been changed in
+    /// the meantime.
     life: u64,
     settings: Settings,
-    /// Each with the name of its topic, for people.
+    /// The queues by partition, each with its topic name for log messages.
     queues: BTreeMap<Place, (String, Queue)>,
 }
 
-/// The right to read and write the log of positions. With one write at a time, no older state overtakes a newer one.
+/// A lock guard for reading and writing the offsets log. With one write at a time, an older state never overwrites a
+/// newer one.
 struct Turn<'a>(&'a Shares);
 
 impl Drop for Turn<'_> {
@@ -91,13 +95,13 @@ impl fmt::Debug for Shares {
 }
 
 impl Shares {
-    /// Whether a request is one for it; `frame` is without its length.
+    /// Returns whether this coordinator handles a request. `frame` has no length prefix.
     #[must_use]
     pub fn handles(frame: &[u8]) -> bool {
         matches!(frame, [0, 44 | 78 | 91 | 92, ..])
     }
 
-    /// Reads nothing yet.
+    /// Creates the coordinator without reading the log.
     #[must_use]
     pub fn new(broker: Broker, log: AskCoordinator) -> Self {
         let journal = Journal::new(broker.clone(), log, COORDINATOR, settings::key_of(""));
@@ -105,21 +109,22 @@ impl Shares {
         Self { broker, log, journal, groups, unwritten, is_taken, waiting, given_up }
     }
 
-    /// Whether it has to be replaced: there is another coordinator, or a write has failed.
+    /// Returns whether this coordinator must be replaced, because a newer one exists or a write has failed.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.journal.is_over()
     }
 
-    /// How many records were given up since the last call.
+    /// Returns the number of records that were dropped after their last delivery attempt since the previous call.
     pub fn take_given_up(&self) -> u64 {
         self.given_up.take()
     }
 
-    /// Answers a request once what it has changed is durable. `now` is the time since any moment that stays the same.
+    /// Handles a request, and returns the response once its changes are durable. `now` is the monotonic time since an
+    /// arbitrary fixed origin.
     ///
     /// # Errors
-    /// If it is none of those that [`Self::handles`] names.
+    /// Fails if the request is malformed or [`Self::handles`] does not accept it.
     pub async fn answer(
         &self,
         frame: Bytes,
@@ -128,7 +133,7 @@ impl Shares {
     ) -> Result<Vec<u8>, Malformed> {
         let (head, mut reader) = Head::read(frame)?;
         Ok(match head.api.key {
-            _ if !head.is_understood() => return Err(Malformed("a version that was not offered")),
+            _ if !head.is_understood() => return Err(Malformed("unsupported API version")),
             44 => head.answer(&self.change_settings(Field::read(&mut reader)?).await),
             78 => {
                 let answer = self.exchange(&Exchange::read(&mut reader)?, members, now).await;
@@ -137,16 +142,17 @@ impl Shares {
             }
             91 => head.answer(&self.reset(Field::read(&mut reader)?, members).await),
             92 => head.answer(&self.delete(Field::read(&mut reader)?, members).await),
-            _ => return Err(Malformed("not about share groups")),
+            _ => return Err(Malformed("not a share group request")),
         })
     }
 
-    /// Ends locks that have expired, and forgets queues that no member uses. Returns whether any are left to look after.
+    /// Releases expired locks, and unloads queues that no member uses. Returns whether any queues still need this
+    /// maintenance.
     pub async fn look_after(&self, members: &RefCell<Groups>, now: Duration) -> bool {
         self.groups.borrow_mut().retain(|name, group| {
             let members = members.borrow();
             let present = members.share_group(name).filter(|it| it.life() == group.life);
-            // A member may acknowledge after it has left.
+            // A queue with locks is kept, because a member may acknowledge after it has left.
             let is_read = |log| present.is_some_and(|it| it.topic(log).is_some());
             group.queues.retain(|(log, _), (_, queue)| is_read(*log) || queue.is_locked(now));
             if present.is_some() {
@@ -167,9 +173,10 @@ impl Shares {
         if !self.missing(request, &members.borrow()).is_empty() {
             let _turn = self.turn().await?;
             if let Err(refused) = self.load(request, members).await {
-                tracing::debug!(%refused, "cannot read where a share group is");
+                tracing::debug!(%refused, "cannot load the offsets of a share group");
             }
-            // A group that begins at the end must not begin at a later end after a restart.
+            // The start offset is persisted now. Otherwise a group that starts at the latest offset would skip records
+            // after a restart.
             self.write().await?;
         }
         let (answer, has_changed) = self.decide(request, &members.borrow(), now);
@@ -179,7 +186,8 @@ impl Shares {
         Ok(answer)
     }
 
-    /// Carries an exchange out in memory. Also returns whether something has to be written before it is answered.
+    /// Applies an exchange to the in-memory state. Also returns whether changes must be written before the response is
+    /// sent.
     fn decide(&self, request: &Exchange, members: &Groups, now: Duration) -> (Exchanged, bool) {
         let (name, mut groups) = (&request.group, self.groups.borrow_mut());
         let mut unknown = Group { life: 0, settings: Settings::default(), queues: BTreeMap::new() };
@@ -256,8 +264,8 @@ impl Shares {
         }
     }
 
-    /// In the `chosen` queues: ends the locks that are `over`, gives up what has no attempt left, and notes what has to be written.
-    /// Returns whether there is any.
+    /// Releases the locks that `over` selects in the `chosen` queues, drops records that have no attempts left, and
+    /// stages the changed queues for writing. Returns whether any queue changed.
     fn settle(
         &self,
         name: &str,
@@ -276,7 +284,7 @@ impl Shares {
                     partition,
                     ?offsets,
                     attempts,
-                    "a share group gives records up after their last attempt"
+                    "a share group dropped records after their last delivery attempt"
                 );
                 self.given_up.set(self.given_up.get() + offsets.len() as u64);
             }
@@ -288,7 +296,7 @@ impl Shares {
         has_changed
     }
 
-    /// The partitions that a member wants and whose queues are not in memory, each with the name of its topic.
+    /// Returns the requested partitions whose queues are not loaded, each with its topic name.
     fn missing(&self, request: &Exchange, members: &Groups) -> BTreeMap<Place, String> {
         let present = members.share_group(&request.group).filter(|it| it.has(&request.member));
         let Some(present) = present else { return BTreeMap::new() };
@@ -299,13 +307,14 @@ impl Shares {
         places.filter_map(|place| Some((place, present.topic(place.0)?.to_owned()))).collect()
     }
 
-    /// Reads the missing queues, or begins them. The caller has the turn.
+    /// Loads the missing queues, or creates them. The caller must hold the `Turn`.
     async fn load(&self, request: &Exchange, members: &RefCell<Groups>) -> Result<(), ErrorReply> {
         let name = &request.group;
         let Some(life) = members.borrow().share_group(name).map(ModernGroup::life) else {
             return Ok(());
         };
-        // What the group has done in its former life is written first, and nothing is added to it.
+        // The queues of the group's previous incarnation are dropped, and their staged changes are written before
+        // anything is loaded.
         self.groups.borrow_mut().retain(|known, group| known != name || group.life == life);
         let missing = self.missing(request, &members.borrow());
         self.write().await.map_err(|_code| ErrorCode::Busy)?;
@@ -315,7 +324,8 @@ impl Shares {
                 >= SHARE_QUEUES_MAX
             {
                 self.broker.complain(&format!(
-                    "share groups read {SHARE_QUEUES_MAX} partitions already: {name} has to wait"
+                    "share groups have reached the limit of {SHARE_QUEUES_MAX} partitions: {name} \
+                     must wait"
                 ));
                 break;
             }
@@ -350,12 +360,12 @@ impl Shares {
         Some((self.broker.log_of_id(topic_id)?, u32::try_from(partition).ok()?))
     }
 
-    /// Has a record go into the next write.
+    /// Stages a record for the next write.
     fn note(&self, record: Kept) {
         self.unwritten.borrow_mut().insert(record.key.clone(), record);
     }
 
-    /// Waits for the turn. Resolves when all that was noted before is durable.
+    /// Acquires the `Turn`. Resolves once all previously staged records are durable.
     async fn turn(&self) -> Result<Turn<'_>, i16> {
         let turn = poll_fn(|context| {
             if self.is_taken.replace(true) {
@@ -370,19 +380,19 @@ impl Shares {
         Ok(turn)
     }
 
-    /// Writes what was noted. The caller has the turn.
+    /// Writes the staged records. The caller must hold the `Turn`.
     async fn write(&self) -> Result<(), i16> {
         let mut records = self.unwritten.take().into_values().peekable();
         while records.peek().is_some() && !self.is_over() {
             let (mut batch, mut bytes) = (Vec::new(), 0);
             while let Some(record) = records.next_if(|_| bytes < BATCH_BYTES_DEFAULT / 2) {
-                // With room for the value and for what the batch adds.
+                // The extra 64 bytes cover the value and the batch overhead.
                 bytes += record.key.len() + record.header.as_ref().map_or(0, |it| it.1.len()) + 64;
                 batch.push(record);
             }
             let append = async || self.journal.append(&batch).await;
             if self.broker.patiently(append, |code| *code).await.is_err() {
-                // Memory is ahead of the log now. The next coordinator begins with what the log has.
+                // The in-memory state is now ahead of the log. The next coordinator starts from the state in the log.
                 self.journal.end_life();
             }
         }
@@ -397,7 +407,7 @@ impl Group {
 }
 
 impl Exchange {
-    /// The topics and partitions that it is about.
+    /// Returns the topic id and index of every partition that the exchange refers to.
     fn places(&self) -> impl Iterator<Item = (u128, i32)> {
         let acknowledged = self.acknowledged.iter().flat_map(|topic| {
             topic.partitions.iter().map(|it| (topic.topic_id, it.partition_index))
@@ -407,7 +417,8 @@ impl Exchange {
     }
 }
 
-/// The record that keeps a queue, or deletes it. To all other readers it is the position of a group.
+/// Builds the record that stores a queue, or deletes it if `queue` is `None`. Other readers see an ordinary committed
+/// offset.
 fn position(group: &str, (log, partition): Place, queue: Option<&Queue>) -> Kept {
     let subject = Subject::Position(log, PartitionId::new(partition));
     Kept {

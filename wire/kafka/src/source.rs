@@ -1,6 +1,6 @@
-//! Another Kafka, from which topics move over: what that takes of its protocol, over any stream.
+//! A minimal Kafka client for migrating topics from a source cluster. It works over any stream.
 //!
-//! Each request has one version, which all brokers from Kafka 2.1 to the newest understand. So does a server of ours.
+//! Each request uses one fixed version, which Pyralog and all brokers since Kafka 2.1 support.
 
 mod records;
 
@@ -34,35 +34,36 @@ use crate::messages::{
 };
 
 const READ_COMMITTED: i8 = 1;
-/// What has the settings of a topic.
+/// The config resource type of a topic.
 const TOPIC: i8 = 2;
-/// Where a setting comes from that somebody made for the topic.
+/// The config source of a value that was set explicitly for the topic.
 const OF_TOPIC: i8 = 1;
 
-/// Why the source did not answer as it should.
+/// An error from a request to the source cluster.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum SourceError {
-    /// The connection is lost, or there was none.
+    /// The connection was lost or could not be established.
     Lost(io::Error),
-    /// It answers with something else.
+    /// The response is not a valid Kafka message.
     Malformed(Malformed),
-    /// Records that cannot be read.
+    /// A record batch cannot be decoded.
     Corrupt {
-        /// Where they begin.
+        /// The base offset of the batch.
         offset: Offset,
-        /// Why.
+        /// The reason why the batch cannot be decoded.
         problem: String,
     },
-    /// It refuses, with a number of Kafka's.
+    /// The broker responded with this Kafka error code.
     Refused(i16),
 }
 
 impl SourceError {
-    /// Whether to look again where the partition is: another broker may lead it now, or it begins later.
+    /// Returns whether the partition's metadata should be refreshed, because its leader or its start offset may have
+    /// changed.
     #[must_use]
     pub fn has_moved(&self) -> bool {
-        // 5: there is no leader. 9: a replica is away. 74, 75: epochs of leaders.
+        // 5 means no leader, 9 an unavailable replica, and 74 and 75 a mismatched leader epoch.
         let codes =
             |code| matches!(code, error::OFFSET_OUT_OF_RANGE | error::NOT_LEADER | 5 | 9 | 74 | 75);
         matches!(self, Self::Lost(_)) || matches!(self, Self::Refused(code) if codes(*code))
@@ -73,19 +74,19 @@ impl fmt::Display for SourceError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lost(error) if error.kind() == io::ErrorKind::UnexpectedEof => formatter
-                .write_str("it closed the connection: the port may be for TLS, or want a password"),
+                .write_str("the broker closed the connection: the port may require TLS or authentication"),
             Self::Lost(error) => error.fmt(formatter),
             Self::Malformed(_) => {
-                formatter.write_str("it does not answer as Kafka does: is that the right port?")
+                formatter.write_str("the response is not in the Kafka protocol: check the port")
             }
             Self::Corrupt { offset, problem } => {
                 write!(formatter, "the batch at offset {offset} cannot be read: {problem}")
             }
-            Self::Refused(29..=31) => formatter.write_str("it does not permit that"),
+            Self::Refused(29..=31) => formatter.write_str("the broker denied permission for the request"),
             Self::Refused(error::UNSUPPORTED_VERSION) => {
-                formatter.write_str("it is older than Kafka 2.1")
+                formatter.write_str("the broker is older than Kafka 2.1")
             }
-            Self::Refused(code) => write!(formatter, "it refuses with Kafka's error {code}"),
+            Self::Refused(code) => write!(formatter, "the broker responded with Kafka error code {code}"),
         }
     }
 }
@@ -106,28 +107,29 @@ fn check(code: i16) -> Result<(), SourceError> {
     if code == error::NONE { Ok(()) } else { Err(SourceError::Refused(code)) }
 }
 
-/// Kafka says -1 where there is no offset.
+/// Converts a Kafka offset. Kafka's -1, which means no offset, becomes 0.
 fn offset(number: i64) -> Offset {
     Offset::new(number.max(0).cast_unsigned())
 }
 
-/// Brokers and topics.
+/// The brokers and topics of the source cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topology {
-    /// Host and port of each broker, by its number.
+    /// The host and port of each broker, by broker id.
     pub brokers: BTreeMap<i32, String>,
-    /// Who leads the partitions of each topic, in order; -1 for nobody. Those of the brokers themselves are left out.
+    /// The leader ids of each topic's partitions, in partition order, with -1 for no leader. Internal topics are
+    /// omitted.
     pub topics: BTreeMap<String, Vec<i32>>,
 }
 
-/// A setting of a topic.
+/// One config of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// Kafka's name for it.
+    /// The Kafka name of the config.
     pub name: String,
-    /// Its value.
+    /// The value of the config.
     pub value: String,
-    /// Whether somebody set it for this topic; else it is the default of the brokers.
+    /// Whether the value was set explicitly for this topic. Otherwise it is the brokers' default.
     pub is_of_topic: bool,
 }
 
@@ -136,44 +138,44 @@ pub struct Setting {
 pub struct Group {
     /// Its name.
     pub name: String,
-    /// How many members it has now.
+    /// The current number of members.
     pub members: usize,
-    /// Topic, partition and offset of the next record that it reads, with what its members say about that.
+    /// The committed offsets, each as topic, partition, next offset to read, and client metadata.
     pub positions: Vec<(String, i32, Offset, String)>,
 }
 
-/// Records of a partition.
+/// The records fetched from one partition.
 #[derive(Debug)]
 pub struct Fetched {
-    /// The topic.
+    /// The name of the topic.
     pub topic: String,
-    /// The partition.
+    /// The index of the partition.
     pub partition: i32,
-    /// Up to here every transaction is over.
+    /// The last stable offset, below which every transaction has ended.
     pub stable: Offset,
-    /// Behind the last record.
+    /// The high watermark, which is the offset after the last record.
     pub high: Offset,
     aborted: Vec<AbortedTransaction>,
     records: Bytes,
 }
 
-/// The records of a partition, or its topic, its number, and why there are none.
+/// The records fetched from a partition, or the topic, the partition index and the error.
 pub type FetchOutcome = Result<Fetched, (String, i32, SourceError)>;
 
 impl Fetched {
-    /// Whether there is nothing at the offset that was asked for.
+    /// Returns whether the fetch found no data at the requested offset.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 }
 
-/// A connection to a broker.
+/// A connection to a broker of the source cluster.
 #[derive(Debug)]
 pub struct Source<S>(S);
 
 impl<S: Read + Write> Source<S> {
-    /// Speaks over a stream that is connected.
+    /// Wraps a connected stream.
     pub const fn new(stream: S) -> Self {
         Self(stream)
     }
@@ -185,7 +187,7 @@ impl<S: Read + Write> Source<S> {
     ) -> Result<A, SourceError> {
         let head = Head::of(api).in_version(version);
         let request = head.request(message);
-        let len = u32::try_from(request.len()).expect("requests are short");
+        let len = u32::try_from(request.len()).expect("requests are shorter than 4 GiB");
         let mut frame = [&len.to_be_bytes(), &*request].concat();
         self.0.write_all(&frame)?;
         self.0.flush()?;
@@ -193,17 +195,18 @@ impl<S: Read + Write> Source<S> {
         self.0.read_exact(&mut frame)?;
         let len = frame.first_chunk().map_or(0, |len| u32::from_be_bytes(*len)) as usize;
         if len > SOURCE_ANSWER_BYTES_MAX {
-            return Err(SourceError::Malformed(Malformed("an answer is too long")));
+            return Err(SourceError::Malformed(Malformed("the response is too long")));
         }
         frame.resize(4 + len, 0);
         self.0.read_exact(&mut frame[4..])?;
         head.read_answer(frame).map_err(SourceError::Malformed)
     }
 
-    /// Brokers and topics: all, or those of these names that there are.
+    /// Returns the brokers and the requested topics, or all topics if `topics` is `None`. Omits topics that do not
+    /// exist.
     ///
     /// # Errors
-    /// If there is no answer, or nobody may know one.
+    /// Fails if the request fails, or if the broker reports an error for a topic, such as a missing permission.
     pub fn topology(&mut self, topics: Option<&[String]>) -> Result<Topology, SourceError> {
         let named = |name: &String| MetadataRequestTopic { name: Some(name.clone()), topic_id: 0 };
         let request = MetadataRequest {
@@ -227,10 +230,10 @@ impl<S: Read + Write> Source<S> {
         Ok(topology)
     }
 
-    /// The settings of topics, each with its name.
+    /// Returns the name and configs of each of the `topics`.
     ///
     /// # Errors
-    /// If they cannot be had.
+    /// Fails if the request fails, or if the broker reports an error for a topic.
     pub fn settings(
         &mut self,
         topics: impl Iterator<Item = String>,
@@ -257,10 +260,11 @@ impl<S: Read + Write> Source<S> {
         described.collect()
     }
 
-    /// Where partitions that this broker leads begin, or up to where their records are certain: topic, partition, offset.
+    /// Looks up the position `at` in partitions that this broker leads. Returns the topic, partition and offset for
+    /// each.
     ///
     /// # Errors
-    /// If it does not lead one, or there is no answer.
+    /// Fails if the request fails, or if the broker does not lead one of the partitions.
     pub fn offsets<'a>(
         &mut self,
         partitions: impl Iterator<Item = (&'a str, i32)>,
@@ -294,10 +298,11 @@ impl<S: Read + Write> Source<S> {
         Ok(found)
     }
 
-    /// The next records of partitions that this broker leads, from these offsets on. If there are none, waits for some.
+    /// Fetches records from partitions that this broker leads, starting at the given offsets. Waits up to `wait` if
+    /// there are none.
     ///
     /// # Errors
-    /// If there is no answer.
+    /// Fails if the request as a whole fails.
     pub fn fetch<'a>(
         &mut self,
         partitions: impl Iterator<Item = (&'a str, i32, Offset)>,
@@ -348,10 +353,11 @@ impl<S: Read + Write> Source<S> {
         Ok(fetched)
     }
 
-    /// The groups that this broker coordinates, with their positions. Those that read no topics have none.
+    /// Returns the groups that this broker coordinates, with their committed offsets. Groups that consume no topics
+    /// have no offsets.
     ///
     /// # Errors
-    /// If they cannot be had.
+    /// Fails if a request fails or the broker reports an error.
     pub fn groups(&mut self) -> Result<Vec<Group>, SourceError> {
         let listed: ListGroupsResponse =
             self.ask((&api::LIST_GROUPS, 2), &ListGroupsRequest::default())?;
@@ -380,19 +386,20 @@ impl<S: Read + Write> Source<S> {
     }
 }
 
-/// A place in a partition.
+/// A position in a partition whose offset can be looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum At {
-    /// The oldest record.
+    /// The offset of the oldest record.
     Start,
-    /// Up to where every transaction is over.
+    /// The last stable offset, below which every transaction has ended.
     Stable,
-    /// Behind the last record.
+    /// The offset after the last record.
     End,
 }
 
 impl Group {
-    /// Has the coordinator of a server of ours keep these positions, if the group has no members there.
+    /// Encodes a request that commits this group's offsets on a Pyralog server. It succeeds only if the group has no
+    /// members there.
     #[must_use]
     pub fn ask_to_commit(&self) -> Vec<u8> {
         let mut topics: BTreeMap<&str, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
@@ -416,10 +423,11 @@ impl Group {
         Head::ask(&api::OFFSET_COMMIT, &request).1
     }
 
-    /// The answer to [`Self::ask_to_commit`]: whether they are kept. They are not if the group has members there.
+    /// Decodes the response to [`Self::ask_to_commit`]. Returns `true` if the offsets were committed, and `false` if
+    /// the group has members on that server.
     ///
     /// # Errors
-    /// If they could not be kept.
+    /// Fails if the response is malformed, or if the commit failed for another reason.
     pub fn read_committed(answer: Vec<u8>) -> Result<bool, SourceError> {
         let answer: OffsetCommitResponse =
             Head::of(&api::OFFSET_COMMIT).read_answer(answer).map_err(SourceError::Malformed)?;

@@ -1,4 +1,4 @@
-//! Topics: which there are, making and deleting them.
+//! Handlers that describe, create, change and delete topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,10 +26,10 @@ use crate::messages::{
 };
 use crate::{acls, brokers, configs, error};
 
-/// Where a partition ends, in a [`DeleteRecordsRequest`].
+/// The offset that means the end of the partition in a [`DeleteRecordsRequest`].
 const END: i64 = -1;
 
-/// A log, as far as clients are told.
+/// The properties of a log that are reported to Kafka clients.
 pub(crate) struct Topic {
     pub(crate) log: LogId,
     pub(crate) name: String,
@@ -37,7 +37,7 @@ pub(crate) struct Topic {
 }
 
 impl Broker {
-    /// All logs, by name.
+    /// Returns all logs, ordered by name.
     pub(crate) async fn all_topics(&self) -> Result<Vec<Topic>, ErrorReply> {
         let mut topics: Vec<Topic> = Vec::new();
         loop {
@@ -55,7 +55,7 @@ impl Broker {
         }
     }
 
-    /// The names of all logs.
+    /// Returns the names of all logs, by log id.
     pub(crate) async fn names(&self) -> Result<BTreeMap<LogId, String>, ErrorReply> {
         let topics = self.all_topics().await?;
         Ok(topics.into_iter().map(|topic| (topic.log, topic.name)).collect())
@@ -76,7 +76,7 @@ impl Broker {
             let create = CreateLogWith { name: name.clone(), options: LogOptions::default() };
             found = match ask!(self, CreateLogWith, create) {
                 Err(refused) if error::of(&refused) != error::TOPIC_ALREADY_EXISTS => Err(refused),
-                // Another client may have been faster.
+                // Another client may have created the log concurrently.
                 _ => self.topic(&name).await,
             };
         }
@@ -116,7 +116,8 @@ impl Broker {
     }
 }
 
-/// Tells where the brokers are, the partitions of topics, and what the client may do with them.
+/// Handles `Metadata`, which returns the brokers, the partitions of topics, and the client's authorized operations on
+/// them.
 pub(crate) async fn metadata(broker: Broker, request: MetadataRequest) -> MetadataResponse {
     let rights = broker.core.rights().ok().filter(|_| request.include_topic_authorized_operations);
     let mut answer = find(&broker, request).await;
@@ -172,10 +173,10 @@ async fn find(broker: &Broker, request: MetadataRequest) -> MetadataResponse {
     answer
 }
 
-/// What a client asks of a new topic, in our terms.
+/// Converts the parameters of a `CreateTopics` entry into log options.
 fn options(topic: &CreatableTopic, defaults: &LogConfig) -> Result<LogOptions, (i16, String)> {
     if !topic.assignments.is_empty() {
-        let text = "the server places replicas itself: say how many, not where";
+        let text = "manual replica assignment is not supported: specify a replication factor instead";
         return Err((error::INVALID_REPLICA_ASSIGNMENT, text.to_owned()));
     }
     let partitions = match topic.num_partitions {
@@ -193,7 +194,7 @@ fn options(topic: &CreatableTopic, defaults: &LogConfig) -> Result<LogOptions, (
     Ok(options)
 }
 
-/// Makes topics.
+/// Handles `CreateTopics`.
 pub(crate) async fn create(broker: Broker, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let mut answer = CreateTopicsResponse::default();
     for topic in request.topics {
@@ -236,20 +237,20 @@ impl Broker {
         })
     }
 
-    /// Has a new topic kept by as many nodes as its creator wants, or deletes it again. Without a wish it is as the cluster has it,
-    /// and 1 says no more.
+    /// Sets the replication factor of a new topic, and deletes the topic again if that fails. An unspecified factor or
+    /// a factor of 1 keeps the cluster's default.
     async fn replicate(&self, topic: &str, factor: i16) -> Result<(), (i16, String)> {
         let Ok(replicas @ 2..) = u32::try_from(factor) else { return Ok(()) };
         let set = SetReplicas { name: topic.to_owned(), replicas, quorum: 0 };
         let Err(refused) = ask!(self, SetReplicas, set) else { return Ok(()) };
         let deleted = ask!(self, DeleteLog, DeleteLog { name: topic.to_owned() });
-        let left = if deleted.is_err() { " (the topic was made without)" } else { "" };
-        let text = format!("{}{left}; a replication factor of 1 needs nothing", refused.message);
+        let left = if deleted.is_err() { " (the topic was created without that replication factor)" } else { "" };
+        let text = format!("{}{left}; a replication factor of 1 is always accepted", refused.message);
         Err((error::INVALID_REPLICATION_FACTOR, text))
     }
 }
 
-/// Deletes topics.
+/// Handles `DeleteTopics`.
 pub(crate) async fn delete(broker: Broker, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let mut answer = DeleteTopicsResponse::default();
     let has_ids = request.topics.iter().any(|topic| topic.name.is_none());
@@ -271,7 +272,7 @@ pub(crate) async fn delete(broker: Broker, request: DeleteTopicsRequest) -> Dele
     answer
 }
 
-/// Gives topics more partitions.
+/// Handles `CreatePartitions`, which adds partitions to topics.
 pub(crate) async fn extend(
     broker: Broker,
     request: CreatePartitionsRequest,
@@ -293,7 +294,7 @@ pub(crate) async fn extend(
     answer
 }
 
-/// Deletes the oldest records of partitions.
+/// Handles `DeleteRecords`, which deletes the oldest records of partitions.
 pub(crate) async fn truncate(
     broker: Broker,
     request: DeleteRecordsRequest,
@@ -321,7 +322,7 @@ pub(crate) async fn truncate(
 }
 
 impl Broker {
-    /// Removes the records before an offset, and tells the oldest that is left.
+    /// Deletes the records before an offset, and returns the new low watermark.
     async fn truncate(
         &self,
         log: LogId,

@@ -1,14 +1,16 @@
-//! The coordinator of transactions: which producer may write under a transactional id, where it has written, and how that ends.
+//! The transaction coordinator. It tracks which producer owns each transactional id, which partitions it has written
+//! to, and each transaction's outcome.
 //!
 //! ```text
 //!          first partition              end or time-out                    all marked
 //! Empty --------------------> Ongoing ------------------> Ending(outcome) ------------> Ended(outcome)
 //! ```
 //!
-//! Records go into their partitions at once, and readers see them when a marker there says that they were committed. So the outcome is
-//! written down first, then the partitions get their markers, then the positions of groups count. Whoever coordinates next goes on with
-//! what was begun. States are records of the log of positions, beside those of groups, on the same core. There, a coordinator is a session
-//! of its own: the next one has a higher epoch, and the log takes nothing more from the one before.
+//! Records are appended to their partitions immediately, and become visible when a commit marker follows them there.
+//! The coordinator therefore persists the outcome first, then writes the markers to the partitions, and then applies
+//! the transaction's offset commits. The next coordinator completes any of these steps that are unfinished. Transaction
+//! states are records in the offsets log, next to those of groups and on the same core. The coordinator writes to that
+//! log in its own producer session. Its successor uses a higher epoch, which fences the old coordinator.
 
 pub(crate) mod connections;
 mod forgotten;
@@ -50,24 +52,25 @@ use connections::{Connection, ProducerConnections};
 use state::{Place, Stage, Transaction};
 pub use status::TransactionStatus;
 
-/// How soon to try again what could not be ended.
+/// Backoff before retrying a transaction that could not be ended.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Who commits positions of a group.
+/// The identity of a group member that commits offsets.
 #[derive(Debug)]
 pub struct GroupMember(pub(crate) OffsetCommitRequest);
 
-/// Whether a member may do so: [`Groups::may_commit_for`](crate::Groups::may_commit_for).
+/// A callback that checks whether a member may commit offsets. See
+/// [`Groups::may_commit_for`](crate::Groups::may_commit_for).
 pub type MayCommit<'a> = &'a dyn Fn(&GroupMember) -> i16;
 
-/// The transactions of a cluster, on the core that owns the log of positions.
+/// The transaction coordinator of a cluster. It runs on the core that owns the offsets log.
 pub struct Transactions {
     broker: Broker,
     journal: Journal,
     all: RefCell<BTreeMap<String, Transaction>>,
-    /// By transactional id, for ids in `all`.
+    /// The producers' connections by transactional id, for the ids in `all`.
     connections: RefCell<BTreeMap<String, ProducerConnections>>,
-    /// Those that somebody works at.
+    /// The transactional ids that a task has currently locked.
     busy: RefCell<BTreeSet<String>>,
     waiting: RefCell<Vec<Waker>>,
 }
@@ -78,7 +81,7 @@ impl fmt::Debug for Transactions {
     }
 }
 
-/// Work at a transaction. Others wait.
+/// A lock guard for one transactional id. Other tasks wait until it is dropped.
 struct Turn<'a>(&'a Transactions, &'a str);
 
 impl Drop for Turn<'_> {
@@ -89,19 +92,19 @@ impl Drop for Turn<'_> {
 }
 
 impl Transactions {
-    /// Whether a request is one for it; `frame` is without its length.
+    /// Returns whether this coordinator handles a request. `frame` has no length prefix.
     #[must_use]
     pub fn handles(frame: &[u8]) -> bool {
         matches!(frame, [0, 9 | 22 | 24..=28 | 65 | 66, ..])
     }
 
-    /// Whether it only asks for positions, as groups without transactions do, too.
+    /// Returns whether a request is an `OffsetFetch`, which groups also send without using transactions.
     #[must_use]
     pub fn is_about_positions(frame: &[u8]) -> bool {
         matches!(frame, [0, 9, ..])
     }
 
-    /// Reads nothing yet.
+    /// Creates the coordinator without reading the log.
     #[must_use]
     pub fn new(broker: Broker, log: AskCoordinator) -> Self {
         let (all, connections, busy, waiting) = Default::default();
@@ -109,16 +112,16 @@ impl Transactions {
         Self { broker, journal, all, connections, busy, waiting }
     }
 
-    /// Whether another one has taken its place.
+    /// Returns whether another coordinator has replaced this one.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.journal.is_over()
     }
 
-    /// Answers a request.
+    /// Handles a request and returns the response.
     ///
     /// # Errors
-    /// If it is none of those that [`Self::handles`] names.
+    /// Fails if the request is malformed or [`Self::handles`] does not accept it.
     pub async fn answer(
         &self,
         frame: Bytes,
@@ -188,11 +191,12 @@ impl Transactions {
                 let request = ListTransactionsRequest::read(&mut reader)?;
                 head.answer(&self.list(&request, code(Ok(()))))
             }
-            _ => return Err(Malformed("not about transactions")),
+            _ => return Err(Malformed("not a transaction request")),
         })
     }
 
-    /// Ends what has lasted too long, and what could not be ended before. Returns when something is due again, if anything is.
+    /// Aborts transactions that have timed out, and retries those that could not be ended before. Returns the time
+    /// until the next deadline, if there is one.
     pub async fn look_after(&self) -> Option<Duration> {
         self.be_ready().await.ok()?;
         let now = self.broker.now_ms();
@@ -202,7 +206,7 @@ impl Transactions {
             due.map(|(id, _)| id.clone()).collect()
         };
         for id in due {
-            // Err: it is looked at again.
+            // On an error, the next call retries the transaction.
             self.overdue(&id, now).await.ok();
         }
         let due = self.all.borrow().values().map(Transaction::due_ms).min()?;
@@ -214,10 +218,10 @@ impl Transactions {
         let (_turn, mut found) = self.take(id).await?;
         match found.stage {
             Stage::Ending(outcome) => self.finish(id, found, outcome).await.map(drop),
-            // Another transaction may have begun while this task waited for its turn.
+            // Another transaction may have begun while this task waited for the lock.
             _ if found.due_ms() > now => Ok(()),
             Stage::Ongoing => {
-                // The producer may be gone, or only slow: it is told with its next request, and may begin anew.
+                // The producer may have died or may only be slow. Its next request fails, and it may then reinitialize.
                 found.epoch = found.epoch.saturating_add(1);
                 found.is_expired = true;
                 self.finish(id, found, Outcome::Aborted).await.map(drop)
@@ -226,14 +230,15 @@ impl Transactions {
         }
     }
 
-    /// Takes the turn at a transaction that is known.
+    /// Locks a known transactional id, and returns the guard with the id's state.
     async fn take<'a>(&'a self, id: &'a str) -> Result<(Turn<'a>, Transaction), i16> {
         let turn = self.turn(id).await?;
         let found = self.all.borrow().get(id).cloned();
         Ok((turn, found.ok_or(error::INVALID_PRODUCER_ID_MAPPING)?))
     }
 
-    /// Waits for other requests that write something down for the id. To end its transaction may take long: then the client is to come again.
+    /// Locks a transactional id, waiting for other requests that are changing its state. Fails with a retriable error
+    /// instead of waiting if its transaction is being ended, which may take long.
     async fn turn<'a>(&'a self, id: &'a str) -> Result<Turn<'a>, i16> {
         poll_fn(|context| {
             if self.busy.borrow_mut().insert(id.to_owned()) {
@@ -248,12 +253,12 @@ impl Transactions {
         .await
     }
 
-    /// Has requests that wait for a turn look again.
+    /// Wakes the requests that are waiting for a lock.
     fn look(&self) {
         self.waiting.take().into_iter().for_each(Waker::wake);
     }
 
-    /// What is known of a producer that speaks for an id.
+    /// Returns the state of a transactional id, after checking that `producer` is its current producer id and epoch.
     fn known(&self, id: &str, producer: (i64, i16)) -> Result<Transaction, i16> {
         let all = self.all.borrow();
         let found = all.get(id).filter(|found| found.producer_id == producer.0);
@@ -265,12 +270,12 @@ impl Transactions {
         }
     }
 
-    /// Returns the connections of the producer that has a known id.
+    /// Returns the connections of the producer that owns a known transactional id.
     fn connections(&self, id: &str) -> RefMut<'_, ProducerConnections> {
         RefMut::map(self.connections.borrow_mut(), |all| all.entry(id.to_owned()).or_default())
     }
 
-    /// Gives an id to a producer, and fences the one that had it.
+    /// Assigns a transactional id to a producer, and fences the previous owner.
     async fn init(
         &self,
         request: &InitProducerIdRequest,
@@ -299,14 +304,15 @@ impl Transactions {
         (next.timeout_ms, next.changed_ms) = (request.transaction_timeout_ms, self.broker.now_ms());
         let producer = (next.producer_id, next.epoch);
         self.keep(id, Some(next), Vec::new()).await?;
-        // A late copy of this request gets the current epoch, and fences nothing.
+        // A late duplicate of this request gets the current epoch, and fences nothing.
         if epoch_before != Some(producer) {
             *self.connections(id) = ProducerConnections::new(from);
         }
         Ok(producer)
     }
 
-    /// Ends the open transaction of an id, and returns its state with the producer id and epoch for the sender of `request`.
+    /// Ends the open transaction of a transactional id. Returns the id's new state, with the producer id and epoch for
+    /// the sender of `request`.
     async fn bump_epoch(
         &self,
         id: &str,
@@ -320,7 +326,8 @@ impl Transactions {
         if let Stage::Ending(outcome) = found.stage {
             found = self.finish(id, found, outcome).await?;
         }
-        // A producer with the previous epoch has timed out, or retries because it lost the response. It gets the current epoch.
+        // A producer with the previous epoch has timed out, or is retrying after a lost response. It gets the current
+        // epoch.
         if is_restart || request.producer_epoch == found.epoch {
             found.epoch = found.epoch.saturating_add(1);
         }
@@ -336,7 +343,7 @@ impl Transactions {
         Ok(found)
     }
 
-    /// Notes where a producer is about to write.
+    /// Handles `AddPartitionsToTxn`, which records the partitions that a producer is about to write to.
     async fn add(
         &self,
         request: &AddPartitionsToTxnRequest,
@@ -376,7 +383,7 @@ impl Transactions {
         AddPartitionsToTxnResponse { throttle_time_ms: 0, results }
     }
 
-    /// Notes that a producer is about to commit offsets.
+    /// Handles `AddOffsetsToTxn`, which records that a producer is about to commit offsets.
     async fn add_group(
         &self,
         request: &AddOffsetsToTxnRequest,
@@ -388,7 +395,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// Begins a transaction, or adds to the one that there is.
+    /// Begins a transaction if none is ongoing, and adds the partitions `places` to it.
     async fn go_on(&self, id: &str, producer: (i64, i16), places: Vec<Place>) -> Result<(), i16> {
         let _turn = self.turn(id).await?;
         let before = self.known(id, producer)?;
@@ -423,14 +430,14 @@ impl Transactions {
             Stage::Ending(outcome) if outcome == wanted => {
                 self.finish(id, found, outcome).await.map(drop)
             }
-            // The answer was lost; or nothing was written, and there is nothing to end.
+            // Either the client is retrying after a lost response, or nothing was written and there is nothing to end.
             Stage::Ended(outcome) if outcome == wanted => Ok(()),
             Stage::Empty => Ok(()),
             Stage::Ending(_) | Stage::Ended(_) => Err(error::INVALID_TXN_STATE),
         }
     }
 
-    /// Ends a transaction. If that fails midway, it is tried again with this outcome.
+    /// Ends a transaction. If this fails midway, it is retried later with the same outcome.
     async fn finish(
         &self,
         id: &str,
@@ -454,17 +461,18 @@ impl Transactions {
         Ok(transaction)
     }
 
-    /// Tells a partition how the transaction has ended.
+    /// Appends a transaction marker to a partition.
     async fn mark(&self, place: Place, marker: &[u8]) -> Result<(), i16> {
         let (log, partition) = place.ids();
-        // Readers see records of a transaction once its marker is on stable storage. A log in memory has none.
+        // A transaction's records become visible once its marker is on stable storage. An in-memory log has no stable
+        // storage.
         for durability in [Some(Durability::Synced), None] {
             let append = Append { log, partition, durability, acks: Acks::Quorum };
             let Err(refused) = ask!(self.broker, Append, append, marker.to_vec()) else {
                 return Ok(());
             };
             match refused.code() {
-                // A log with proofs has taken no records either.
+                // A log with proofs rejects the marker, but it has also rejected the transaction's records.
                 Some(
                     ErrorCode::UnknownLog | ErrorCode::UnknownPartition | ErrorCode::InvalidRequest,
                 ) => return Ok(()),
@@ -516,7 +524,7 @@ impl Transactions {
     }
 }
 
-/// Returns the code that clients of this request and version handle as `code` means it.
+/// Translates `code` into the equivalent that clients of this API and version understand.
 fn code_for(head: Head, code: i16) -> i16 {
     match (code, head.api.key, head.version) {
         (error::PRODUCER_FENCED, 22, ..4) | (error::PRODUCER_FENCED, 24..=26, ..2) => {
@@ -527,7 +535,7 @@ fn code_for(head: Head, code: i16) -> i16 {
 }
 
 impl Transaction {
-    /// When something is due if the producer says nothing.
+    /// Returns the time at which the coordinator must act if the producer sends no further request.
     fn due_ms(&self) -> i64 {
         let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         match self.stage {

@@ -1,6 +1,7 @@
-//! Publish and subscribe. The first partition of a space has its channels, and a mailbox for each subscriber.
+//! Publish/subscribe. The first partition of a key-value space holds its channels, and a mailbox for each subscriber.
 //!
-//! A subscriber's connection asks for its mail with a command that waits. So messages reach other cores and nodes as any reply does.
+//! A subscriber's connection polls its mailbox with a blocking command. Messages therefore reach other cores and nodes
+//! like any other reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     reads("listen", 1, Keys::None, listen).goes(Way::Internal),
 ];
 
-/// What is subscribed to: channels, patterns, and the channels that a cluster of Redis would spread.
+/// The command name prefixes for the three subscription kinds: channels, patterns and shard channels.
 pub(crate) const KINDS: [&str; 3] = ["", "p", "s"];
 const LOST: Refusal =
     Refusal::of("ERR the subscriber has fallen too far behind, or its space was loaded again");
@@ -33,21 +34,21 @@ struct Mailbox {
     mail: Out,
     names: BTreeSet<(usize, Box<[u8]>)>,
     listener: Option<(Ticket, SpaceAnswered)>,
-    /// When it last had one, in milliseconds.
+    /// The last time that the mailbox had a listener, in milliseconds.
     heard: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct Channels {
     is_first: bool,
-    /// The clients of each name, by kind.
+    /// The subscribed clients for each channel or pattern, indexed by subscription kind.
     subscribers: [BTreeMap<Box<[u8]>, BTreeSet<u64>>; 3],
     mailboxes: BTreeMap<u64, Mailbox>,
-    /// Clients whose listeners are to be answered.
+    /// The clients whose pending `LISTEN` must get a reply.
     due: BTreeSet<u64>,
     ended: Vec<Answer>,
     pub(crate) outbox: Vec<u8>,
-    /// Present during a transaction or script.
+    /// The deferred messages, while a transaction or script is running.
     pub(crate) deferred: Option<Deferred>,
 }
 
@@ -60,7 +61,7 @@ pub(crate) struct Deferred {
 }
 
 impl Mailbox {
-    /// Answers its listener: with the mail, as one string.
+    /// Completes the pending `LISTEN`, if there is one, with the queued messages as one bulk string.
     fn answer(&mut self) -> Option<Answer> {
         let (ticket, answered) = self.listener.take()?;
         let mut out = Out::default();
@@ -74,7 +75,7 @@ impl Channels {
         Self { is_first, ..Self::default() }
     }
 
-    /// Returns how many subscribers get it, as far as this partition knows.
+    /// Publishes a message. Returns the number of its recipients that this partition knows about.
     pub(crate) fn publish(&mut self, channel: &[u8], message: &[u8], is_spread: bool) -> usize {
         if let Some(deferred) = &mut self.deferred {
             deferred.bytes += channel.len() + message.len() + 128;
@@ -102,7 +103,7 @@ impl Channels {
             if self.deferred.is_some() {
                 continue;
             }
-            let mail = &mut self.mailboxes.get_mut(&client).expect("every subscriber has one").mail;
+            let mail = &mut self.mailboxes.get_mut(&client).expect("every subscriber has a mailbox").mail;
             mail.push(3 + usize::from(pattern.is_some()));
             mail.bulk(format!("{}message", KINDS[kind]));
             pattern.into_iter().chain([channel, message]).for_each(|part| mail.bulk(part));
@@ -129,7 +130,7 @@ impl Channels {
         }
     }
 
-    /// Forgets a subscriber. Its next question is refused.
+    /// Removes a subscriber. Its next poll is rejected.
     pub(crate) fn remove(&mut self, client: u64) {
         let Some(mut mailbox) = self.mailboxes.remove(&client) else { return };
         mailbox.mail.bytes.clear();
@@ -139,7 +140,8 @@ impl Channels {
         }
     }
 
-    /// A request waits for the mail of a client that has a mailbox. Returns the answer to one that did before.
+    /// Registers a request that waits for messages in a client's mailbox. Returns the reply to the request that it
+    /// replaces, if there is one.
     pub(crate) fn listen(
         &mut self,
         client: u64,
@@ -176,7 +178,7 @@ impl Channels {
     }
 }
 
-/// Whether a client may subscribe to these names of a kind.
+/// Validates the channel names or patterns of a subscription of the given kind.
 pub(crate) fn check(kind: usize, names: Words<'_>) -> Done {
     if kind == 1 {
         names.iter().try_for_each(|name| pattern(name).map(drop))
@@ -192,8 +194,8 @@ fn publish(call: &mut Call<'_>, words: Words<'_>, is_spread: bool) -> Done {
     Ok(())
 }
 
-/// `JOIN kind first|again name…`, and the same with `LEAVE`. They end the wait for mail, and reply the mail that came before them and
-/// was not sent.
+/// Handles `JOIN kind first|again name…`, and `LEAVE` with the same arguments. Both complete the pending `LISTEN`, and
+/// reply with any earlier messages that have not been sent.
 fn subscribe(call: &mut Call<'_>, words: Words<'_>, joins: bool) -> Done {
     let (client, channels) = (call.asked.client, &mut *call.channels);
     let kind = KINDS.iter().position(|kind| kind.as_bytes() == words[1]).ok_or(SYNTAX)?;

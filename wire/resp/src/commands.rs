@@ -1,6 +1,7 @@
-//! The table of commands: what each is called, where its keys stand, and who carries it out.
+//! The command table, with each command's name, key positions and routing.
 //!
-//! A partition carries a command out on its [`Table`], all at once. Those about a connection are in [`crate::session`].
+//! A partition executes each command atomically on its [`Table`]. Commands that concern the connection are in
+//! [`crate::session`].
 
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
@@ -22,44 +23,44 @@ use crate::owner::Call;
 use crate::session;
 use crate::words::{Refusal, Words, check_names, shown};
 
-/// How a command ends that has written its reply.
+/// The result of a command. On `Ok`, the command has written its reply.
 pub(crate) type Done = Result<(), Refusal>;
 
 pub(crate) type Run = fn(&mut Call<'_>, Words<'_>) -> Done;
 
 pub(crate) struct Command {
-    /// In lower case.
+    /// The command name, in lowercase.
     pub(crate) name: &'static str,
-    /// Its words, with its name; if negative, at least so many.
+    /// The number of arguments, including the command name. A negative value `-N` means at least `N`.
     pub(crate) arity: i8,
     pub(crate) effect: Effect,
     pub(crate) keys: Keys,
     pub(crate) way: Way,
-    /// `None` if only a connection can.
+    /// The handler, or `None` if only a connection can execute the command.
     pub(crate) run: Option<Run>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Effect {
     Reads,
-    /// It changes something, and is carried out also in a space that is full.
+    /// The command modifies data, and is allowed even if the key-value space is full.
     Writes,
     Grows,
 }
 
-/// Which words are keys.
+/// The positions of the keys among a command's arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keys {
     None,
-    /// The first, the last (from the end if negative), and the step.
+    /// The index of the first key, the index of the last key (from the end if negative), and the step.
     At(u8, i8, u8),
-    /// The word here says how many follow.
+    /// The argument at this index is the number of keys that follow it.
     Counted(u8),
-    /// The same behind a first one.
+    /// The first argument is a key, and is followed by a key count and that many keys.
     FirstAndCounted,
-    /// Half of those behind `STREAMS`.
+    /// The first half of the arguments after `STREAMS` are keys.
     Streams,
-    /// The first, and the one behind `STORE`.
+    /// The first argument and the argument after `STORE` are keys.
     Stored,
 }
 
@@ -67,30 +68,30 @@ pub(crate) const FIRST: Keys = Keys::At(1, 1, 1);
 pub(crate) const TWO: Keys = Keys::At(1, 2, 1);
 pub(crate) const ALL: Keys = Keys::At(1, -1, 1);
 
-/// How a connection gets a command carried out.
+/// The way in which a connection routes a command for execution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// By the partition of its keys; without keys, by the first.
+    /// Runs on the partition of its keys, or on the first partition if it has no keys.
     Plain,
-    /// The same, and it may wait there.
+    /// Is routed like `Plain`, and may block on the partition.
     Blocking,
-    /// By the partition of each key, one key at a time.
+    /// Runs once per key, on that key's partition.
     Split(Merge),
-    /// By every partition.
+    /// Runs on every partition.
     Everywhere(Merge),
-    /// By the connection, unless it is part of a transaction or script.
+    /// Runs on the connection, unless it is part of a transaction or script.
     Session,
-    /// Only the server sends it.
+    /// An internal command that only the server sends.
     Internal,
 }
 
-/// How the replies of several partitions become one.
+/// The method for merging the replies of several partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Merge {
     Sum,
-    /// Lists of one element each.
+    /// Concatenates replies that are arrays of one element each.
     Join,
-    /// Any that is not null.
+    /// Uses any reply that is not null.
     Any,
 }
 
@@ -106,11 +107,11 @@ pub(crate) const fn grows(name: &'static str, arity: i8, keys: Keys, run: Run) -
     Command { effect: Effect::Grows, ..reads(name, arity, keys, run) }
 }
 
-/// Commands of Redis that there are not, and what to use.
+/// Unsupported Redis commands, each group with advice on an alternative.
 const MISSING: [(&str, &str); 6] = [
     (
         "save bgsave bgrewriteaof lastsave dump restore migrate",
-        "a space is kept in its log, and `pyralog backup` copies that",
+        "a space is persisted in its log, which `pyralog backup` copies",
     ),
     (
         "replicaof slaveof sync psync replconf failover wait waitaof",
@@ -126,11 +127,11 @@ const MISSING: [(&str, &str); 6] = [
         "bitfield bitfield_ro bitop bitpos pfadd pfcount pfmerge geoadd geodist geohash geopos georadius georadiusbymember geosearch \
          geosearchstore hexpire hpexpire hexpireat hpexpireat httl hpttl hpersist hgetex hsetex hgetdel \
          object sort_ro",
-        "docs/clients/redis.md lists what it has",
+        "docs/clients/redis.md lists the supported commands",
     ),
 ];
 
-/// Every command.
+/// Iterates over all commands.
 pub(crate) fn all() -> impl Iterator<Item = &'static Command> {
     let tables = [
         strings::COMMANDS,
@@ -149,7 +150,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command> {
 }
 
 pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
-    // No name is longer than such a number.
+    // No command name is longer than the 16 bytes of a `u128`.
     fn number(name: &[u8]) -> u128 {
         name.iter().fold(0, |number, byte| number << 8 | u128::from(byte.to_ascii_lowercase()))
     }
@@ -159,7 +160,7 @@ pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
     found.copied().filter(|command| command.name.len() == name.len())
 }
 
-/// The command that these words are, if they are as many as it takes.
+/// Looks up the command that `words` names, and checks its number of arguments.
 pub(crate) fn find(words: Words<'_>, is_from_server: bool) -> Result<&'static Command, Refusal> {
     let found = named(words[0]).filter(|command| is_from_server || command.way != Way::Internal);
     let command = found.ok_or_else(|| unknown(words))?;
@@ -191,7 +192,8 @@ impl Command {
         Self { way, ..self }
     }
 
-    /// The keys among its words. Where they make no sense it has none, and says so when it is carried out.
+    /// Returns the keys among a command's arguments. Malformed arguments yield no keys, and the error is reported when
+    /// the command runs.
     pub(crate) fn keys<'s, 'w>(
         &self,
         words: &'s [&'w [u8]],
@@ -214,7 +216,7 @@ impl Command {
             Keys::Counted(at) => (&[], counted(at.into()), 1),
             Keys::FirstAndCounted => (&words[1..2], counted(2), 1),
             Keys::Streams => {
-                // A group or consumer may be called so too.
+                // The search skips the group and consumer names, which may also be `streams`.
                 let rest =
                     behind(b"streams", if words[1].eq_ignore_ascii_case(b"group") { 4 } else { 1 });
                 (&[], &rest[..rest.len() / 2], 1)
@@ -224,7 +226,7 @@ impl Command {
         first.iter().chain(rest.iter().step_by(step.into()))
     }
 
-    /// Which of so many partitions has all its keys; `None` if it has no keys.
+    /// Returns the partition that holds all of the command's keys, or `None` if it has no keys.
     pub(crate) fn partition(
         &self,
         words: Words<'_>,
@@ -241,7 +243,7 @@ impl Command {
         Ok(found)
     }
 
-    /// Whether it is about all keys of a space.
+    /// Returns whether the command concerns all keys of a key-value space.
     pub(crate) fn is_about_all(&self) -> bool {
         matches!(self.way, Way::Everywhere(_)) || matches!(self.name, "keys" | "scan")
     }
@@ -251,7 +253,7 @@ pub(crate) const SPREAD: Refusal = Refusal::limit(
     "CROSSSLOT Keys in request don't hash to the same slot: give them the same {tag}, or use a space with one partition",
 );
 
-/// The milliseconds that a command may wait, from seconds; 0 for ever.
+/// Parses a blocking command's timeout in seconds, and returns it in milliseconds. 0 means no timeout.
 fn timeout(word: &[u8]) -> Result<u64, Refusal> {
     let seconds = crate::words::float(word)
         .ok_or(Refusal::of("ERR timeout is not a float or out of range"))?;
@@ -265,11 +267,12 @@ fn timeout(word: &[u8]) -> Result<u64, Refusal> {
         .ok_or(Refusal::of("ERR timeout is out of range"))
 }
 
-/// Room for popped values in one reply.
+/// Maximum size of the popped values in one reply.
 const POP_BYTES_MAX: usize = crate::limits::REPLY_BYTES_MAX - 2 * crate::limits::KEY_BYTES_MAX;
 
-/// Returns the room for popped values. A command on its own pops fewer values than requested if they exceed one reply. In a
-/// transaction or script the next command may rely on the count, so the pop takes all and an oversized reply causes a rollback.
+/// Returns the byte limit for popped values. A standalone command pops fewer values than requested if they would not
+/// fit in one reply. In a transaction or script the next command may rely on the count, so all values are popped and an
+/// oversized reply causes a rollback.
 fn pop_room(call: &Call<'_>) -> usize {
     if call.table.is_in_transaction() { usize::MAX } else { POP_BYTES_MAX }
 }

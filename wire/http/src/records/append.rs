@@ -1,8 +1,9 @@
 //! `POST /logs/{log}/records`: every line of the body becomes a record.
 //!
-//! Lines are gathered until they fill a batch or the body pauses, and appended before more is read. So a body of any length takes
-//! the memory of a few batches, and the records of a partition stay in order. A line that is no record stops the upload, and what
-//! was gathered with it is not appended: a body of less than a batch is in the log as a whole or not at all.
+//! Lines are buffered until they fill a batch or the body stalls, and are appended before more is read. A body of any
+//! length therefore needs memory for only a few batches, and the records of a partition stay in order. An invalid line
+//! stops the upload, and the lines buffered with it are not appended. So a body smaller than a batch is appended either
+//! completely or not at all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use crate::limits::{APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX, REFUSED_BODY_MAX}
 use crate::lines::Lines;
 use crate::refusal::{Refusal, answer, json_line};
 
-/// The answer to a request: what was appended, or why not all of it.
+/// Handles an append request. The response summarizes the appended records, or explains why not all were appended.
 pub(super) async fn append(
     Extension(records): Extension<Arc<Records>>,
     Path(log): Path<String>,
@@ -52,7 +53,7 @@ pub(super) async fn append(
             }
         },
         Err(refusal) => {
-            // A client that waits to be told to go on has not sent its body, and now will not.
+            // A client that waits for `100 Continue` has not sent its body, and now never will.
             if !head.headers.contains_key(header::EXPECT) {
                 discard(&mut body).await;
             }
@@ -61,14 +62,15 @@ pub(super) async fn append(
     }
 }
 
-/// Reads what will not be used: a client that is still sending would lose the answer with the connection.
+/// Reads and discards the rest of the body. Otherwise a client that is still sending would lose the response when the
+/// connection closes.
 async fn discard(body: &mut BodyDataStream) {
     let rest = async { while let Some(Ok(_)) = body.next().await {} };
-    // Elapsed: then the connection is closed on it.
+    // On a timeout, the connection is closed with the body unread.
     timeout(REFUSED_BODY_MAX, rest).await.ok();
 }
 
-/// What was appended to a partition.
+/// The number and offset range of the records that an upload appended to one partition.
 #[derive(Clone, Copy, Debug)]
 struct Share {
     records: usize,
@@ -76,32 +78,32 @@ struct Share {
     next: Offset,
 }
 
-/// Numbers of lines, as the first and last of each range.
+/// Inclusive ranges of line numbers, each as `[first, last]`.
 type LineRanges = Vec<[u64; 2]>;
 
-/// A body on its way into a log.
+/// The state of a request body that is being appended to a log.
 struct Upload<'r> {
     records: &'r Records,
     log: LogRoute,
     clock: Clock,
     key_field: Option<KeyPath>,
-    /// Where all records go, or those without a key.
+    /// The partition for all records if `is_fixed`, otherwise for records without a key.
     partition: u32,
     is_fixed: bool,
     batches: BTreeMap<u32, RowsBuilder>,
-    /// The partition of each line since the last append; `None` for a blank one.
+    /// The partition of each line buffered since the last append. `None` marks a blank line.
     gathered: Vec<Option<u32>>,
-    /// When the gathered lines are appended at the latest.
+    /// The deadline for appending the buffered lines.
     due: Instant,
     bytes: usize,
     bytes_max: usize,
     builder: BuilderConfig,
-    /// Lines before those.
+    /// The number of lines that precede the buffered ones.
     lines: u64,
     blank: u64,
     shares: BTreeMap<u32, Share>,
     in_log: LineRanges,
-    /// Lines that may be in the log.
+    /// The lines whose append had an unknown outcome.
     uncertain: LineRanges,
 }
 
@@ -123,7 +125,7 @@ impl<'r> Upload<'r> {
                     key_field = Some(path);
                 }
                 "partition" => partition = Some(number(&name, &value)?),
-                _ => return Err(unknown(&name, "key and partition")),
+                _ => return Err(unknown(&name, "key or partition")),
             }
         }
         let log = records.log(name).await?;
@@ -131,8 +133,8 @@ impl<'r> Upload<'r> {
         if let Some(partition) = partition.filter(|partition| *partition >= partitions) {
             return Err(no_partition(&log, partition));
         }
-        // What a partition takes in one append: of its budget in memory a quarter. Lines are half of it or less, because a batch has
-        // their keys twice, and its headers.
+        // An in-memory partition accepts at most a quarter of its memory budget in one append. The buffered lines are
+        // limited to half of the batch size, because a batch stores each key twice and adds headers.
         let batch_bytes_max = match log.config.storage {
             LogStorage::Durable => BATCH_BYTES_MAX,
             LogStorage::Memory => usize::try_from(log.config.memory_bytes_max / 4)
@@ -176,7 +178,7 @@ impl<'r> Upload<'r> {
             match piece {
                 Some(Ok(piece)) => lines.push(&piece),
                 Some(Err(error)) => {
-                    return Err(Refusal::invalid(format!("the body broke off: {error}")));
+                    return Err(Refusal::invalid(format!("failed to read the request body: {error}")));
                 }
                 None => break,
             }
@@ -190,7 +192,7 @@ impl<'r> Upload<'r> {
         self.flush().await
     }
 
-    /// Gathers the record of a line.
+    /// Parses a line and buffers its record.
     async fn take(&mut self, line: &[u8]) -> Result<(), Refusal> {
         if self.gathered.len() == APPEND_LINES_MAX || self.bytes + line.len() > self.bytes_max {
             self.flush().await?;
@@ -227,13 +229,13 @@ impl<'r> Upload<'r> {
         Ok(())
     }
 
-    /// Appends what was gathered, to all its partitions at once.
+    /// Appends the buffered records to all their partitions concurrently.
     async fn flush(&mut self) -> Result<(), Refusal> {
         let (records, log) = (self.records, self.log.id);
         let filled = self.batches.iter_mut().filter(|(_, batch)| !batch.is_empty());
         let appends = filled.map(|(&partition, batch)| {
             let count = batch.len();
-            let batch = batch.finish(None).expect("it has records and no session");
+            let batch = batch.finish(None).expect("the batch is not empty and has no producer session");
             async move { (partition, count, put(records, log, partition, batch).await) }
         });
         let outcomes = join_all(appends).await;
@@ -253,7 +255,7 @@ impl<'r> Upload<'r> {
                 Some(None) => extend(&mut self.in_log, self.lines),
                 Some(Some(Retry::UnknownOutcome)) => extend(&mut self.uncertain, self.lines),
                 Some(Some(_)) => {}
-                // A blank line parts no range.
+                // A blank line does not split a range.
                 None => match self.in_log.last_mut() {
                     Some([_, last]) if *last + 1 == self.lines => *last = self.lines,
                     _ => {}
@@ -276,7 +278,7 @@ impl<'r> Upload<'r> {
         Refusal::invalid(format!("line {line}: {problem}")).with("line", line)
     }
 
-    /// How many records were appended, and where.
+    /// Returns the number of appended records and their offsets, by partition.
     fn summary(&self) -> Map<String, Value> {
         let partitions = self.shares.iter().map(|(partition, share)| {
             json!({
@@ -296,18 +298,19 @@ impl<'r> Upload<'r> {
         summary
     }
 
-    /// The refusal with what became of the lines, and what to do.
+    /// Adds to an error the lines that were appended and advice on how to retry.
     fn explain(&self, refusal: Refusal) -> Refusal {
         let next = match (&*self.in_log, &*self.uncertain) {
             ([], []) => "nothing was appended".to_owned(),
             ([[1, last]], []) => {
                 format!(
-                    "lines 1 to {last} are in the log: send the others again, from line {}",
+                    "lines 1 to {last} are in the log: resend the rest, starting at line {}",
                     last + 1
                 )
             }
-            (_, []) => "`lines_in_log` are in the log: send the others again".to_owned(),
-            _ => "`lines_uncertain` may be in the log: read them back before you send them again"
+            (_, []) => "the lines listed in `lines_in_log` were appended: resend the others".to_owned(),
+            _ => "the lines listed in `lines_uncertain` may have been appended: check the log \
+                 before you resend them"
                 .to_owned(),
         };
         refusal
@@ -325,7 +328,7 @@ fn extend(ranges: &mut LineRanges, line: u64) {
     }
 }
 
-/// Appends a batch, and tries again for a while if the server is at its limits.
+/// Appends a batch. Retries for up to `BUSY_MAX` while the server is busy.
 async fn put(
     records: &Records,
     log: LogId,

@@ -1,14 +1,15 @@
-//! `GET /logs/{log}/records`: records as lines of JSON, in the form of `pyralog consume --format json`.
+//! `GET /logs/{log}/records`: returns records as JSON lines, in the format of `pyralog consume --format json`.
 //!
 //! | parameter | meaning | default |
 //! |---|---|---|
-//! | `from` | where to begin, in the words of `pyralog consume --from`, or where the last answer ended | `earliest` |
-//! | `wait` | how long to wait for a record if there is none | `0s` |
-//! | `max` | most records of the answer | what fits |
-//! | `partition` | read this one only | all |
+//! | `from` | the start position, as in `pyralog consume --from`, or the cursor from the previous response | `earliest` |
+//! | `wait` | the time to wait for a record if none is available | `0s` |
+//! | `max` | the maximum number of records in the response | as many as fit |
+//! | `partition` | the only partition to read | all |
 //!
-//! An answer ends at the end of the log or after [`ANSWER_BYTES`]. Its header [`NEXT`] is the `from` of the next request: the log, the
-//! partition if it was asked for one, and an offset for each, so that nothing is left out and nothing comes twice.
+//! A response ends at the end of the log or after [`ANSWER_BYTES`]. Its [`NEXT`] header is a cursor to pass as `from`
+//! in the next request. The cursor holds the log, the partition if one was requested, and an offset per partition, so
+//! no record is skipped or repeated.
 
 pub(super) mod group;
 
@@ -36,7 +37,7 @@ use crate::refusal::{Refusal, answer};
 use crate::start::Start;
 use group::Member;
 
-/// Header with the place where the next request goes on.
+/// The response header with the cursor at which the next request resumes.
 const NEXT: HeaderName = HeaderName::from_static("pyralog-next");
 
 pub(super) async fn read(
@@ -51,21 +52,21 @@ pub(super) async fn read(
     reader.answer(question.wait, question.max).await
 }
 
-/// Where reading begins.
+/// The parsed `from` parameter, which is the start position of a read.
 enum From {
     Start(Start),
-    /// Where an answer ended.
+    /// The cursor from a previous response.
     Next(Ended),
-    /// Where an answer to a member of a group ended.
+    /// The cursor from a previous response to a consumer group member.
     Member(Member),
 }
 
-/// The end of an answer, as its header tells it.
+/// The position at which a response ended, parsed from its `Pyralog-Next` header.
 struct Ended {
     log: u64,
-    /// The partition that it was about, if not all.
+    /// The partition that was read, or `None` for all partitions.
     partition: Option<u32>,
-    /// An offset for each.
+    /// The next offset of each partition.
     offsets: Vec<u64>,
 }
 
@@ -95,13 +96,14 @@ impl Question {
                 }
                 "max" => question.max = number(&name, &value)?,
                 "partition" => question.partition = Some(number(&name, &value)?),
-                _ => return Err(unknown(&name, "from, wait, max and partition")),
+                _ => return Err(unknown(&name, "from, wait, max or partition")),
             }
         }
         if let From::Next(Ended { partition, .. }) = question.from {
             if question.partition.is_some() && question.partition != partition {
                 return Err(Refusal::invalid(
-                    "from: the answer was for other partitions than this",
+                    "from: the value is from a response that covered different partitions than \
+                     this request",
                 ));
             }
             question.partition = partition;
@@ -111,14 +113,14 @@ impl Question {
 }
 
 fn from(text: &str) -> Result<From, String> {
-    let expected = || "expected the header Pyralog-Next of an answer, as it is".to_owned();
+    let expected = || "expected the unmodified Pyralog-Next header of a previous response".to_owned();
     if let Some(member) = text.strip_prefix("member:") {
         return Member::parse(member).map(From::Member).ok_or_else(expected);
     }
     let Some(place) = text.strip_prefix("next:") else {
         return match text.parse()? {
             Start::Last(count) if count > LAST_RECORDS_MAX => {
-                Err(format!("at most {LAST_RECORDS_MAX} records are looked for here"))
+                Err(format!("at most the last {LAST_RECORDS_MAX} records can be requested over HTTP"))
             }
             start => Ok(From::Start(start)),
         };
@@ -134,32 +136,32 @@ fn from(text: &str) -> Result<From, String> {
     ended.ok_or_else(expected)
 }
 
-/// Refuses a place in a log that had the name of this one.
+/// Returns the error for a cursor that belongs to a deleted log of the same name.
 fn replaced(log: &LogRoute) -> Refusal {
     let text =
         format!("log {} was deleted and created again: from=earliest reads the new one", log.name);
     Refusal::new(StatusCode::GONE, "LogReplaced", text)
 }
 
-/// Reads the partitions of a log from a place in each.
+/// A reader of a log's partitions, with a current offset in each.
 pub(crate) struct Reader<'s> {
     service: &'s dyn Service,
     log: LogRoute,
-    /// The partition that is asked for, if not all.
+    /// The requested partition, or `None` for all partitions.
     only: Option<u32>,
-    /// The member of a group that the partitions are assigned to.
+    /// The consumer group member that the partitions are assigned to.
     member: Option<Member>,
     partitions: Vec<u32>,
-    /// The next offset to read of each.
+    /// The next offset to read in each partition.
     places: Vec<Offset>,
     decoder: Decoder,
 }
 
-/// Takes a record, or breaks before it.
+/// A callback that consumes a record, or returns `Break` to stop before it.
 type Visit<'v> = dyn FnMut(&BatchHeader, &RecordView<'_>) -> ControlFlow<()> + Send + 'v;
 
 impl<'s> Reader<'s> {
-    /// A reader of one partition.
+    /// Creates a reader for one partition.
     pub(crate) fn of_partition(service: &'s dyn Service, log: LogRoute, partition: u32) -> Self {
         let (only, partitions) = (Some(partition), vec![partition]);
         Self {
@@ -173,7 +175,8 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// Shows the records of its first partition to `visit`, from `from` on up to the end as it is now. Returns the offset to go on with.
+    /// Calls `visit` for each record of the reader's first partition, from `from` to the current end. Returns the next
+    /// offset to read.
     pub(crate) async fn each(
         &mut self,
         from: Offset,
@@ -200,7 +203,8 @@ impl<'s> Reader<'s> {
         };
         if !question.wait.is_zero() && partitions.len() > WAIT_PARTITIONS_MAX {
             return Err(Refusal::invalid(format!(
-                "one request waits for at most {WAIT_PARTITIONS_MAX} partitions, and {} has {}: name one with partition=N",
+                "a request can wait on at most {WAIT_PARTITIONS_MAX} partitions, but {} has {}: \
+                 select one with partition=N",
                 log.name,
                 partitions.len()
             )));
@@ -212,7 +216,8 @@ impl<'s> Reader<'s> {
             From::Next(ended) => reader.go_on(ended).await?,
             From::Member(_) => {
                 let text =
-                    "from: it names a member of a group: POST it to /logs/{log}/groups/{group}";
+                    "from: the value belongs to a consumer group member: POST it to \
+                     /logs/{log}/groups/{group}";
                 return Err(Refusal::invalid(text));
             }
             From::Start(Start::Last(count)) => reader.places = reader.newest(*count).await?,
@@ -237,7 +242,8 @@ impl<'s> Reader<'s> {
         Ok(reader)
     }
 
-    /// At most `left` records, and where to go on behind them. Waits so long for the first.
+    /// Builds a response with at most `left` records and the cursor after them. Waits up to `wait` for the first
+    /// record.
     async fn answer(mut self, wait: Duration, mut left: u64) -> Result<Response, Refusal> {
         let deadline = Instant::now() + wait;
         let mut text = Vec::new();
@@ -247,20 +253,20 @@ impl<'s> Reader<'s> {
                 break;
             }
         }
-        let next = HeaderValue::from_str(&self.next(&self.places)).expect("letters and digits");
+        let next = HeaderValue::from_str(&self.next(&self.places)).expect("a cursor is printable ASCII");
         let mut response = answer(StatusCode::OK, "application/x-ndjson", text);
         response.headers_mut().insert(NEXT, next);
         Ok(response)
     }
 
-    /// Goes on where an answer ended; partitions that were added since begin at their first record.
+    /// Resumes at the cursor of a previous response. Partitions added since then start at their first record.
     async fn go_on(&mut self, ended: &Ended) -> Result<(), Refusal> {
         let offsets = &ended.offsets;
         if ended.log != self.log.id.get() {
             return Err(replaced(&self.log));
         }
         if offsets.len() > self.partitions.len() {
-            return Err(Refusal::invalid("from: it has more offsets than there are partitions"));
+            return Err(Refusal::invalid("from: the value has more offsets than there are partitions"));
         }
         self.places = offsets.iter().copied().map(Offset::new).collect();
         for index in offsets.len()..self.partitions.len() {
@@ -270,7 +276,7 @@ impl<'s> Reader<'s> {
         Ok(())
     }
 
-    /// The `from` of a request that goes on at these places.
+    /// Formats the cursor for a request that resumes at the offsets `places`.
     fn next(&self, places: &[Offset]) -> String {
         if let Some(member) = &self.member {
             return member.next(&self.partitions, places);
@@ -295,12 +301,13 @@ impl<'s> Reader<'s> {
         found.map(|(found, _)| found).map_err(|error| self.unreadable(index, error))
     }
 
-    /// Why a partition cannot be read, and where to go on behind what is not there.
+    /// Builds the error for a partition that cannot be read. If records are out of range or corrupt, adds a cursor that
+    /// skips them.
     fn unreadable(&self, index: usize, error: ErrorReply) -> Refusal {
         let detail = error.detail;
         let refusal = Refusal::from(error).with("partition", self.partitions[index]);
         let mut places = self.places.clone();
-        // Shorter while it is still looked up where to begin.
+        // `places` is incomplete while the start offsets are still being looked up.
         let Some(place) = places.get_mut(index) else { return refusal };
         *place = match detail {
             ErrorDetail::OffsetOutOfRange { low, high } => (*place).clamp(low, high),
@@ -308,10 +315,10 @@ impl<'s> Reader<'s> {
             _ => return refusal,
         };
         let next = self.next(&places);
-        refusal.saying("`next` is where to go on behind them").with("next", next)
+        refusal.saying("to skip these records, continue with the value of `next` as `from`").with("next", next)
     }
 
-    /// The first record created at `time` or later, from the batch at `from` on.
+    /// Returns the offset of the first record created at or after `time`, scanning from the batch at `from`.
     async fn first_since(
         &mut self,
         index: usize,
@@ -328,7 +335,8 @@ impl<'s> Reader<'s> {
         self.walk(index, from, 1, visit).await
     }
 
-    /// Where the newest `count` records of all partitions together begin, in each: see `tools/src/consume/last.rs`.
+    /// Returns the offset in each partition at which the newest `count` records of all partitions combined start. See
+    /// `tools/src/consume/last.rs`.
     async fn newest(&mut self, count: u64) -> Result<Vec<Offset>, Refusal> {
         let (mut places, mut newest) = (Vec::new(), BinaryHeap::new());
         for index in 0..self.partitions.len() {
@@ -365,15 +373,16 @@ impl<'s> Reader<'s> {
         Ok(places)
     }
 
-    /// Appends records to `text`, until it is long enough, none is `left` to be shown, or the end is reached. Partitions share the
-    /// room, so that none waits behind one with more records.
+    /// Appends records to `text` until it is full, `left` is zero, or all partitions are at their end. The partitions
+    /// share the space, so that a partition with many records cannot starve the others.
     async fn fill(&mut self, left: &mut u64, text: &mut Vec<u8>) -> Result<(), Refusal> {
         let mut unread: Vec<usize> = (0..self.partitions.len()).collect();
-        // Answers begin with one partition after another: few large records fill an answer, and an error is told by the first
-        // only. Mixed by the golden ratio, because at some pace of the writers the sum alone would pass one over for good.
+        // The first partition varies between responses, because a few large records can fill a response and only the
+        // first partition can report an error. The offset sum is hashed with the golden ratio, because at some write
+        // rates the plain sum would skip a partition forever.
         let read = self.places.iter().fold(0_u64, |sum, place| sum.wrapping_add(place.get()));
         let mixed = read.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        let turn = usize::try_from((mixed * unread.len() as u64) >> 32).expect("below a length");
+        let turn = usize::try_from((mixed * unread.len() as u64) >> 32).expect("the result is less than a length");
         unread.rotate_left(turn);
         while !unread.is_empty() && *left > 0 && text.len() < ANSWER_BYTES {
             let share = (ANSWER_BYTES - text.len()).div_ceil(unread.len());
@@ -397,7 +406,7 @@ impl<'s> Reader<'s> {
                 let read = self.walk(index, self.places[index], share, visit).await;
                 self.places[index] = match read {
                     Ok(next) => next,
-                    // An error would take the text with it: a later answer tells it, from this place on.
+                    // An error would discard `text`. A later request resumes at this offset and reports it.
                     Err(_) if !text.is_empty() => place,
                     Err(refusal) => return Err(refusal),
                 };
@@ -410,7 +419,8 @@ impl<'s> Reader<'s> {
         Ok(())
     }
 
-    /// Waits until a partition has a record behind its place. False if the time is over, or the server stops.
+    /// Waits until a partition has a record at or after its next offset. Returns `false` on timeout or if the server is
+    /// stopping.
     async fn wait(&self, deadline: Instant) -> Result<bool, Refusal> {
         let wait = deadline.saturating_duration_since(Instant::now());
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
@@ -421,7 +431,7 @@ impl<'s> Reader<'s> {
             sleep_until(deadline).await;
             return Ok(false);
         }
-        // A member of a group may have more. Its next request reads them.
+        // A consumer group member may have more partitions than the limit. Its next request reads the rest.
         let fetches = (0..self.partitions.len().min(WAIT_PARTITIONS_MAX)).map(|index| {
             let from = FetchFrom::Offset(self.places[index]);
             let (log, partition) = (self.log.id, self.partition(index));
@@ -436,14 +446,14 @@ impl<'s> Reader<'s> {
             };
             self.service.call(fetch.into(), Vec::new())
         });
-        // The others end when they are dropped.
+        // Dropping the other fetches cancels them.
         let (first, index, _) = select_all(fetches).await;
         let reply = first.map_err(|error| self.unreadable(index, error))?;
         Ok(reply.payload.iter().any(|piece| !piece.is_empty()))
     }
 
-    /// Shows the records of a partition from `from` on to `visit`, up to the end as it is now or until that breaks. Returns the
-    /// offset to go on with.
+    /// Calls `visit` for each record of a partition from `from` until the current end, or until `visit` breaks. Returns
+    /// the next offset to read.
     async fn walk(
         &mut self,
         index: usize,
@@ -469,15 +479,15 @@ impl<'s> Reader<'s> {
             let (fetched, payload) = fetched.map_err(|error| self.unreadable(index, error))?;
             let payload = payload.concat();
             for batch in Items::new(&payload).batches() {
-                let batch = batch.expect("the log sends whole batches, and has verified them");
+                let batch = batch.expect("the log returns complete, verified batches");
                 let header = *batch.header();
                 let (base, next) = (header.owner.base_offset, header.next_offset());
                 let rows = match self.decoder.rows(&batch) {
                     Ok(rows) => rows,
                     Err(error) => {
-                        // Its producer has made it so.
+                        // The producer wrote a malformed batch.
                         let text =
-                            format!("records {base} to {next} (exclusive) are no records: {error}");
+                            format!("records {base} to {next} (exclusive) cannot be decoded: {error}");
                         let reply = ErrorReply::new(ErrorCode::DataDamaged, text);
                         let detail = ErrorDetail::DataDamaged { first: base, next };
                         return Err(self.unreadable(index, reply.with_detail(detail)));
@@ -489,7 +499,7 @@ impl<'s> Reader<'s> {
                 if let Some(row) = shown.find(|row| visit(&header, row).is_break()) {
                     return Ok(row.offset);
                 }
-                // Metrics and other requests get their turn.
+                // Yielding lets metrics and other requests run.
                 yield_now().await;
             }
             at = at.max(fetched.next_offset);

@@ -1,7 +1,7 @@
-//! Avro: whether a text is a schema, and whether data that was written with one can be read with another.
+//! Validates Avro schemas, and checks whether data written with one schema can be read with another.
 //!
-//! The rules are those of Avro's specification under "Schema Resolution". Rejected: the crate `apache-avro`, which compares types by
-//! name alone where they are mentioned again. It would call schemas compatible that are not.
+//! The rules follow the section "Schema Resolution" of the Avro specification. The `apache-avro` crate is not used,
+//! because it compares references to named types by name only. It would report incompatible schemas as compatible.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::pairs::Pairs;
 
-/// A schema, with the types that it names.
+/// A parsed Avro schema with its named types.
 #[derive(Debug, Default)]
 pub(super) struct Schema {
     root: Type,
@@ -33,16 +33,16 @@ enum Type {
     Array(Box<Type>),
     Map(Box<Type>),
     Union(Vec<Type>),
-    /// By its place in [`Schema::named`].
+    /// A named type, as an index into [`Schema::named`].
     Named(usize),
 }
 
-/// Precision and scale.
+/// The precision and scale of a decimal.
 type Decimal = (u64, u64);
 
 #[derive(Debug)]
 struct Named {
-    /// With its namespace.
+    /// The full name, including the namespace.
     name: String,
     aliases: Vec<String>,
     shape: Shape,
@@ -64,7 +64,7 @@ struct Field {
 }
 
 impl Schema {
-    /// The schema that the last text has; the others define types that it mentions.
+    /// Parses the last text as the schema. The earlier texts define the types that it references.
     pub(super) fn parse<'t>(texts: impl Iterator<Item = &'t str>) -> Result<Self, String> {
         let mut schema = Self::default();
         for text in texts {
@@ -74,17 +74,17 @@ impl Schema {
         Ok(schema)
     }
 
-    /// Whether the default values are of the types of their fields. Registries have not always asked for it.
+    /// Checks that each default value matches the type of its field. Registries have not always required this.
     pub(super) fn check_defaults(&self) -> Result<(), String> {
         match self.defaults.iter().find(|(_, kind, value)| !self.fits(kind, value)) {
             Some((field, _, value)) => {
-                Err(format!("the default value {value} of field {field} is not of its type"))
+                Err(format!("the default value {value} of field {field} does not match the field's type"))
             }
             None => Ok(()),
         }
     }
 
-    /// Whether this schema reads everything that was written with another one, or why not.
+    /// Checks that this schema can read all data written with `writer`. The error gives the reason if it cannot.
     pub(super) fn reads(&self, writer: &Self) -> Result<(), String> {
         Pairs::settle(|pairs| {
             Resolution { writer, reader: self, pairs }.check(&writer.root, &self.root, 0)
@@ -100,13 +100,13 @@ impl Schema {
                 let mut labels = HashSet::new();
                 for branch in &branches {
                     if matches!(branch, Type::Union(_)) || !labels.insert(self.label(branch)) {
-                        return Err(format!("a union has {} twice, or in it", self.label(branch)));
+                        return Err(format!("a union contains {} twice, or contains another union", self.label(branch)));
                     }
                 }
                 Ok(Type::Union(branches))
             }
             Value::Object(object) => self.read_object(object, space),
-            other => Err(format!("{other} is no type")),
+            other => Err(format!("{other} is not a valid type")),
         }
     }
 
@@ -130,24 +130,24 @@ impl Schema {
     }
 
     fn read_object(&mut self, object: &Map<String, Value>, space: &str) -> Result<Type, String> {
-        let inner = |name| object.get(name).ok_or(format!("an {name} attribute is missing"));
-        let kind = object.get("type").ok_or("a type is missing")?;
+        let inner = |name| object.get(name).ok_or(format!("the attribute {name} is missing"));
+        let kind = object.get("type").ok_or("the attribute type is missing")?;
         match kind.as_str() {
             Some("record" | "error") => self.read_record(object, space),
             Some("enum") => {
                 let symbols = names(inner("symbols")?)?;
                 if symbols.iter().collect::<HashSet<_>>().len() < symbols.len() {
-                    return Err("an enum has a symbol twice".to_owned());
+                    return Err("an enum has a duplicate symbol".to_owned());
                 }
                 let default = object.get("default");
                 if default.is_some_and(|it| !symbols.iter().any(|symbol| it == symbol)) {
-                    return Err("the default of an enum is none of its symbols".to_owned());
+                    return Err("the default of an enum is not one of its symbols".to_owned());
                 }
                 let shape = Shape::Enum { symbols, has_default: default.is_some() };
                 self.define(object, space, shape).map(|(index, _)| Type::Named(index))
             }
             Some("fixed") => {
-                let size = inner("size")?.as_u64().ok_or("the size of a fixed is no number")?;
+                let size = inner("size")?.as_u64().ok_or("the size of a fixed type is not a non-negative integer")?;
                 let shape = Shape::Fixed { size, decimal: decimal(object) };
                 self.define(object, space, shape).map(|(index, _)| Type::Named(index))
             }
@@ -159,7 +159,7 @@ impl Schema {
     }
 
     fn read_record(&mut self, object: &Map<String, Value>, space: &str) -> Result<Type, String> {
-        // It may contain itself.
+        // The record is defined before its fields are parsed, because it may be recursive.
         let (index, space) = self.define(object, space, Shape::Record(Vec::new()))?;
         let record = self.named[index].name.clone();
         let mut fields: Vec<Field> = Vec::new();
@@ -185,7 +185,7 @@ impl Schema {
         Ok(Type::Named(index))
     }
 
-    /// Adds a named type. Returns its place and the namespace of what it contains.
+    /// Registers a named type. Returns its index and the namespace for the types nested in it.
     fn define(
         &mut self,
         object: &Map<String, Value>,
@@ -227,7 +227,7 @@ impl Schema {
         }
     }
 
-    /// Whether a JSON value can be the default of a field of this type.
+    /// Returns whether `value` is a valid default for a field of type `kind`.
     fn fits(&self, kind: &Type, value: &Value) -> bool {
         let is_binary = |text: &str| text.chars().all(|c| u32::from(c) < 256);
         match (kind, value) {
@@ -259,11 +259,11 @@ impl Schema {
     }
 }
 
-/// Two schemas that are compared.
+/// The state of a comparison between a writer's and a reader's schema.
 struct Resolution<'s> {
     writer: &'s Schema,
     reader: &'s Schema,
-    /// Of named types, by their places.
+    /// The compared pairs of named types, keyed by their indexes.
     pairs: &'s mut Pairs,
 }
 
@@ -283,7 +283,7 @@ impl Resolution<'_> {
                         break;
                     }
                 }
-                Err(format!("no type of a union reads {}", self.writer.label(writer)))
+                Err(format!("no branch of the reader's union can read {}", self.writer.label(writer)))
             }
             (Type::Array(writer), Type::Array(reader)) | (Type::Map(writer), Type::Map(reader)) => {
                 self.check(writer, reader, depth + 1)
@@ -309,7 +309,7 @@ impl Resolution<'_> {
         let (old, new) = (&written.name, &read.name);
         let last = |name: &str| name.rfind('.').map_or(0, |dot| dot + 1);
         if old[last(old)..] != new[last(new)..] && !read.aliases.contains(old) {
-            return Err(format!("{old} cannot be read as {new}, which has another name"));
+            return Err(format!("{old} cannot be read as {new}, because the names differ"));
         }
         if let Some(outcome) = self.pairs.known(pair) {
             return outcome;
@@ -350,7 +350,7 @@ impl Resolution<'_> {
                 Shape::Fixed { size: written, decimal: old },
                 Shape::Fixed { size: read, decimal: new },
             ) if written == read => check_decimals(*old, *new),
-            _ => Err(format!("{old} cannot be read as {new}, which is something else")),
+            _ => Err(format!("{old} cannot be read as {new}, because they differ in kind or size")),
         }
     }
 }
@@ -358,13 +358,14 @@ impl Resolution<'_> {
 fn check_decimals(writer: Option<Decimal>, reader: Option<Decimal>) -> Result<(), String> {
     match (writer, reader) {
         (Some(writer), Some(reader)) if writer != reader => {
-            Err("a decimal cannot be read with another precision or scale".to_owned())
+            Err("a decimal cannot be read with a different precision or scale".to_owned())
         }
         _ => Ok(()),
     }
 }
 
-/// What a type has to be for its numbers to be decimals. A type that says so wrongly is what it is without.
+/// Returns the precision and scale if `object` has the logical type `decimal`. An invalid `decimal` annotation is
+/// ignored, which leaves the underlying type.
 fn decimal(object: &Map<String, Value>) -> Option<Decimal> {
     object.get("logicalType").filter(|it| *it == "decimal")?;
     let number = |name| object.get(name).and_then(Value::as_u64);
@@ -376,8 +377,8 @@ fn full(name: &str, space: &str) -> String {
 }
 
 fn names(list: &Value) -> Result<Vec<String>, String> {
-    let names = list.as_array().ok_or(format!("{list} is no list of names"))?.iter().map(|name| {
-        let name = name.as_str().ok_or(format!("{name} is no name"))?;
+    let names = list.as_array().ok_or(format!("{list} is not a list of names"))?.iter().map(|name| {
+        let name = name.as_str().ok_or(format!("{name} is not a valid name"))?;
         check_name(name).map(|()| name.to_owned())
     });
     names.collect()
@@ -388,7 +389,8 @@ fn check_name(name: &str) -> Result<(), String> {
     if name.starts_with(is_start) && name.chars().all(|c| is_start(c) || c.is_ascii_digit()) {
         Ok(())
     } else {
-        Err(format!("{name:?} is no name: use letters, digits and _, and begin with no digit"))
+        Err(format!("{name:?} is not a valid name: use letters, digits and _, and do not start with a \
+             digit"))
     }
 }
 
@@ -400,7 +402,7 @@ mod tests {
         Schema::parse([text].into_iter()).unwrap()
     }
 
-    /// Whether what was written with the first can be read with the second.
+    /// Returns whether data written with `writer` can be read with `reader`.
     fn reads(writer: &str, reader: &str) -> bool {
         parse(reader).reads(&parse(writer)).is_ok()
     }
@@ -461,7 +463,7 @@ mod tests {
         assert!(reads(&one, &two) && !reads(&two, &one) && reads(&two, &safe));
     }
 
-    /// The type `X` differs, and the fields that define it are not compared.
+    /// The type `X` differs between the schemas, but the fields that contain its definition are never compared.
     #[test]
     fn types_are_compared_also_where_they_are_only_mentioned() {
         let of = |first: &str, kind: &str| {
@@ -485,7 +487,7 @@ mod tests {
         };
         assert!(reads(&list("int", ""), &list("long", "")));
         assert!(!reads(&list("long", ""), &list("int", "")));
-        // The inner list is no longer readable once the outer one is known not to be.
+        // Once the outer list is known to be incompatible, the inner list must count as incompatible too.
         let maybe = |list: &str| format!(r#"["null",{list}]"#);
         let more = r#",{"name":"new","type":"int"}"#;
         assert!(!reads(&maybe(&list("int", "")), &maybe(&list("int", more))));
@@ -520,7 +522,7 @@ mod tests {
 
     #[test]
     fn schemas_that_are_made_to_keep_us_busy_are_refused() {
-        // Each record contains the one before.
+        // Each record contains the previous record.
         let mut types = vec![r#"{"type":"record","name":"R0","fields":[]}"#.to_owned()];
         for number in 1..5000 {
             types.push(format!(

@@ -1,7 +1,8 @@
-//! JSON Schema: whether every document that one schema allows is allowed by another one, too.
+//! Checks whether every document that one JSON Schema accepts is also accepted by another.
 //!
-//! A reader's schema is taken apart into its keywords, and each has to follow from what the writer's says. Not everything that follows
-//! is found: patterns are not compared, for example. What is not found counts as incompatible, and the message says so.
+//! Each keyword of the reader's schema must be implied by the writer's schema. The check cannot prove every
+//! implication; for example, it does not compare patterns. An unproven keyword counts as incompatible, and the error
+//! message says so.
 
 use std::cmp::Ordering;
 use std::ptr;
@@ -10,7 +11,7 @@ use serde_json::Value;
 
 use super::pairs::Pairs;
 
-/// Keywords that say what they say by themselves: the same on both sides is enough.
+/// Keywords whose meaning does not depend on other keywords. Equal values in both schemas are enough for compatibility.
 const ALONE: [&str; 10] = [
     "dependencies",
     "dependentRequired",
@@ -24,7 +25,7 @@ const ALONE: [&str; 10] = [
     "uniqueItems",
 ];
 
-/// Keywords that depend on others: all of a group have to be the same.
+/// Groups of interdependent keywords. All keywords of a group must be equal in both schemas.
 const TOGETHER: [&[&str]; 5] = [
     &["if", "then", "else"],
     &["contains", "minContains", "maxContains"],
@@ -37,20 +38,20 @@ const TYPES: [&str; 7] = ["null", "boolean", "integer", "number", "string", "arr
 
 const ANYTHING: Value = Value::Bool(true);
 
-/// A schema with the documents that it refers to.
+/// A parsed JSON Schema with the documents that it references.
 #[derive(Debug)]
 pub(super) struct Schema {
-    /// By the names that others use. The last one is the schema itself.
+    /// The documents, each with the name by which it is referenced. The last one is the schema itself.
     documents: Vec<(String, Value)>,
-    /// A part of them has a name of its own, so that references in it mean something else.
+    /// Whether a subschema has its own `$id`, which changes how the references in it resolve.
     has_names: bool,
 }
 
-/// A part of a document: that with this number.
+/// A subschema, with the index of the document that contains it.
 type Part<'s> = (usize, &'s Value);
 
 impl Schema {
-    /// The schema that the last text has; the others have the names that it refers to them by.
+    /// Parses the last `(name, text)` pair as the schema. The earlier pairs are the documents that it references.
     pub(super) fn parse<'t>(
         texts: impl Iterator<Item = (&'t str, &'t str)>,
     ) -> Result<Self, String> {
@@ -66,7 +67,7 @@ impl Schema {
         Ok(Self { documents, has_names })
     }
 
-    /// Whether this schema allows every document that another one does, or why not.
+    /// Checks that this schema accepts every document that `writer` accepts. The error gives the reason if it does not.
     pub(super) fn reads(&self, writer: &Self) -> Result<(), String> {
         if self.documents == writer.documents {
             return Ok(());
@@ -81,9 +82,9 @@ impl Schema {
         (last, &self.documents[last].1)
     }
 
-    /// What a reference in a document leads to.
+    /// Resolves a `$ref` that occurs in the document with the index `document`.
     fn follow(&self, document: usize, reference: &Value) -> Result<Part<'_>, String> {
-        let unknown = || format!("it cannot be told what {reference} refers to");
+        let unknown = || format!("cannot resolve the reference {reference}");
         let text = reference.as_str().filter(|_| !self.has_names).ok_or_else(unknown)?;
         let (name, pointer) = text.split_once('#').unwrap_or((text, ""));
         let is_named =
@@ -97,17 +98,17 @@ impl Schema {
     }
 }
 
-/// Whether a document is a schema, as far as it matters here.
+/// Validates the parts of a schema that the comparison relies on.
 fn check(schema: &Value) -> Result<(), String> {
     let object = match schema {
         Value::Bool(_) => return Ok(()),
         Value::Object(object) => object,
-        other => return Err(format!("{other} is no schema: expected an object")),
+        other => return Err(format!("{other} is not a valid schema: expected an object")),
     };
     for (keyword, value) in object {
         match (keyword.as_str(), value) {
             ("type", _) if types_of(value).is_none() => {
-                return Err(format!("{value} is no type: there are {}", TYPES.join(", ")));
+                return Err(format!("{value} is not a valid type: expected one of {}", TYPES.join(", ")));
             }
             (
                 "properties" | "patternProperties" | "definitions" | "$defs",
@@ -132,7 +133,7 @@ fn check(schema: &Value) -> Result<(), String> {
 struct Comparison<'s> {
     writer: &'s Schema,
     reader: &'s Schema,
-    /// Of parts of documents, by their addresses.
+    /// The compared pairs of subschemas, keyed by their memory addresses.
     pairs: &'s mut Pairs,
 }
 
@@ -154,11 +155,11 @@ impl<'s> Comparison<'s> {
             return Ok(());
         }
         if let Some(reference) = writer.1.get("$ref") {
-            // What else is there only allows less.
+            // Keywords next to `$ref` can only restrict the writer further, so ignoring them is safe.
             let writer = self.writer.follow(writer.0, reference)?;
             return self.check(writer, reader, depth);
         }
-        let Some(keywords) = reader.1.as_object() else { return Err("nothing is allowed".into()) };
+        let Some(keywords) = reader.1.as_object() else { return Err("the reader's schema allows no value".into()) };
         let mut outcome =
             keywords.iter().try_for_each(|keyword| self.follows(writer, reader, keyword, depth));
         if outcome.is_err() {
@@ -180,7 +181,7 @@ impl<'s> Comparison<'s> {
         outcome
     }
 
-    /// Whether a keyword of the reader's schema follows from what the writer's says.
+    /// Checks that the writer's schema implies one keyword of the reader's schema.
     fn follows(
         &mut self,
         writer: Part<'s>,
@@ -237,7 +238,8 @@ impl<'s> Comparison<'s> {
         }
     }
 
-    /// Whether what the reader's schema says about all other properties holds for those that may be written.
+    /// Checks that the reader's `additionalProperties` accepts all the additional properties that the writer may
+    /// produce.
     fn check_additional(
         &mut self,
         writer: Part<'s>,
@@ -264,7 +266,7 @@ impl<'s> Comparison<'s> {
     }
 }
 
-/// Whether a keyword follows that has no schemas in it, or none that are looked into.
+/// Checks that the writer's schema implies a keyword that has no subschemas, or whose subschemas are not analyzed.
 fn follows_plainly(
     writer: &Value,
     reader: &Value,
@@ -331,7 +333,7 @@ fn follows_plainly(
             };
             let is_known =
                 ALONE.contains(&keyword) || TOGETHER.iter().any(|group| group.contains(&keyword));
-            // Other words are for people and programs, and allow or forbid nothing.
+            // Unknown keywords are annotations, which do not affect validation.
             !is_known || is_same(keyword) && others.all(|name| is_same(name))
         }
     };
@@ -339,17 +341,17 @@ fn follows_plainly(
 }
 
 fn unclear(keyword: &str) -> String {
-    format!("{keyword} may allow less, or it cannot be told that it does not")
+    format!("{keyword} may be stricter in the reader's schema, so compatibility cannot be proven")
 }
 
-/// Whether two schemas are the same, and mean the same wherever they stand.
+/// Returns whether two schemas are equal and contain no references, whose meaning would depend on the context.
 fn same(one: &Value, other: &Value) -> bool {
     let is_reference =
         |name: &str, _: &Value| matches!(name, "$ref" | "$dynamicRef" | "$recursiveRef");
     one == other && !has(one, &is_reference)
 }
 
-/// Whether such a field is somewhere in a document.
+/// Returns whether any field of `document`, at any depth, satisfies `is_wanted`.
 fn has(document: &Value, is_wanted: &dyn Fn(&str, &Value) -> bool) -> bool {
     match document {
         Value::Array(items) => items.iter().any(|item| has(item, is_wanted)),
@@ -360,25 +362,25 @@ fn has(document: &Value, is_wanted: &dyn Fn(&str, &Value) -> bool) -> bool {
     }
 }
 
-/// What a schema says about a property.
+/// Returns the subschema that applies to the property `name`.
 fn property<'s>(schema: &'s Value, name: &str) -> &'s Value {
     let additional = schema.get("additionalProperties");
     let additional = additional.filter(|_| schema.get("patternProperties").is_none());
     schema["properties"].get(name).or(additional).unwrap_or(&ANYTHING)
 }
 
-/// Whether items have schemas of their own by their places.
+/// Returns whether the schema has a separate subschema for each array position (tuple validation).
 fn has_places(schema: &Value) -> bool {
     schema.get("prefixItems").is_some() || schema.get("items").is_some_and(Value::is_array)
 }
 
-/// The only values that are allowed, if they are listed.
+/// Returns the values that `const` or `enum` allows, if the schema has either keyword.
 fn values(schema: &Value) -> Option<Vec<&Value>> {
     let one = schema.get("const").map(|value| vec![value]);
     one.or_else(|| Some(schema.get("enum")?.as_array()?.iter().collect()))
 }
 
-/// The types that are allowed.
+/// Returns the types that the schema allows.
 fn types(schema: &Value) -> Vec<&'static str> {
     if let Some(types) = schema.get("type").and_then(types_of) {
         return types;
@@ -395,7 +397,7 @@ fn types(schema: &Value) -> Vec<&'static str> {
     values.into_iter().map(of).collect()
 }
 
-/// The types that a `type` lists.
+/// Parses the value of a `type` keyword. Returns `None` if it contains an unknown type.
 fn types_of(value: &Value) -> Option<Vec<&'static str>> {
     let known = |name: &Value| TYPES.into_iter().find(|known| name == known);
     match value {
@@ -404,7 +406,7 @@ fn types_of(value: &Value) -> Option<Vec<&'static str>> {
     }
 }
 
-/// Whether a value can be of both types.
+/// Returns whether a value can have both types.
 fn meet(one: &str, other: &str) -> bool {
     one == other || matches!((one, other), ("integer", "number") | ("number", "integer"))
 }
@@ -424,7 +426,7 @@ mod tests {
         Schema::parse([("", text)].into_iter()).unwrap()
     }
 
-    /// Whether what the first allows is allowed by the second.
+    /// Returns whether `reader` accepts every document that `writer` accepts.
     fn reads(writer: &str, reader: &str) -> bool {
         parse(reader).reads(&parse(writer)).is_ok()
     }

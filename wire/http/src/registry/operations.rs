@@ -1,4 +1,4 @@
-//! What a request leads to, by what the registry has: no I/O.
+//! Evaluates schema registry requests against the registry's state, without I/O.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,32 +16,32 @@ use crate::limits::{
     REGISTRY_BYTES_MAX, SCHEMA_BYTES_MAX, SCHEMA_REFERENCES_MAX, SCHEMA_VERSIONS_MAX,
 };
 
-/// What a request leads to.
+/// The result of evaluating a request.
 pub(super) enum Outcome {
-    /// An answer.
+    /// A response that needs no change to the registry.
     Known(Value),
-    /// An answer, once these changes are written.
+    /// Changes to write, and the response to send afterwards.
     Changed(Vec<Change>, Value),
-    /// It depends on how schemas compare.
+    /// A compatibility check that must run first, and the action that follows it.
     Compared(Check, Then),
 }
 
-/// What to do with the outcome of a comparison.
+/// The action to take after a compatibility check.
 pub(super) enum Then {
-    /// Tell it.
+    /// Returns the result of the check to the client.
     Answer,
-    /// Make the change and give this answer, if there is no problem.
+    /// Writes the change and sends the response, if the check found no problem.
     Change(Change, Value),
 }
 
-/// A schema as clients send it.
+/// A schema in the JSON format of a request body.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SentSchema {
     schema: String,
     schema_type: Option<Format>,
     references: Option<Vec<Reference>>,
-    /// With [`Mode::Import`].
+    /// The id to register the schema with. Only allowed in [`Mode::Import`].
     id: Option<u32>,
     version: Option<i64>,
     #[serde(flatten)]
@@ -94,7 +94,7 @@ pub(super) fn decide(state: &State, asked: &Asked) -> Result<Outcome, Failure> {
 }
 
 impl Then {
-    /// The changes to be written, and the answer once they are.
+    /// Returns the changes to write and the response to send afterwards, given the `problems` that the check found.
     pub(super) fn compared(
         self,
         asked: &Asked,
@@ -119,7 +119,7 @@ impl Then {
     }
 }
 
-/// `/schemas/ids/{id}` and what is below.
+/// Handles `/schemas/ids/{id}` and its subpaths.
 fn by_id(state: &State, asked: &Asked, (id, rest): (&str, &[&str])) -> Result<Value, Failure> {
     let known = id.parse().ok().and_then(|id| state.schemas.get(&id));
     let schema = &known.ok_or_else(|| missing(40403, format!("no schema has id {id}")))?.schema;
@@ -148,7 +148,7 @@ fn by_id(state: &State, asked: &Asked, (id, rest): (&str, &[&str])) -> Result<Va
     })
 }
 
-/// `POST /subjects/{subject}`: whether it has a schema.
+/// Handles `POST /subjects/{subject}`, which looks up a schema in the subject.
 fn look_up(state: &State, asked: &Asked, subject: &str) -> Result<Value, Failure> {
     let (schema, _) = read_schema(&asked.body)?;
     let versions = versions(state, subject)?;
@@ -162,7 +162,7 @@ fn look_up(state: &State, asked: &Asked, subject: &str) -> Result<Value, Failure
     described(state, asked, (subject, number, version))
 }
 
-/// `POST /subjects/{subject}/versions`.
+/// Handles `POST /subjects/{subject}/versions`, which registers a schema.
 fn register(state: &State, asked: &Asked, subject: &str) -> Result<Outcome, Failure> {
     let (schema, sent) = read_schema(&asked.body)?;
     let versions = state.subjects.get(subject);
@@ -185,7 +185,7 @@ fn register(state: &State, asked: &Asked, subject: &str) -> Result<Outcome, Fail
             (id, number.filter(|number| *number > 0))
         }
         (_, Some(_)) => {
-            let text = format!("schemas keep their ids only while the mode of {subject} is IMPORT");
+            let text = format!("a schema id can be specified only while the mode of {subject} is IMPORT");
             return Err(Failure::unprocessable(42205, text));
         }
         (_, None) => (known.unwrap_or(state.highest_id + 1), None),
@@ -204,7 +204,7 @@ fn register(state: &State, asked: &Asked, subject: &str) -> Result<Outcome, Fail
     Ok(Outcome::Compared(check, Then::Change(change, json!({ "id": id }))))
 }
 
-/// `POST /compatibility/subjects/{subject}/versions`, or one of them.
+/// Handles `POST /compatibility/subjects/{subject}/versions`, with or without a version number.
 fn compare(
     state: &State,
     asked: &Asked,
@@ -229,14 +229,16 @@ fn compare(
     Ok(Outcome::Compared(Check { new, others, level }, Then::Answer))
 }
 
-/// Deletes all versions, or those that are deleted already for good.
+/// Soft-deletes all versions of a subject. With `permanent=true`, permanently deletes a subject that is already
+/// soft-deleted.
 fn delete_subject(state: &State, asked: &Asked, subject: &str) -> Result<Outcome, Failure> {
     may_change(state, subject)?;
     let versions = versions(state, subject)?;
     let current: Vec<_> = versions.iter().filter(|(_, it)| !it.is_deleted).collect();
     if asked.wants("permanent") {
         if !current.is_empty() {
-            let text = format!("delete subject {subject:?} first, and then with permanent=true");
+            let text = format!("subject {subject:?} must be soft-deleted before it can be deleted with \
+                 permanent=true");
             return Err(missing(40405, text));
         }
         let mut changes: Vec<_> =
@@ -245,7 +247,8 @@ fn delete_subject(state: &State, asked: &Asked, subject: &str) -> Result<Outcome
         return Ok(Outcome::Changed(changes, json!(versions.keys().collect::<Vec<_>>())));
     }
     let Some((last, _)) = current.last() else {
-        let text = format!("subject {subject:?} is deleted: permanent=true makes it so for good");
+        let text = format!("subject {subject:?} is already soft-deleted: use permanent=true to delete it \
+             permanently");
         return Err(missing(40404, text));
     };
     for (number, _) in &current {
@@ -270,7 +273,7 @@ fn delete_version(
 ) -> Result<Outcome, Failure> {
     may_change(state, subject)?;
     let (number, version) = match number.parse() {
-        // Also one that is deleted already.
+        // A lookup by number must also find soft-deleted versions.
         Ok(number) => {
             let version = versions(state, subject)?.get(&number);
             (number, version.ok_or_else(|| no_version(subject, number))?)
@@ -283,13 +286,15 @@ fn delete_version(
         }
         (true, false) => {
             let text = format!(
-                "delete version {number} of {subject:?} first, and then with permanent=true"
+                "version {number} of {subject:?} must be soft-deleted before it can be deleted \
+                 with permanent=true"
             );
             return Err(missing(40407, text));
         }
         (false, true) => {
             let text = format!(
-                "version {number} of {subject:?} is deleted: permanent=true makes it so for good"
+                "version {number} of {subject:?} is already soft-deleted: use permanent=true to \
+                 delete it permanently"
             );
             return Err(missing(40406, text));
         }
@@ -302,7 +307,7 @@ fn delete_version(
     Ok(Outcome::Changed(changes, json!(number)))
 }
 
-/// `/config`, of all subjects or of one.
+/// Handles `/config`, globally or for one subject.
 fn configure(state: &State, asked: &Asked, rest: &[&str]) -> Result<Outcome, Failure> {
     let subject = subject_of(rest)?;
     let known = state.levels.get(&subject).copied();
@@ -335,7 +340,7 @@ fn configure(state: &State, asked: &Asked, rest: &[&str]) -> Result<Outcome, Fai
     }
 }
 
-/// `/mode`, of all subjects or of one.
+/// Handles `/mode`, globally or for one subject.
 fn change_mode(state: &State, asked: &Asked, rest: &[&str]) -> Result<Outcome, Failure> {
     let subject = subject_of(rest)?;
     let known = state.modes.get(&subject).copied();
@@ -357,7 +362,7 @@ fn change_mode(state: &State, asked: &Asked, rest: &[&str]) -> Result<Outcome, F
                     && versions.values().any(|version| !version.is_deleted)
             });
             if mode == Mode::Import && !asked.wants("force") && subjects.next().is_some() {
-                let text = "there are schemas already: force=true takes others beside them";
+                let text = "schemas already exist: use force=true to import more alongside them";
                 return Err(Failure::unprocessable(42205, text));
             }
             let value = json!({ "subject": subject, "mode": mode });
@@ -380,12 +385,12 @@ fn subject_of(rest: &[&str]) -> Result<Option<String>, Failure> {
     }
 }
 
-/// The one field that a setting has.
+/// Parses the field `name` of a settings request. Fails if any other field is set.
 fn setting<T: DeserializeOwned>(body: &Value, name: &str, code: u32) -> Result<T, Failure> {
     let fields = body.as_object().into_iter().flatten();
     let mut others = fields.filter(|(field, value)| *field != name && !value.is_null());
     if let Some((field, _)) = others.next() {
-        let text = format!("the registry has no {field}: there is only {name}");
+        let text = format!("the setting {field} is not supported: only {name} can be set");
         return Err(Failure::unprocessable(code, text));
     }
     let value = body.get(name).and_then(Value::as_str).unwrap_or_default().to_ascii_uppercase();
@@ -397,12 +402,12 @@ fn read_schema(body: &Value) -> Result<(Schema, SentSchema), Failure> {
     let mut sent: SentSchema =
         serde_json::from_value(body.clone()).map_err(|error| invalid(error.to_string()))?;
     if let Some((field, _)) = sent.others.iter().find(|(_, value)| !value.is_null()) {
-        return Err(invalid(format!("the registry keeps no {field}: leave it out")));
+        return Err(invalid(format!("the field {field} is not supported: omit it")));
     }
     let len = sent.schema.len();
     if len > SCHEMA_BYTES_MAX {
         return Err(invalid(format!(
-            "it has {len} bytes, and at most {SCHEMA_BYTES_MAX} are taken"
+            "its size is {len} bytes, but the limit is {SCHEMA_BYTES_MAX}"
         )));
     }
     let (text, references) = (std::mem::take(&mut sent.schema), sent.references.take());
@@ -410,10 +415,10 @@ fn read_schema(body: &Value) -> Result<(Schema, SentSchema), Failure> {
     Ok((Schema::new(format, text, references.unwrap_or_default()), sent))
 }
 
-/// A schema with all that it refers to.
+/// Collects a schema and all the schemas that it references, directly or indirectly.
 fn whole(state: &State, schema: &Arc<Schema>) -> Result<Whole, Failure> {
     let mut parts: Vec<(String, Arc<Schema>)> = Vec::new();
-    // What is still to be added, and whether all that it refers to has been.
+    // A stack of the schemas still to add. The flag is set once a schema's references are resolved.
     let mut open = vec![(String::new(), Arc::clone(schema), false)];
     while let Some((name, schema, is_ready)) = open.pop() {
         if !is_ready && parts.iter().any(|(known, _)| *known == name) {
@@ -428,7 +433,7 @@ fn whole(state: &State, schema: &Arc<Schema>) -> Result<Whole, Failure> {
             let found = state.subjects.get(subject).and_then(|versions| versions.get(version));
             let found = found.ok_or_else(|| {
                 invalid(format!(
-                    "it refers to version {version} of {subject:?}, which is not there"
+                    "it refers to version {version} of {subject:?}, which does not exist"
                 ))
             })?;
             open.push((name.clone(), Arc::clone(&found.schema), false));
@@ -440,7 +445,8 @@ fn whole(state: &State, schema: &Arc<Schema>) -> Result<Whole, Failure> {
     Ok(Whole(parts))
 }
 
-/// Versions as the options want them: those that are not deleted, also those that are, or only these.
+/// Filters `versions` by the query parameters. Returns live versions by default, all versions with `deleted`, and only
+/// soft-deleted versions with `deletedOnly`.
 fn listed<'s>(
     versions: &'s Versions,
     asked: &Asked,
@@ -459,7 +465,7 @@ fn versions<'s>(state: &'s State, subject: &str) -> Result<&'s Versions, Failure
     state.subjects.get(subject).ok_or_else(|| no_subject(subject))
 }
 
-/// A version by its number, or the latest one.
+/// Looks up a version by its number, or the latest version for `latest` and `-1`.
 fn find<'s>(
     state: &'s State,
     asked: &Asked,
@@ -470,21 +476,21 @@ fn find<'s>(
         return listed(versions, asked).last().ok_or_else(|| no_subject(subject));
     }
     let wanted = u32::from_str(number).ok().filter(|number| *number > 0).ok_or_else(|| {
-        let text = format!("{number:?} is no version: give a number from 1 on, or latest");
+        let text = format!("{number:?} is not a valid version: expected a positive integer or latest");
         Failure::unprocessable(42202, text)
     })?;
     let found = listed(versions, asked).find(|(number, _)| *number == wanted);
     found.ok_or_else(|| no_version(subject, wanted))
 }
 
-/// The part of a list that is asked for.
+/// Applies the query parameters `offset` and `limit` to `list`.
 fn page(asked: &Asked, list: Vec<Value>) -> Value {
     let number = |name: &str| asked.options.get(name).and_then(|value| value.parse().ok());
     let limit = number("limit").unwrap_or(usize::MAX);
     list.into_iter().skip(number("offset").unwrap_or(0)).take(limit).collect()
 }
 
-/// The text of a schema, in the form that is asked for.
+/// Returns the text of a schema in the requested `format`.
 fn text(state: &State, asked: &Asked, schema: &Arc<Schema>) -> Result<String, Failure> {
     match asked.options.get("format").map(String::as_str) {
         Some("serialized") if schema.format == Format::Protobuf => {
@@ -494,11 +500,11 @@ fn text(state: &State, asked: &Asked, schema: &Arc<Schema>) -> Result<String, Fa
     }
 }
 
-/// A schema as clients send it.
+/// Returns the JSON fields of a schema, in the format in which clients send it.
 fn sent(state: &State, asked: &Asked, schema: &Arc<Schema>) -> Result<Map<String, Value>, Failure> {
     let mut fields = Map::new();
     fields.insert("schema".to_owned(), json!(text(state, asked, schema)?));
-    // Clients from before there were others know none.
+    // Avro omits `schemaType`, because clients that predate the other formats do not know the field.
     if !schema.format.is_avro() {
         fields.insert("schemaType".to_owned(), json!(schema.format));
     }
@@ -543,10 +549,11 @@ fn check_unreferenced(state: &State, subject: &str, version: u32) -> Result<(), 
 
 fn check_room(state: &State, schema: &Schema, versions: usize) -> Result<(), Failure> {
     let text = if versions >= SCHEMA_VERSIONS_MAX {
-        format!("the subject has {versions} versions, and may have no more: delete some for good")
+        format!("the subject has reached the limit of {versions} versions: permanently delete some \
+             versions")
     } else if state.bytes + schema.weight() > REGISTRY_BYTES_MAX {
         let bytes = state.bytes;
-        format!("the registry has {bytes} bytes, and is full: delete subjects for good")
+        format!("the registry is full ({bytes} bytes): permanently delete some subjects")
     } else {
         return Ok(());
     };

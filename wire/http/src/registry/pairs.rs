@@ -1,23 +1,24 @@
-//! Comparing two things that may contain themselves.
+//! Compares two types that may be recursive.
 //!
-//! A pair is taken for compatible while what it contains is compared. If it turns out not to be, whatever relied on it is compared
-//! again, until nothing changes any more. So the outcome is exact, also where one of several ways is enough.
+//! A pair of types is assumed compatible while its children are compared. If the pair turns out to be incompatible,
+//! everything that relied on the assumption is compared again, until a fixed point is reached. The result is therefore
+//! exact, even where only one of several alternatives has to match.
 
 use std::collections::{HashMap, HashSet};
 
 use crate::limits::{SCHEMA_NESTING_MAX, SCHEMA_STEPS_MAX};
 
-/// What is known of the pairs of one comparison.
+/// The results for the type pairs of one schema comparison.
 #[derive(Debug, Default)]
 pub(super) struct Pairs {
     assumed: HashSet<(usize, usize)>,
-    /// Those that are incompatible, and why.
+    /// The incompatible pairs, each with the reason.
     refused: HashMap<(usize, usize), String>,
     steps: usize,
 }
 
 impl Pairs {
-    /// The outcome of a comparison that asks for its pairs here.
+    /// Runs `compare` repeatedly, until it fails or finds no new incompatible pair.
     pub(super) fn settle(
         mut compare: impl FnMut(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {
@@ -32,7 +33,7 @@ impl Pairs {
         }
     }
 
-    /// Counts a step, and refuses it if there were too many or it is too deep.
+    /// Counts a step. Fails if the step limit or the depth limit is exceeded.
     pub(super) fn step(&mut self, depth: usize) -> Result<(), String> {
         self.steps += 1;
         if self.is_exhausted() || depth > SCHEMA_NESTING_MAX {
@@ -41,12 +42,13 @@ impl Pairs {
         Ok(())
     }
 
-    /// Whether no further step will be taken.
+    /// Returns whether the step limit is exceeded.
     pub(super) fn is_exhausted(&self) -> bool {
         self.steps > SCHEMA_STEPS_MAX
     }
 
-    /// What is known of a pair; `None` if it is to be compared now, and then [noted](Self::note).
+    /// Returns the known or assumed result for a pair. On `None`, the caller must compare the pair and then [record the
+    /// result](Self::note).
     pub(super) fn known(&mut self, pair: (usize, usize)) -> Option<Result<(), String>> {
         match self.refused.get(&pair) {
             Some(why) => Some(Err(why.clone())),

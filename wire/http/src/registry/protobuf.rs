@@ -1,7 +1,8 @@
-//! Protobuf: whether messages that were written with one schema can be read with another, without loss.
+//! Checks whether messages written with one Protobuf schema can be read with another without loss.
 //!
-//! Readers find a message by its name and fields by their numbers. Fields may come and go, and a number may get a type that holds all
-//! that it held. The names of fields do not matter. Schemas are texts, or file descriptors in base64, which clients in Python send.
+//! Readers match messages by name and fields by number, so field names do not matter. Fields may be added and removed,
+//! and a field's type may change to one that holds all values of the old type. A schema is either source text or a
+//! base64-encoded file descriptor, which Python clients send.
 
 use std::fmt;
 
@@ -17,16 +18,16 @@ use protox::{Compiler, Error};
 
 use super::pairs::Pairs;
 
-/// What the schema itself is called. Others have the names by which it imports them.
+/// The file name of the root schema. Referenced schemas have the names by which they are imported.
 const NAME: &str = "schema.proto";
 
-/// How deep messages and options may lie in each other: the compiler takes some stack for each.
+/// Maximum nesting depth of messages and options. The Protobuf compiler uses stack space for each level.
 const NESTING_MAX: usize = 100;
 
-/// A schema, with all that it imports.
+/// A compiled Protobuf schema with all its imports.
 pub(super) struct Schema(FileDescriptor);
 
-/// The files of a schema.
+/// An import resolver for the files of a schema.
 struct Files(Vec<FileDescriptorProto>);
 
 impl FileResolver for Files {
@@ -38,7 +39,7 @@ impl FileResolver for Files {
 }
 
 impl Schema {
-    /// The schema that the last text has; the others have the names that it imports them by.
+    /// Parses the last `(name, text)` pair as the schema. The earlier pairs are the files that it imports.
     pub(super) fn parse<'t>(
         texts: impl Iterator<Item = (&'t str, &'t str)>,
     ) -> Result<Self, String> {
@@ -54,21 +55,21 @@ impl Schema {
         let mut compiler = Compiler::with_file_resolver(resolver);
         compiler.open_file(NAME).map_err(|error| told(&error))?;
         let file = compiler.descriptor_pool().get_file_by_name(NAME);
-        file.map(Self).ok_or_else(|| "it has no file".to_owned())
+        file.map(Self).ok_or_else(|| "the compiler produced no file descriptor".to_owned())
     }
 
-    /// Its file descriptor in base64, as clients in Python want it.
+    /// Returns the file descriptor in base64, as Python clients expect it.
     pub(super) fn serialized(&self) -> String {
         STANDARD.encode(self.0.encode_to_vec())
     }
 
-    /// The same bytes for the same schema, whatever its spaces and comments.
+    /// Returns a canonical encoding of the schema that ignores whitespace and comments.
     pub(super) fn plain(text: &str) -> Result<Vec<u8>, String> {
         let file = FileDescriptorProto { source_code_info: None, ..read(NAME, text)? };
         Ok(file.encode_to_vec())
     }
 
-    /// Whether this schema reads everything that was written with another one, or why not.
+    /// Checks that this schema can read all data written with `writer`. The error gives the reason if it cannot.
     pub(super) fn reads(&self, writer: &Self) -> Result<(), String> {
         Pairs::settle(|pairs| {
             writer.0.messages().try_for_each(|written| {
@@ -95,14 +96,14 @@ fn read(name: &str, text: &str) -> Result<FileDescriptorProto, String> {
             _ => {}
         }
         if depth > NESTING_MAX {
-            return Err(format!("more than {NESTING_MAX} brackets lie in each other"));
+            return Err(format!("brackets are nested more than {NESTING_MAX} levels deep"));
         }
     }
     let file = File::from_source(name, text).map_err(|error| error.to_string())?;
     Ok(file.file_descriptor_proto().clone())
 }
 
-/// Whether a message can be read as another one.
+/// Checks that the message `writer` can be read as `reader`.
 fn check(
     writer: &MessageDescriptor,
     reader: &MessageDescriptor,
@@ -110,7 +111,7 @@ fn check(
     depth: usize,
 ) -> Result<(), String> {
     pairs.step(depth)?;
-    // Numbers that no other message of the file has.
+    // The descriptor's address identifies a message uniquely.
     let address = |it: &MessageDescriptor| std::ptr::from_ref(it.descriptor_proto()).addr();
     let pair = (address(writer), address(reader));
     if let Some(outcome) = pairs.known(pair) {
@@ -127,7 +128,7 @@ fn check_fields(
     pairs: &mut Pairs,
     depth: usize,
 ) -> Result<(), String> {
-    // A message inside of the other may be the type of fields elsewhere.
+    // Nested messages are checked too, because fields elsewhere may use them as their type.
     for written in writer.child_messages().filter(|it| !it.is_map_entry()) {
         let read = reader.child_messages().find(|it| it.name() == written.name());
         let read = read.ok_or_else(|| format!("message {} is missing", written.full_name()))?;
@@ -137,17 +138,17 @@ fn check_fields(
         let name = field.full_name();
         let Some(written) = writer.get_field(field.number()) else {
             if field.is_required() {
-                return Err(format!("field {name} is required, and was not there"));
+                return Err(format!("field {name} is required, but is missing from the writer's schema"));
             }
             continue;
         };
         if field.is_required() && !written.is_required() {
-            return Err(format!("field {name} is required, and was not always set"));
+            return Err(format!("field {name} is required, but is not required in the writer's schema"));
         }
         if (field.cardinality() == Cardinality::Repeated)
             != (written.cardinality() == Cardinality::Repeated)
         {
-            return Err(format!("field {name} is repeated in one schema only"));
+            return Err(format!("field {name} is repeated in only one of the schemas"));
         }
         check_kinds(&written, &field, pairs, depth)
             .map_err(|why| format!("field {name}: {why}"))?;
@@ -159,13 +160,13 @@ fn check_fields(
         if sources.len() > 1 && (sources[0].is_none() || sources.iter().any(|it| *it != sources[0]))
         {
             let name = one.full_name();
-            return Err(format!("oneof {name} keeps one of some fields that could all be set"));
+            return Err(format!("oneof {name} combines fields that the writer may set together"));
         }
     }
     Ok(())
 }
 
-/// Whether the type of a field holds all that was written.
+/// Checks that the type of the reader's field can hold every value of the writer's field.
 fn check_kinds(
     writer: &FieldDescriptor,
     reader: &FieldDescriptor,
@@ -189,12 +190,12 @@ fn check_kinds(
 }
 
 fn check_enums(writer: &EnumDescriptor, reader: &EnumDescriptor) -> Result<(), String> {
-    // Readers keep numbers that they do not know, unless the file is of the older syntax.
+    // Readers preserve unknown enum values, except with proto2 syntax.
     if reader.parent_file().syntax() != Syntax::Proto2 {
         return Ok(());
     }
     match writer.values().find(|value| reader.get_value(value.number()).is_none()) {
-        Some(value) => Err(format!("enum {} has no {}", reader.full_name(), value.name())),
+        Some(value) => Err(format!("enum {} has no value {}", reader.full_name(), value.name())),
         None => Ok(()),
     }
 }
@@ -207,7 +208,7 @@ mod tests {
         Schema::parse([("", text)].into_iter()).unwrap()
     }
 
-    /// Whether what was written with the first can be read with the second, both of messages with these fields.
+    /// Returns whether a message with the fields `writer` can be read as a message with the fields `reader`.
     fn reads(writer: &str, reader: &str) -> bool {
         let of = |fields: &str| parse(&format!("syntax = \"proto3\"; message M {{ {fields} }}"));
         of(reader).reads(&of(writer)).is_ok()
@@ -250,7 +251,7 @@ mod tests {
         assert!(schema.reads(&again).is_ok() && again.reads(&schema).is_ok());
         assert_eq!(again.serialized(), serialized);
         assert_eq!(Schema::plain(text), Schema::plain(&text.replace("// A comment.", "")));
-        assert!(Schema::parse([("", text)].into_iter()).is_err(), "it is not there");
+        assert!(Schema::parse([("", text)].into_iter()).is_err(), "the imported file is missing");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A schema, whatever its format: what makes it the same as another one, and which data it can read.
+//! The format-independent parts of a schema: its identity and its compatibility checks.
 
 use std::sync::Arc;
 
@@ -18,51 +18,53 @@ pub(super) enum Format {
     Protobuf,
 }
 
-/// Which versions of a subject have to go with a new one.
+/// The compatibility level, which determines how a new version must be compatible with the existing versions of its
+/// subject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub(super) enum Level {
     None,
-    /// The new schema reads what was written with the last one.
+    /// The new schema can read data written with the latest version.
     #[default]
     Backward,
     BackwardTransitive,
-    /// The last schema reads what is written with the new one.
+    /// The latest version can read data written with the new schema.
     Forward,
     ForwardTransitive,
     Full,
     FullTransitive,
 }
 
-/// Two schemas with the same one get the same id.
+/// A hash of a schema. Schemas with the same hash get the same id.
 pub(super) type Identity = [u8; 32];
 
-/// A schema that was registered, or shall be.
+/// A schema that is registered or is about to be registered.
 #[derive(Clone, Debug)]
 pub(super) struct Schema {
-    /// 0 if it has none yet.
+    /// The schema id, or 0 if none is assigned yet.
     pub(super) id: u32,
     pub(super) format: Format,
-    /// As its first owner has sent it.
+    /// The text as it was first registered.
     pub(super) text: String,
     pub(super) references: Vec<Reference>,
     pub(super) identity: Identity,
 }
 
-/// A schema with what it refers to: first what others refer to, and itself at the end. Each with the name that it is referred to by.
+/// A schema and all the schemas that it references, each with its reference name. They are in dependency order, so the
+/// schema itself is last.
 #[derive(Clone, Debug)]
 pub(super) struct Whole(pub(super) Vec<(String, Arc<Schema>)>);
 
-/// What has to hold for a new schema.
+/// A pending compatibility check of a new schema.
 #[derive(Debug)]
 pub(super) struct Check {
     pub(super) new: Whole,
-    /// The versions that it has to go with, the newest one first.
+    /// The versions that the new schema must be compatible with, newest first.
     pub(super) others: Vec<(u32, Whole)>,
     pub(super) level: Level,
 }
 
-/// A schema that was understood.
+/// A parsed schema of any format.
 enum Parsed {
     Avro(avro::Schema),
     Json(json_schema::Schema),
@@ -79,8 +81,8 @@ impl Format {
 }
 
 impl Level {
-    /// Whether the new schema has to read what was written with others, whether these have to read what is written with it, and
-    /// whether all versions count.
+    /// Returns `[backward, forward, transitive]`: whether the new schema must read data of older versions, whether they
+    /// must read its data, and whether all versions are checked.
     fn wants(self) -> [bool; 3] {
         match self {
             Self::None => [false, false, false],
@@ -93,7 +95,7 @@ impl Level {
         }
     }
 
-    /// How many of the newest versions count.
+    /// Returns how many of the newest versions must be checked.
     pub(super) fn reach(self) -> usize {
         match self.wants() {
             [false, false, _] => 0,
@@ -111,7 +113,7 @@ impl Level {
 impl Schema {
     pub(super) fn new(format: Format, text: String, references: Vec<Reference>) -> Self {
         let mut hasher = blake3::Hasher::new();
-        let references_text = serde_json::to_string(&references).expect("strings and numbers");
+        let references_text = serde_json::to_string(&references).expect("strings and numbers always serialize");
         let plain = plain(format, &text);
         for part in [format!("{format:?}").as_bytes(), references_text.as_bytes(), &plain] {
             hasher.update(&part.len().to_le_bytes()).update(part);
@@ -119,13 +121,13 @@ impl Schema {
         Self { id: 0, format, text, references, identity: hasher.finalize().into() }
     }
 
-    /// Bytes that it takes in memory, about.
+    /// Returns the approximate memory usage in bytes.
     pub(super) fn weight(&self) -> usize {
         self.text.len() + 256
     }
 }
 
-/// The same bytes for the same schema, whatever its spaces and the order of what has none.
+/// Returns a canonical encoding of the schema that ignores whitespace and the order of object keys.
 fn plain(format: Format, text: &str) -> Vec<u8> {
     let plain = if format == Format::Protobuf {
         protobuf::Schema::plain(text).ok()
@@ -135,12 +137,12 @@ fn plain(format: Format, text: &str) -> Vec<u8> {
             document.to_string().into_bytes()
         })
     };
-    // None: it is no schema, and whoever wants to register it is told so.
+    // `None` means that the text is invalid. Registration reports that error later.
     plain.unwrap_or_else(|| text.as_bytes().to_vec())
 }
 
 impl Whole {
-    /// Its text, for those that want Protobuf as [`protobuf::Schema::serialized`] has it.
+    /// Returns a Protobuf schema in the format of [`protobuf::Schema::serialized`], and any other schema as its text.
     pub(super) fn serialized(&self) -> Result<String, String> {
         Ok(match self.parse()? {
             Parsed::Protobuf(schema) => schema.serialized(),
@@ -149,13 +151,13 @@ impl Whole {
     }
 
     fn schema(&self) -> &Schema {
-        &self.0.last().expect("it has itself").1
+        &self.0.last().expect("the list contains at least the schema itself").1
     }
 
     fn parse(&self) -> Result<Parsed, String> {
         let schema = self.schema();
         if let Some((name, _)) = self.0.iter().find(|(_, it)| it.format != schema.format) {
-            return Err(format!("the schema that is called {name} has another format"));
+            return Err(format!("the referenced schema {name} has a different format"));
         }
         let texts = self.0.iter().map(|(name, schema)| (&**name, &*schema.text));
         match schema.format {
@@ -167,22 +169,22 @@ impl Whole {
 }
 
 impl Parsed {
-    /// Whether this reads everything that was written with another schema, or why not.
+    /// Checks that this schema can read all data written with `writer`. The error gives the reason if it cannot.
     fn reads(&self, writer: &Self) -> Result<(), String> {
         match (self, writer) {
             (Self::Avro(reader), Self::Avro(writer)) => reader.reads(writer),
             (Self::Json(reader), Self::Json(writer)) => reader.reads(writer),
             (Self::Protobuf(reader), Self::Protobuf(writer)) => reader.reads(writer),
-            _ => Err("it has another format".to_owned()),
+            _ => Err("the schemas have different formats".to_owned()),
         }
     }
 }
 
 impl Check {
-    /// What keeps the new schema from going with the others; nothing if it does. May take a while.
+    /// Runs the check and returns the incompatibilities, which are empty if the new schema is compatible. May be slow.
     ///
     /// # Errors
-    /// If it is no schema.
+    /// Fails if the new schema is invalid.
     pub(super) fn run(&self) -> Result<Vec<String>, String> {
         let new = self.new.parse()?;
         if let Parsed::Avro(schema) = &new {
@@ -194,15 +196,15 @@ impl Check {
             let old = match old.parse() {
                 Ok(old) => old,
                 Err(why) => {
-                    problems.push(format!("version {version} cannot be understood: {why}"));
+                    problems.push(format!("version {version} cannot be parsed: {why}"));
                     continue;
                 }
             };
             if backward && let Err(why) = new.reads(&old) {
-                problems.push(format!("it does not read data of version {version}: {why}"));
+                problems.push(format!("the new schema cannot read data written with version {version}: {why}"));
             }
             if forward && let Err(why) = old.reads(&new) {
-                problems.push(format!("version {version} does not read its data: {why}"));
+                problems.push(format!("version {version} cannot read data written with the new schema: {why}"));
             }
         }
         Ok(problems)

@@ -1,15 +1,15 @@
-//! What the registry knows: the records of its log, one after another.
+//! The state of the schema registry, built by applying the records of its log in order.
 //!
-//! They are JSON, in the form that Confluent's registry gives its topic `_schemas`. So a copy of that topic brings its schemas with
-//! their ids. The newest record with a key counts, and one without a value deletes what the key is about:
+//! The records are JSON, in the format of the `_schemas` topic of Confluent Schema Registry. Copying that topic
+//! therefore imports its schemas with their ids. The newest record for a key wins, and a tombstone deletes the entry:
 //!
 //! | key | value |
 //! |---|---|
-//! | `{"keytype":"SCHEMA","subject":"a","version":1,"magic":1}` | the version: a [`StoredVersion`] |
-//! | `{"keytype":"DELETE_SUBJECT","subject":"a","magic":0}` | `version`: those up to it are deleted, and can still be looked up |
-//! | `{"keytype":"CONFIG","subject":null,"magic":0}` | `compatibilityLevel` of a subject or, with `null`, of all |
-//! | `{"keytype":"MODE","subject":null,"magic":0}` | `mode`, the same |
-//! | `{"keytype":"NOOP","magic":0}` | `highestId`: ours, so that no id is given twice after its schema was deleted for good |
+//! | `{"keytype":"SCHEMA","subject":"a","version":1,"magic":1}` | a [`StoredVersion`] |
+//! | `{"keytype":"DELETE_SUBJECT","subject":"a","magic":0}` | `version`: the versions up to this one are soft-deleted |
+//! | `{"keytype":"CONFIG","subject":null,"magic":0}` | `compatibilityLevel` of a subject; global if `null` |
+//! | `{"keytype":"MODE","subject":null,"magic":0}` | `mode` of a subject; global if `null` |
+//! | `{"keytype":"NOOP","magic":0}` | `highestId`: Pyralog only; prevents id reuse after a permanent deletion |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use serde_json::{Value, json};
 
 use super::schema::{Format, Identity, Level, Schema};
 
-/// A place in the registry where a schema is part of another one.
+/// A reference from one schema to a version of a subject.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Reference {
-    /// What the schema calls it.
+    /// The name that the referencing schema uses.
     pub(super) name: String,
     pub(super) subject: String,
     pub(super) version: u32,
 }
 
-/// What a record is about.
+/// The key of a record in the registry's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "keytype", rename_all = "SCREAMING_SNAKE_CASE")]
 pub(super) enum Key {
@@ -39,7 +39,7 @@ pub(super) enum Key {
     Noop { magic: u8 },
 }
 
-/// A version of a subject, as it is stored.
+/// A version of a subject, in its stored format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredVersion {
@@ -55,19 +55,19 @@ struct StoredVersion {
     deleted: bool,
 }
 
-/// Whether schemas may be registered.
+/// The mode of a subject or of the registry, which controls whether schemas may be registered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub(super) enum Mode {
-    /// Yes, and they get their ids here.
+    /// Schemas may be registered, and this registry assigns their ids.
     #[default]
     ReadWrite,
     ReadOnly,
-    /// Yes, with the ids that they had elsewhere, and without a check of compatibility.
+    /// Schemas may be registered with their ids from another registry, without a compatibility check.
     Import,
 }
 
-/// A record to be written.
+/// A record to append to the registry's log.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     pub(super) key: Key,
@@ -78,37 +78,37 @@ pub(super) struct Change {
 #[derive(Clone, Debug)]
 pub(super) struct Version {
     pub(super) schema: Arc<Schema>,
-    /// It is not listed any more, and still found by its id.
+    /// Whether the version is soft-deleted: it is no longer listed, but its schema can still be fetched by id.
     pub(super) is_deleted: bool,
 }
 
-/// A schema, and how many versions of all subjects are it.
+/// A schema and the number of versions, across all subjects, that use it.
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) schema: Arc<Schema>,
     versions: usize,
 }
 
-/// Versions by their numbers.
+/// The versions of a subject, by version number.
 pub(super) type Versions = BTreeMap<u32, Version>;
 
-/// All that was registered.
+/// The contents of the registry.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) subjects: BTreeMap<String, Versions>,
-    /// Those that some subject has, by id.
+    /// The schemas that at least one subject uses, by id.
     pub(super) schemas: BTreeMap<u32, Listed>,
     ids: HashMap<Identity, u32>,
-    /// Of subjects, and with `None` of all others.
+    /// The compatibility level by subject. The key `None` holds the global level.
     pub(super) levels: BTreeMap<Option<String>, Level>,
     pub(super) modes: BTreeMap<Option<String>, Mode>,
     pub(super) highest_id: u32,
-    /// Bytes of all schemas.
+    /// The total size of all schemas, in bytes.
     pub(super) bytes: usize,
 }
 
 impl State {
-    /// Takes note of a record. What is of another version is left out.
+    /// Applies a record to the state. Ignores records in an unknown format.
     pub(super) fn learn(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Ok(key) = serde_json::from_slice(key) else { return };
         let field = |name| {
@@ -150,14 +150,14 @@ impl State {
 
     fn add(&mut self, subject: String, version: u32, stored: StoredVersion) {
         let StoredVersion { id, schema_type, references, schema: text, deleted, .. } = stored;
-        // What an id stands for never changes.
+        // The schema of an id never changes.
         let listed = self.schemas.entry(id).or_insert_with(|| {
             let schema = Schema { id, ..Schema::new(schema_type, text, references) };
             Listed { schema: Arc::new(schema), versions: 0 }
         });
         listed.versions += 1;
         let schema = Arc::clone(&listed.schema);
-        // Copies of other registries may have a schema under two ids: the first one is given to others.
+        // Data copied from another registry may have one schema under two ids. New registrations get the first.
         self.ids.entry(schema.identity).or_insert(id);
         self.highest_id = self.highest_id.max(id);
         self.bytes += schema.weight();
@@ -172,7 +172,7 @@ impl State {
             self.subjects.remove(subject);
         }
         self.bytes -= schema.weight();
-        let listed = self.schemas.get_mut(&schema.id).expect("a version has it");
+        let listed = self.schemas.get_mut(&schema.id).expect("the schema of every version is in the map");
         listed.versions -= 1;
         if listed.versions == 0 {
             self.schemas.remove(&schema.id);
@@ -182,24 +182,24 @@ impl State {
         }
     }
 
-    /// The id of a schema that some subject has.
+    /// Returns the id of `schema` if any subject has it.
     pub(super) fn id_of(&self, schema: &Schema) -> Option<u32> {
         self.ids.get(&schema.identity).copied()
     }
 
-    /// The compatibility level that a subject has to keep.
+    /// Returns the effective compatibility level of a subject.
     pub(super) fn level(&self, subject: &str) -> Level {
         let own = self.levels.get(&Some(subject.to_owned()));
         own.or(self.levels.get(&None)).copied().unwrap_or_default()
     }
 
-    /// Whether schemas may be registered under a subject.
+    /// Returns the effective mode of a subject.
     pub(super) fn mode(&self, subject: &str) -> Mode {
         let own = self.modes.get(&Some(subject.to_owned()));
         own.or(self.modes.get(&None)).copied().unwrap_or_default()
     }
 
-    /// The ids of the schemas that refer to a version and are not deleted themselves.
+    /// Returns the ids of the schemas that reference a version and are not deleted.
     pub(super) fn referrers(&self, subject: &str, version: u32) -> BTreeSet<u32> {
         let refers = |it: &Reference| it.subject == subject && it.version == version;
         let versions = self.subjects.values().flat_map(Versions::values);
@@ -210,7 +210,7 @@ impl State {
 }
 
 impl Change {
-    /// Writes a version.
+    /// Creates the record that stores a version.
     pub(super) fn version(subject: &str, number: u32, version: &Version) -> Self {
         let Version { schema, is_deleted } = version;
         let stored = StoredVersion {
@@ -222,22 +222,22 @@ impl Change {
             schema: schema.text.clone(),
             deleted: *is_deleted,
         };
-        let value = serde_json::to_value(stored).expect("it has strings and numbers");
+        let value = serde_json::to_value(stored).expect("strings and numbers always serialize");
         Self { key: Key::version(subject, number), value: Some(value) }
     }
 
-    /// Deletes a version for good.
+    /// Creates the tombstone that permanently deletes a version.
     pub(super) fn forget(subject: &str, version: u32) -> Self {
         Self { key: Key::version(subject, version), value: None }
     }
 
-    /// Deletes the versions of a subject up to this one, so that they can still be looked up.
+    /// Creates the record that soft-deletes the versions of a subject up to `version`. They can still be looked up.
     pub(super) fn delete(subject: &str, version: u32) -> Self {
         let key = Key::DeleteSubject { subject: subject.to_owned(), magic: 0 };
         Self { key, value: Some(json!({ "subject": subject, "version": version })) }
     }
 
-    /// Remembers the highest id, whatever is deleted.
+    /// Creates the record that preserves the highest id across deletions.
     pub(super) fn highest_id(id: u32) -> Self {
         Self { key: Key::Noop { magic: 0 }, value: Some(json!({ "highestId": id })) }
     }
@@ -253,7 +253,8 @@ impl Key {
 mod tests {
     use super::*;
 
-    /// What Confluent's registry writes: a copy of its topic is read, and these bytes are in data directories.
+    /// Pins the record format. Confluent Schema Registry writes it, copies of its topic must be readable, and existing
+    /// data directories contain these bytes.
     #[test]
     fn the_format_is_what_it_was() {
         let mut state = State::default();

@@ -1,8 +1,10 @@
-//! The log of the registry: every node reads it, and any may write.
+//! The log of the schema registry. Every node reads it, and any node may write to it.
 //!
-//! A change is decided by what the log has, so nothing may come between. All nodes write as one [session](WRITER), whose records are
-//! numbered. Who has read up to a number writes the next one, and the log takes it once. So one of two writers learns that the other
-//! was faster, reads what it wrote, and decides again. Nobody else has to agree, and no id is given twice.
+//! A change is based on the log's current contents, so no other write may come in between. All nodes write as one
+//! [producer session](WRITER), whose records have sequence numbers. A node writes with the sequence number after the
+//! last one that it read, and the log accepts each number only once. The loser of a race therefore detects the
+//! conflict, reads the winner's records and evaluates its request again. This needs no further coordination, and no
+//! schema id is issued twice.
 
 use std::sync::Arc;
 
@@ -20,16 +22,16 @@ use super::Failure;
 use super::state::{Change, State};
 use crate::records::{Clock, Records, ask, read};
 
-/// The session of all registries.
+/// The producer session that the registry uses on every node.
 const WRITER: SessionId = SessionId::new(u64::from_le_bytes(*b"PYSCHEMA"));
 
-/// The registry as this node has read it.
+/// This node's view of the registry's log.
 pub(super) struct Store {
     pub(super) records: Arc<Records>,
     known: Mutex<Known>,
 }
 
-/// What was read of the log.
+/// The state built from the log so far, and the position reached.
 #[derive(Debug, Default)]
 pub(super) struct Known {
     pub(super) state: State,
@@ -39,7 +41,7 @@ pub(super) struct Known {
     next_sequence: u64,
 }
 
-/// Where a change has to go that was decided by what is known.
+/// The log and sequence number at which a change must be appended if the state that it is based on is still current.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     log: Option<LogId>,
@@ -69,7 +71,7 @@ impl Store {
         Self { records, known: Mutex::default() }
     }
 
-    /// What the log has by now.
+    /// Reads the log to its current end, and returns the locked state.
     pub(super) async fn known(&self) -> Result<MutexGuard<'_, Known>, Failure> {
         let mut known = self.known.lock().await;
         let service = &*self.records.service;
@@ -89,7 +91,7 @@ impl Store {
         Ok(known)
     }
 
-    /// Writes changes, all or none. False if something else was written since they were decided.
+    /// Writes `changes` atomically. Returns `false` if the log has changed since they were computed.
     pub(super) async fn write(&self, place: Place, changes: &[Change]) -> Result<bool, Failure> {
         let service = &*self.records.service;
         let Some(log) = place.log else {
@@ -103,7 +105,7 @@ impl Store {
         let create_time = Clock::ask(service).await?.now();
         let mut builder = RowsBuilder::new(BuilderConfig::default());
         for Change { key, value } in changes {
-            let key = serde_json::to_vec(key).expect("strings and numbers");
+            let key = serde_json::to_vec(key).expect("strings and numbers always serialize");
             let value = value.as_ref().map(|value| value.to_string().into_bytes());
             let record =
                 Record { key: Some(&key), value: value.as_deref(), create_time, headers: &[] };
@@ -111,15 +113,15 @@ impl Store {
                 Failure::new(StatusCode::PAYLOAD_TOO_LARGE, 41301, error.to_string())
             })?;
         }
-        let mut batch = builder.finish(Some(place.session)).expect("there are changes");
+        let mut batch = builder.finish(Some(place.session)).expect("there is at least one change");
         let mut outcome = self.append(log, batch.clone()).await;
         if let Err(error) = &outcome
             && error.is(ErrorCode::UnknownSession)
         {
-            // Thousands of others have written to the log since.
+            // The log has evicted the session, because thousands of other producers have written since.
             let epoch = place.session.epoch + 1;
             let session = Session { epoch, first_sequence: 0, ..place.session };
-            restamp(&mut batch, session).expect("its numbers begin anew");
+            restamp(&mut batch, session).expect("a sequence that restarts at 0 cannot overflow");
             outcome = self.append(log, batch).await;
         }
         outcome.or_else(|error| {
@@ -130,7 +132,7 @@ impl Store {
         })
     }
 
-    /// Whether the log has taken the records, and not others under this number before.
+    /// Appends a batch. Returns `false` if another batch was already appended with the same sequence number.
     async fn append(&self, log: LogId, batch: Vec<u8>) -> Result<bool, ErrorReply> {
         let partition = PartitionId::ZERO;
         let append = Append { log, partition, durability: None, acks: Acks::Quorum };

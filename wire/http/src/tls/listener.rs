@@ -1,4 +1,4 @@
-//! Accepting TLS and plain text on one port, on Tokio.
+//! A Tokio listener that accepts TLS and plaintext connections on the same port.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,22 +21,22 @@ use super::{Certificates, Subject};
 use crate::limits::{HANDSHAKE_MAX, HANDSHAKES_MAX};
 use crate::refusal::Refusal;
 
-/// The first byte of every TLS connection. No HTTP request and no startup message of `psql` begins with it.
+/// The first byte of every TLS connection. No HTTP request or `psql` startup message starts with this byte.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// A connection, encrypted or not.
+/// A TLS or plaintext connection.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for S {}
 
-/// The other end of a connection. With [`Listener`], handlers get it as `ConnectInfo<Peer>`.
+/// The remote end of a connection. With [`Listener`], handlers get it as `ConnectInfo<Peer>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its address.
+    /// The client's address.
     pub address: SocketAddr,
-    /// Whether it uses TLS.
+    /// Whether the connection uses TLS.
     pub is_encrypted: bool,
-    /// The common name in its certificate, if it has shown one. The certificate is verified.
+    /// The common name in the verified client certificate, if the client presented one.
     pub name: Option<String>,
 }
 
@@ -49,11 +49,13 @@ impl Peer {
 type Accepted = (Box<dyn Stream>, Peer);
 
 impl Certificates {
-    /// Does the handshake if there is a certificate and the client begins one; otherwise returns the connection as it is.
-    /// For clients like `psql`, call it after the `S` that answers an `SSLRequest`, and check [`Peer::is_encrypted`].
+    /// Performs the TLS handshake if there is a certificate and the client starts a handshake. Otherwise returns the
+    /// connection unchanged. For clients like `psql`, call this after replying `S` to an `SSLRequest`, and check
+    /// [`Peer::is_encrypted`].
     ///
     /// # Errors
-    /// If the handshake fails, or the client has not sent its first byte and finished within [`HANDSHAKE_MAX`].
+    /// Fails if the handshake fails, or if the client does not send its first byte and finish the handshake within
+    /// [`HANDSHAKE_MAX`].
     pub async fn accept(&self, stream: TcpStream) -> io::Result<(Box<dyn Stream>, Peer)> {
         let plain = Peer::plain(stream.peer_addr()?);
         let Some(certificate) = self.current() else { return Ok((Box::new(stream), plain)) };
@@ -63,7 +65,7 @@ impl Certificates {
             if first != [HANDSHAKE_RECORD] {
                 return Ok::<Accepted, io::Error>((Box::new(stream), plain));
             }
-            stream.set_nodelay(true)?; // or an answer of several records waits for an acknowledgement
+            stream.set_nodelay(true)?; // Otherwise a response of several TLS records waits for an ACK.
             let stream = TlsAcceptor::from(certificate.rustls()).accept(stream).await?;
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let name = shown.and_then(|der| Subject::from_der(der)?.common_name);
@@ -73,8 +75,8 @@ impl Certificates {
     }
 }
 
-/// A listener for `axum::serve` that takes TLS and plain text. Up to [`HANDSHAKES_MAX`] handshakes run at once, so a slow
-/// client does not hold up the others. It does not refuse plain text: see [`refuse_plain`].
+/// A listener for `axum::serve` that accepts TLS and plaintext. Up to [`HANDSHAKES_MAX`] handshakes run concurrently,
+/// so a slow client does not block the others. To reject plaintext, use [`refuse_plain`].
 #[derive(Debug)]
 pub struct Listener {
     socket: TcpListener,
@@ -83,7 +85,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Accepts from `socket`, with the certificate that is current for each connection.
+    /// Creates a listener on `socket`. Each connection uses the certificate that is current when it is accepted.
     #[must_use]
     pub fn new(socket: TcpListener, certificates: Certificates) -> Self {
         Self { socket, certificates, handshakes: JoinSet::new() }
@@ -94,7 +96,7 @@ impl axum::serve::Listener for Listener {
     type Io = Box<dyn Stream>;
     type Addr = Peer;
 
-    /// May be dropped without losing a connection.
+    /// Accepts the next connection. Cancelling the future does not lose a connection.
     async fn accept(&mut self) -> Accepted {
         loop {
             let pending = self.handshakes.len();
@@ -116,7 +118,7 @@ impl axum::serve::Listener for Listener {
                 Either::Right((stream, peer)) => {
                     let certificates = self.certificates.clone();
                     self.handshakes.spawn(async move {
-                        let failed = |error| tracing::debug!(%peer, %error, "no TLS handshake");
+                        let failed = |error| tracing::debug!(%peer, %error, "TLS handshake failed");
                         certificates.accept(stream).await.map_err(failed).ok()
                     });
                 }
@@ -135,11 +137,11 @@ impl Connected<IncomingStream<'_, Listener>> for Peer {
     }
 }
 
-/// Middleware for `axum::middleware::from_fn_with_state` that refuses plain text from other machines once there is a
-/// certificate. Probes of health may stay plain.
+/// Rejects plaintext requests from other hosts once there is a certificate, except for health probes. This is
+/// middleware for `axum::middleware::from_fn_with_state`.
 ///
 /// # Errors
-/// The refusal, with the code `TlsRequired`.
+/// Returns an error with the code `TlsRequired` if the request is rejected.
 pub async fn refuse_plain(
     State(certificates): State<Certificates>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -148,7 +150,7 @@ pub async fn refuse_plain(
 ) -> Result<Response, Refusal> {
     let is_probe = matches!(request.uri().path(), "/healthz" | "/readyz");
     if !peer.is_encrypted && !is_probe && certificates.are_required_of(peer.address.ip()) {
-        let text = "this server requires TLS of other machines: use https:// with the same port";
+        let text = "this server requires TLS for clients on other hosts: use https:// with the same port";
         return Err(Refusal::new(StatusCode::FORBIDDEN, "TlsRequired", text));
     }
     Ok(next.run(request).await)

@@ -1,5 +1,5 @@
-//! Reads names and expiry from an X.509 certificate (RFC 5280, section 4.1). rustls verifies certificates, but does not show
-//! these fields.
+//! Reads the names and expiry time from an X.509 certificate (RFC 5280, section 4.1). rustls verifies certificates, but
+//! does not expose these fields.
 
 use std::iter::from_fn;
 use std::net::IpAddr;
@@ -13,36 +13,36 @@ const EXTENSIONS: u8 = 0xa3;
 const UTC_TIME: u8 = 0x17;
 const DNS_NAME: u8 = 0x82;
 const IP_ADDRESS: u8 = 0x87;
-/// `UTF8String`, `PrintableString` and `IA5String`: the kinds of text whose bytes are UTF-8.
+/// The tags of `UTF8String`, `PrintableString` and `IA5String`, the string types whose bytes are valid UTF-8.
 const TEXTS: [u8; 3] = [0x0c, 0x13, 0x16];
 /// The object identifier 2.5.4.3.
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 /// The object identifier 2.5.29.17.
 const ALTERNATIVE_NAMES: &[u8] = &[0x55, 29, 17];
 
-/// What a certificate says about its holder. Reading it verifies nothing.
+/// The names and expiry time of a certificate. Parsing them does not verify the certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject {
     /// The common name, if there is exactly one.
     pub common_name: Option<String>,
-    /// The host names and addresses, in the order of the certificate.
+    /// The host names and IP addresses, in the order in which the certificate lists them.
     pub names: Vec<String>,
-    /// The end of its validity, in seconds since 1970.
+    /// The expiry time, in seconds since 1970.
     pub expires: u64,
 }
 
 impl Subject {
-    /// Reads the first certificate of a PEM file; `None` if there is none.
+    /// Parses the first certificate of a PEM file. Returns `None` if there is none.
     #[must_use]
     pub fn from_pem(pem: &[u8]) -> Option<Self> {
         Self::from_der(&CertificateDer::from_pem_slice(pem).ok()?)
     }
 
-    /// Reads a certificate; `None` if it is malformed.
+    /// Parses a DER certificate. Returns `None` if it is malformed.
     #[must_use]
     pub fn from_der(der: &[u8]) -> Option<Self> {
         let signed = first(first(der)?)?;
-        // Serial number, algorithm and issuer come before the validity.
+        // The serial number, algorithm and issuer precede the validity period.
         let mut fields = values(signed).skip_while(|(tag, _)| *tag == VERSION).skip(3);
         let ((_, validity), (_, subject)) = (fields.next()?, fields.next()?);
         let extensions = fields.find(|(tag, _)| *tag == EXTENSIONS).and_then(|(_, all)| first(all));
@@ -58,7 +58,7 @@ impl Subject {
     }
 }
 
-/// Tag and content of the DER values that follow each other in `bytes`, up to the first malformed one.
+/// Iterates over the tag and content of the consecutive DER values in `bytes`. Stops at the first malformed value.
 fn values(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     from_fn(move || {
         let (&[tag, short], rest) = bytes.split_first_chunk()?;
@@ -80,7 +80,7 @@ fn first(bytes: &[u8]) -> Option<&[u8]> {
     values(bytes).next().map(|(_, content)| content)
 }
 
-/// The last value of each sequence in `bytes` that begins with this object identifier.
+/// Returns the last value of each sequence in `bytes` that starts with the object identifier `id`.
 fn named<'b>(bytes: &'b [u8], id: &'static [u8]) -> impl Iterator<Item = (u8, &'b [u8])> {
     let matching = values(bytes).filter(move |(_, entry)| first(entry) == Some(id));
     matching.filter_map(|(_, entry)| values(entry).last())

@@ -1,4 +1,4 @@
-//! Settings there and back.
+//! Round-trip tests of the mapping between Kafka topic configs and log settings.
 
 use pyralog_wire::config::{Compaction, Retention};
 
@@ -16,7 +16,7 @@ fn retained(age_ms: u64) -> LogConfig {
     LogConfig { retention: Retention { age_ms, ..Retention::default() }, ..config() }
 }
 
-/// A log after some settings were changed.
+/// Returns the configuration of `log` after applying the `wanted` configs.
 fn changed(log: LogConfig, wanted: &[(&str, Option<&str>)]) -> Result<LogConfig, String> {
     let changes = changes(wanted.iter().copied(), &log, &config())?;
     log.changed(&changes).map_err(|error| error.to_string())
@@ -72,7 +72,7 @@ fn settings_that_do_nothing_are_refused_by_name() {
         ("flush.ms", "1"),
     ] {
         let refused = changes([(name, Some(value))], &config(), &config()).unwrap_err();
-        assert_eq!(refused, format!("{name}={value} is not supported: leave it out"));
+        assert_eq!(refused, format!("{name}={value} is not supported: remove this setting"));
     }
     let same = [("min.insync.replicas", Some("1")), ("max.message.bytes", Some("1048588"))];
     assert_eq!(changes(same, &config(), &config()), Ok(LogChanges::default()));

@@ -1,4 +1,4 @@
-//! What administrators ask about groups, as far as it is about their members.
+//! Administrative requests that concern the membership of groups.
 
 use bytes::Bytes;
 
@@ -16,7 +16,7 @@ use crate::messages::modern::{ConsumerGroupDescribeResponse, GroupDescribeReques
 use crate::messages::shares::ShareGroupDescribeResponse;
 
 impl Groups {
-    /// Takes a request about groups.
+    /// Handles an administrative request about groups.
     pub(super) fn administer(
         &mut self,
         head: Head,
@@ -89,7 +89,7 @@ impl Groups {
                     ShareGroupDescribeResponse { throttle_time_ms: 0, groups: groups.collect() };
                 commands.push(Command::Answer(ticket, head.answer(&answer)));
             }
-            _ => return Err(Malformed("not about groups")),
+            _ => return Err(Malformed("not a group request")),
         }
         Ok(())
     }
@@ -105,13 +105,13 @@ impl Groups {
         classic.chain(modern)
     }
 
-    /// Whether a group of any type has members.
+    /// Returns whether a group of any type has members.
     pub(crate) fn has_members(&self, name: &str) -> bool {
         self.classic.get(name).is_some_and(|group| !group.members.is_empty())
             || self.modern.get(name).is_some_and(|group| !group.is_empty())
     }
 
-    /// The groups that have members.
+    /// Iterates over the classic groups that have members.
     fn present(&self) -> impl Iterator<Item = (&String, &Group)> {
         self.classic.iter().filter(|(_, group)| !group.members.is_empty())
     }
@@ -129,7 +129,7 @@ impl Group {
             client_id: member.client.clone(),
             client_host: member.host.clone(),
             member_metadata: member.metadata(&self.protocol),
-            // Those of the last generation do not count while the next one begins.
+            // The previous generation's assignment is not valid during a rebalance.
             member_assignment: match self.state {
                 State::Stable => member.assignment.clone(),
                 State::Joining(_) | State::Assigning => Bytes::new(),
@@ -147,7 +147,7 @@ impl Group {
 }
 
 impl State {
-    /// Kafka's name for it.
+    /// Returns Kafka's name for the state.
     fn name(self) -> &'static str {
         match self {
             Self::Joining(_) => "PreparingRebalance",

@@ -1,4 +1,4 @@
-//! What the coordinator of groups has to be told with every request.
+//! The inputs that the group coordinator needs with every request.
 
 use std::time::Duration;
 
@@ -6,36 +6,36 @@ use pyralog_formats::ids::{LogId, Timestamp};
 
 use super::Ticket;
 
-/// [`Context::session`] where nobody has set it, as in Kafka.
+/// The default of [`Context::session`], which is the same as in Kafka.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// What a request comes with.
+/// The context of a request to the group coordinator.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
-    /// Names the request.
+    /// The ticket that identifies the request.
     pub ticket: Ticket,
-    /// Time since any moment that stays the same.
+    /// The monotonic time, measured from an arbitrary fixed origin.
     pub now: Duration,
-    /// The time of day, for people.
+    /// The wall-clock time, for display.
     pub time: Timestamp,
     /// A random number that clients cannot guess.
     pub random: u64,
-    /// The topics that there are.
+    /// The existing topics.
     pub topics: &'a dyn Topics,
-    /// The cluster, which is part of the ids of its topics.
+    /// The cluster id, which is part of every topic id.
     pub cluster: u64,
-    /// After such a silence members are left out that have not said it themselves.
+    /// The session timeout for members that do not specify their own.
     pub session: Duration,
 }
 
-/// Topics, as logs of the same names.
+/// A view of the catalog, in which each topic is the log of the same name.
 pub trait Topics {
-    /// Another number after each change.
+    /// Returns a number that changes whenever the topics change.
     fn version(&self) -> u64;
 
-    /// The log of a topic, and how many partitions it has.
+    /// Returns the log id and the partition count of a topic.
     fn find(&self, name: &str) -> Option<(LogId, u32)>;
 
-    /// The names of all.
+    /// Returns the names of all topics.
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_>;
 }

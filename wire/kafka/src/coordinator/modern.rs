@@ -1,13 +1,15 @@
-//! Groups in which the server assigns partitions (KIP-848), as a machine without clock and sockets.
+//! Consumer groups with server-side partition assignment (KIP-848), as a state machine without clock or I/O.
 //!
-//! Members say that they live, and are told what to read. Each change of members, subscriptions or topics begins an *epoch* of the
-//! group with a new target for every member. The members follow one by one:
+//! Members send heartbeats and receive their assignment in the responses. Each change of members, subscriptions or
+//! topics starts a new group *epoch* with a new target assignment for every member. Each member then reconciles
+//! independently:
 //!
 //! ```text
 //! target changed --> lets go of what it has to --> is in the new epoch, and gets each partition once its former reader has let go
 //! ```
 //!
-//! So nobody stops reading what it keeps, and no partition has two readers. One that does not let go in time is left out.
+//! A member therefore never stops reading the partitions that it keeps, and no partition has two readers. A member that
+//! does not release its revoked partitions in time is removed.
 
 pub(super) mod assignors;
 mod described;
@@ -36,68 +38,68 @@ use crate::messages::modern::{
 use assignors::{Assignor, Place, Reader};
 use shared::Kind;
 
-/// The epoch of a member that joins.
+/// The member epoch in a heartbeat that joins the group.
 const JOINS: i32 = 0;
-/// That of one that leaves.
+/// The member epoch in a heartbeat that leaves the group.
 const LEAVES: i32 = -1;
-/// That of one with a name of its own that will come back under it.
+/// The member epoch with which a static member leaves temporarily.
 const PAUSES: i32 = -2;
 
-/// A session has so many heartbeats.
+/// The number of heartbeats per session timeout.
 const HEARTBEATS: u32 = 9;
 
-/// A regular expression for names of topics; without a text it is none.
+/// A regular expression for topic names. An empty `text` means that there is no pattern.
 #[derive(Clone, Debug, Default)]
 struct Pattern {
     text: String,
     regex: Option<Regex>,
 }
 
-/// A member. What it `has` and what was `revoked` is nobody else's.
+/// A group member. It exclusively owns the partitions in `has` and `revoked`, except in a share group.
 #[derive(Clone, Debug, Default)]
 struct Member {
     client: String,
     host: String,
     instance: Option<String>,
     rack: Option<String>,
-    /// That of the group whose target it follows.
+    /// The epoch of the group whose target assignment the member follows.
     epoch: i32,
     former_epoch: i32,
     topics: Vec<String>,
     pattern: Pattern,
     assignor: Option<Assignor>,
-    /// What its account may do with logs, unless that is everything.
+    /// The rights of the member's account on logs, or `None` if they are unlimited.
     rights: Option<Rights>,
-    /// The topics that it has subscribed to, that exist, and that it may read.
+    /// The subscribed topics that exist and that the member may read.
     reads: BTreeSet<LogId>,
     target: BTreeSet<Place>,
-    /// What it may read, each with its epoch when it got that.
+    /// The assigned partitions, each with the member's epoch at the time of assignment.
     has: BTreeMap<Place, i32>,
-    /// What it has to let go.
+    /// The partitions that the member must release.
     revoked: BTreeSet<Place>,
     revoked_until: Duration,
-    /// How long it may take for that.
+    /// The rebalance timeout, within which the member must release revoked partitions.
     patience: Duration,
-    /// When it is left out if it says nothing.
+    /// The time at which the member's session expires without another heartbeat.
     lives_until: Duration,
 }
 
-/// A group in which the server assigns partitions.
+/// A group with server-side partition assignment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ModernGroup {
     pub(super) kind: Kind,
     life: u64,
     epoch: i32,
     assignor: Assignor,
-    /// The version of the topics that the targets are for; `None` if they are to be found anew.
+    /// The catalog version that the target assignment was computed for, or `None` if it must be recomputed.
     seen: Option<u64>,
-    /// The topics that members read, with their partitions.
+    /// The topics that members read, each with its name and partition count.
     topics: BTreeMap<LogId, (String, u32)>,
     members: BTreeMap<String, Member>,
 }
 
 impl Groups {
-    /// Takes a sign of life. `client` is the name of the program, and what [follows](guard::readable) the request.
+    /// Handles a heartbeat. `client` holds the client id and the data that [follows](guard::readable) the request.
     pub(super) fn heartbeat(
         &mut self,
         kind: Kind,
@@ -139,7 +141,7 @@ impl Groups {
         deadlines.min()
     }
 
-    /// The group of a member, which is made for the first.
+    /// Returns the member's group, and creates the group when its first member joins.
     fn modern_group(
         &mut self,
         kind: Kind,
@@ -148,12 +150,12 @@ impl Groups {
     ) -> Result<&mut ModernGroup, Refusal> {
         let (name, id) = (&request.group_id, &request.member_id);
         if name.is_empty() || id.is_empty() {
-            let text = "a group and its members need names".to_owned();
+            let text = "the group id and the member id must not be empty".to_owned();
             return Err((error::INVALID_REQUEST, text));
         }
         if self.classic.get(name).is_some_and(|group| !group.members.is_empty()) {
             let text = format!(
-                "{name} has members that use group.protocol=classic: stop them first, or use it, too"
+                "{name} has members that use group.protocol=classic: stop them first, or use the same protocol"
             );
             return Err((error::GROUP_ID_NOT_FOUND, text));
         }
@@ -164,7 +166,7 @@ impl Groups {
             return Err((error::UNKNOWN_MEMBER_ID, "the group has no such member".to_owned()));
         }
         if !is_known && others >= GROUPS_MAX {
-            let text = format!("the server has {GROUPS_MAX} groups already");
+            let text = format!("the server has reached the limit of {GROUPS_MAX} groups");
             return Err((error::COORDINATOR_NOT_AVAILABLE, text));
         }
         let group = self.modern.entry(name.clone()).or_default();
@@ -172,13 +174,13 @@ impl Groups {
             (group.kind, group.life) = (kind, random);
         } else if group.kind != kind {
             let text = format!(
-                "{name} is a {} group: stop its members first, or take another name",
+                "{name} is a {} group: stop its members first, or use another group id",
                 group.kind.name()
             );
             return Err((error::GROUP_ID_NOT_FOUND, text));
         }
         if group.members.len() >= MEMBERS_MAX && !group.members.contains_key(id) {
-            return Err((error::GROUP_IS_FULL, format!("{name} has {MEMBERS_MAX} members")));
+            return Err((error::GROUP_IS_FULL, format!("{name} has reached the limit of {MEMBERS_MAX} members")));
         }
         Ok(group)
     }
@@ -213,7 +215,7 @@ impl ModernGroup {
             self.remove(&id);
             return Ok(answer);
         }
-        let member = self.members.get_mut(&id).expect("it was seen above");
+        let member = self.members.get_mut(&id).expect("the member was added or checked above");
         let (rights, host) = guard::readable(&rest);
         (member.client, member.host) = (client, host.to_owned());
         if member.rights != rights {
@@ -237,7 +239,7 @@ impl ModernGroup {
                 partitions,
             }),
         };
-        // One that waits for partitions asks more often.
+        // A member that is still waiting for partitions sends heartbeats more often.
         let beats = if self.has_followed(member) { HEARTBEATS } else { 10 * HEARTBEATS };
         let interval = i32::try_from((context.session / beats).as_millis());
         Ok(GroupHeartbeatResponse {
@@ -248,7 +250,7 @@ impl ModernGroup {
         })
     }
 
-    /// Makes sure that there is the member that joins. One with a name of its own goes on with what it had.
+    /// Adds a joining member unless it already exists. A returning static member keeps its previous state.
     fn join(&mut self, request: &ConsumerGroupHeartbeatRequest) -> Result<(), Refusal> {
         let id = &request.member_id;
         let is_sound = request.rebalance_timeout_ms >= 0
@@ -256,7 +258,7 @@ impl ModernGroup {
                 || request.subscribed_topic_regex.is_some())
             && request.topic_partitions.as_ref().is_none_or(Vec::is_empty);
         if !is_sound {
-            let text = "who joins says what it subscribes to and its rebalance time-out, and has no partitions";
+            let text = "a joining member must send its subscription and rebalance timeout, and must not own partitions";
             return Err((error::INVALID_REQUEST, text.to_owned()));
         }
         let former = request.instance_id.as_ref().and_then(|instance| self.of_instance(instance));
@@ -265,7 +267,7 @@ impl ModernGroup {
                 let text = "another member has this group.instance.id, and has not left".to_owned();
                 return Err((error::UNRELEASED_INSTANCE, text));
             }
-            let member = self.members.remove(&former).expect("it was just found");
+            let member = self.members.remove(&former).expect("the member was just found");
             self.members.insert(id.clone(), member);
         }
         if !self.members.contains_key(id) {
@@ -275,7 +277,7 @@ impl ModernGroup {
         Ok(())
     }
 
-    /// Whether a member may go on, by its epoch.
+    /// Validates the identity and epoch in a member's heartbeat.
     fn check(
         &self,
         request: &ConsumerGroupHeartbeatRequest,
@@ -284,24 +286,24 @@ impl ModernGroup {
         let (id, epoch) = (&request.member_id, request.member_epoch);
         let former = request.instance_id.as_ref().and_then(|instance| self.of_instance(instance));
         if former.is_some_and(|former| former != *id) {
-            let text = "another member has this group.instance.id now".to_owned();
+            let text = "another member has taken over this group.instance.id".to_owned();
             return Err((error::FENCED_INSTANCE, text));
         }
         let member = self.members.get(id);
         let unknown = || (error::UNKNOWN_MEMBER_ID, "the group has no such member".to_owned());
         let member = member.ok_or_else(unknown)?;
         if epoch == PAUSES && member.instance.is_none() {
-            let text = "only a member with a group.instance.id may pause".to_owned();
+            let text = "only a member with a group.instance.id may leave temporarily".to_owned();
             return Err((error::INVALID_REQUEST, text));
         }
-        // The answer of before was lost.
+        // The previous epoch is accepted, because the last response may have been lost.
         let has = |place| member.has.contains_key(place);
         let is_behind = epoch == member.former_epoch && owned.is_some_and(|it| it.iter().all(has));
         if epoch == member.epoch || epoch == LEAVES || epoch == PAUSES || is_behind {
             return Ok(());
         }
         let text =
-            format!("the member is in epoch {}, not {epoch}: it has to join again", member.epoch);
+            format!("the member is in epoch {}, not {epoch}: it must rejoin the group", member.epoch);
         Err((error::FENCED_MEMBER_EPOCH, text))
     }
 
@@ -317,7 +319,8 @@ impl ModernGroup {
         }
     }
 
-    /// Removes members that were silent or held on to partitions for too long. Returns when to look again, if there are any.
+    /// Removes members whose session has expired or that did not release revoked partitions in time. Returns the next
+    /// deadline, if there is one.
     fn expire(&mut self, now: Duration) -> Option<Duration> {
         let count = self.members.len();
         self.members.retain(|_, member| now < member.due());
@@ -327,7 +330,7 @@ impl ModernGroup {
         self.members.values().map(Member::due).min()
     }
 
-    /// Finds new targets if members, subscriptions or topics have changed.
+    /// Recomputes the target assignment if members, subscriptions or topics have changed.
     fn assign(&mut self, topics: &dyn Topics) {
         let version = topics.version();
         let before = self.seen.replace(version);
@@ -354,7 +357,7 @@ impl ModernGroup {
             Kind::Consumer => most.map(|(assignor, _)| assignor).unwrap_or_default(),
             Kind::Share => Assignor::Everything,
         };
-        // A member with a name of its own keeps its place when it comes back.
+        // Sorting by instance id keeps a static member in the same position when it rejoins.
         let mut members: Vec<_> = self.members.iter_mut().collect();
         members
             .sort_by_key(|(id, member)| member.instance.clone().unwrap_or_else(|| (*id).clone()));
@@ -371,10 +374,11 @@ impl ModernGroup {
         }
     }
 
-    /// Brings a member that has `owned` partitions closer to its target. Returns whether what it may read has changed.
+    /// Reconciles a member toward its target assignment, given the partitions that it reports as `owned`. Returns
+    /// whether its assignment has changed.
     fn follow(&mut self, id: &str, owned: Option<&BTreeSet<Place>>, now: Duration) -> bool {
         let group_epoch = self.epoch;
-        let mut member = self.members.remove(id).expect("it sends a heartbeat");
+        let mut member = self.members.remove(id).expect("the member that sent the heartbeat exists");
         let before = member.epoch;
         let holds = |places: &BTreeSet<Place>| {
             !places.is_empty() && owned.is_none_or(|owned| !owned.is_disjoint(places))
@@ -383,7 +387,7 @@ impl ModernGroup {
         if !holds(&member.revoked) {
             if !member.revoked.is_empty() {
                 member.revoked.clear();
-                // What it still commits for them comes too late.
+                // The new epoch fences late offset commits for the released partitions.
                 member.epoch += 1;
             }
             let target = &member.target;
@@ -412,19 +416,19 @@ impl ModernGroup {
         has_changed
     }
 
-    /// Whether a member has all that it should have.
+    /// Returns whether a member has reached its target assignment.
     fn has_followed(&self, member: &Member) -> bool {
         member.epoch == self.epoch
             && member.revoked.is_empty()
             && member.has.len() == member.target.len()
     }
 
-    /// Whether a member may commit these positions; otherwise an error code.
+    /// Checks whether a member may commit these offsets. Returns a Kafka error code, which is `NONE` if it may.
     pub(super) fn may_commit(&self, request: &OffsetCommitRequest) -> i16 {
         let Some(member) = self.members.get(&request.member_id) else {
             return error::UNKNOWN_MEMBER_ID;
         };
-        // It may not have heard of its new epoch: what it has had all the time is still its own.
+        // The member may not know its new epoch yet. It may still commit for partitions that it has owned continuously.
         let mut places = request.topics.iter().flat_map(|topic| {
             let log = self.topics.iter().find(|(_, (name, _))| *name == topic.name);
             topic
@@ -447,14 +451,14 @@ impl ModernGroup {
         self.members.is_empty()
     }
 
-    /// Whether a member has subscribed to a topic.
+    /// Returns whether any member subscribes to a topic.
     pub(super) fn reads(&self, topic: &str) -> bool {
         self.topics.values().any(|(name, _)| name == topic)
     }
 }
 
 impl Member {
-    /// Takes over what the request says. Returns whether partitions are to be assigned anew.
+    /// Updates the member from its heartbeat. Returns whether the assignment must be recomputed.
     fn learn(&mut self, request: ConsumerGroupHeartbeatRequest, wishes: Wishes) -> bool {
         if let Ok(patience) = u64::try_from(request.rebalance_timeout_ms) {
             self.patience = Duration::from_millis(patience).min(SESSION_MAX);
@@ -476,7 +480,7 @@ impl Member {
         has_changed
     }
 
-    /// The topics that it has subscribed to, which are put into `found`.
+    /// Resolves the member's subscription to the logs that it may read, and adds them to `found`.
     fn find(
         &self,
         topics: &dyn Topics,
@@ -504,7 +508,7 @@ impl Member {
         self.has.contains_key(place) || self.revoked.contains(place)
     }
 
-    /// When it is left out if it says nothing more.
+    /// Returns the time at which the member is removed unless it sends another heartbeat.
     fn due(&self) -> Duration {
         if self.revoked.is_empty() {
             self.lives_until
@@ -514,7 +518,7 @@ impl Member {
     }
 }
 
-/// What of a request may be wrong.
+/// The validated assignor and topic pattern of a heartbeat.
 struct Wishes {
     assignor: Option<Assignor>,
     pattern: Option<Pattern>,
@@ -523,7 +527,7 @@ struct Wishes {
 impl Wishes {
     fn of(request: &ConsumerGroupHeartbeatRequest) -> Result<Self, Refusal> {
         let assignor = request.server_assignor.as_ref().map(|name| {
-            let text = || format!("there is no assignor {name}, only uniform and range");
+            let text = || format!("unknown assignor {name}: expected uniform or range");
             Assignor::of(name).ok_or_else(|| (error::UNSUPPORTED_ASSIGNOR, text()))
         });
         let pattern = request.subscribed_topic_regex.as_ref();
@@ -541,9 +545,9 @@ impl Pattern {
         }
         let refuse = |problem| (error::INVALID_REGULAR_EXPRESSION, problem);
         if text.len() > PATTERN_BYTES_MAX {
-            return Err(refuse(format!("it is longer than {PATTERN_BYTES_MAX} bytes")));
+            return Err(refuse(format!("the regular expression is longer than {PATTERN_BYTES_MAX} bytes")));
         }
-        // As in Kafka, the whole name has to fit.
+        // As in Kafka, the pattern must match the whole name.
         let mut builder = RegexBuilder::new(&format!("^(?:{text})$"));
         builder.unicode(false).size_limit(PATTERN_MEMORY_MAX).dfa_size_limit(PATTERN_MEMORY_MAX);
         let regex = builder.build().map_err(|problem| refuse(problem.to_string()))?;
@@ -551,7 +555,7 @@ impl Pattern {
     }
 }
 
-/// The partitions that a member names. Topics of another cluster are nobody's.
+/// Converts the partitions that a member lists. Ignores topic ids of other clusters.
 fn places(topics: &[TopicPartitions], cluster: u64) -> BTreeSet<Place> {
     let places = topics.iter().flat_map(|topic| {
         let log = log_of_id(cluster, topic.topic_id);
@@ -560,7 +564,7 @@ fn places(topics: &[TopicPartitions], cluster: u64) -> BTreeSet<Place> {
     places.collect()
 }
 
-/// Partitions, by topic.
+/// Groups partitions by topic.
 fn by_topic<'a, T>(
     places: impl Iterator<Item = &'a Place>,
     topic: impl Fn(LogId, Vec<i32>) -> T,

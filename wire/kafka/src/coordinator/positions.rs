@@ -1,4 +1,4 @@
-//! Positions that clients commit and delete, as records for their log.
+//! Turns offset commits and offset deletions into records for the offsets log.
 
 use pyralog_formats::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_formats::ids::{Offset, PartitionId};
@@ -16,7 +16,7 @@ use crate::messages::groups::{
     OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 
-/// Records for the log of positions.
+/// A builder for one group's batch of records for the offsets log.
 struct Records<'a> {
     group: &'a str,
     context: Context<'a>,
@@ -28,7 +28,8 @@ impl<'a> Records<'a> {
         Self { group, context, builder: RowsBuilder::new(BuilderConfig::default()) }
     }
 
-    /// Adds the new position of a partition, or its deletion. Returns an error code.
+    /// Adds a record that commits a partition's offset, or deletes the offset if `position` is `None`. Returns a Kafka
+    /// error code.
     fn push(
         &mut self,
         topic: &str,
@@ -56,11 +57,11 @@ impl<'a> Records<'a> {
             create_time: self.context.time,
             headers: if metadata.is_empty() { &[] } else { &headers },
         };
-        // Full: far more partitions than a request may have.
+        // The batch is full only with far more partitions than a request may contain.
         self.builder.push(&record).map_or(error::UNKNOWN, |()| error::NONE)
     }
 
-    /// Has them written, and then one of the answers sent.
+    /// Emits the command to append the records and then respond with `kept` on success or `failed` on failure.
     fn write(mut self, head: Head, [kept, failed]: [&impl Field; 2], commands: &mut Vec<Command>) {
         let ticket = self.context.ticket;
         let kept = head.answer(kept);
@@ -72,7 +73,7 @@ impl<'a> Records<'a> {
 }
 
 impl Groups {
-    /// Keeps up to where a group has read.
+    /// Handles `OffsetCommit`, which stores a group's committed offsets.
     pub(super) fn commit(
         &mut self,
         request: &OffsetCommitRequest,
@@ -102,7 +103,7 @@ impl Groups {
         records.write(head, [&kept, &failed], commands);
     }
 
-    /// Forgets up to where a group has read topics that none of its members reads now.
+    /// Handles `OffsetDelete`, which deletes a group's committed offsets for topics that no member subscribes to.
     pub(super) fn forget(
         &self,
         request: &OffsetDeleteRequest,
@@ -139,10 +140,10 @@ impl Groups {
 }
 
 impl Group {
-    /// Whether a member has subscribed to a topic.
+    /// Returns whether any member subscribes to a topic.
     fn reads(&self, topic: &str) -> bool {
         let topics = |member: &Member| subscription(&member.metadata(&self.protocol));
-        // What cannot be read may name any topic.
+        // A subscription that cannot be parsed is assumed to include every topic.
         let has = |topics: Vec<String>| topics.iter().any(|name| name == topic);
         self.members.values().any(|member| topics(member).map_or(true, has))
     }

@@ -1,12 +1,13 @@
-//! Group membership in the log of positions, so that the next coordinator continues without a rebalance.
+//! Stores group membership in the offsets log, so that the next coordinator continues without a rebalance.
 //!
 //! ```text
 //! key     0 version u8 = 1 | 1 kind u8 = 5 | 2 name of the group
 //! value   0 protocol u8: 1 classic, 2 KIP-848 | 1 the group, in the flexible encoding of Kafka's messages; none without members
 //! ```
 //!
-//! The shell appends [`Groups::take_changes`] before it sends any response that depends on them. Timers are not stored: each restored
-//! member gets a whole session timeout. Share groups are not stored, because a member that rejoins one disturbs no other.
+//! The shell appends the batches from [`Groups::take_changes`] before it sends any response that depends on them.
+//! Timers are not stored, so each restored member gets a full session timeout. Share groups are not stored, because a
+//! member that rejoins a share group does not disturb the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +33,7 @@ const MODERN: u8 = 2;
 messages! {
     /// A classic group.
     StoredGroup {
-        /// 0 stable, 1 joining, 2 assigning.
+        /// The group's state: 0 is stable, 1 is joining and 2 is assigning.
         state: i8 [0..],
         generation: i32 [0..],
         kind: String [0..],
@@ -54,15 +55,15 @@ messages! {
     }
 }
 
-/// The stored groups, by name, as a new coordinator has read them.
+/// The stored groups by name, as a new coordinator reads them from the log.
 #[derive(Debug, Default)]
 pub struct StoredGroups(BTreeMap<String, Bytes>);
 
 impl StoredGroups {
-    /// Reads the whole log of positions.
+    /// Loads the stored groups by reading the whole offsets log.
     ///
     /// # Errors
-    /// If the log cannot be read now.
+    /// Fails if the log is currently unreadable.
     pub async fn read(broker: &Broker, log: AskCoordinator) -> Result<Self, ErrorReply> {
         let mut stored = Self::default();
         broker
@@ -82,7 +83,8 @@ impl StoredGroups {
 }
 
 impl Groups {
-    /// Continues with stored groups. `session` is the session timeout of KIP-848 members. A group that cannot be decoded rebalances.
+    /// Restores the stored groups. `session` is the session timeout of KIP-848 members. A group that cannot be decoded
+    /// is dropped, which makes its members rebalance.
     #[must_use]
     pub fn restore(stored: StoredGroups, now: Duration, session: Duration) -> Self {
         let mut groups = Self::default();
@@ -101,12 +103,13 @@ impl Groups {
         groups
     }
 
-    /// Makes the next call of [`Self::take_changes`] return a group again.
+    /// Marks a group as changed, so that the next call of [`Self::take_changes`] returns it again.
     pub fn mark_changed(&mut self, name: String) {
         self.changed.insert(name);
     }
 
-    /// Returns the name and a batch for each group that has changed since the last call, to be appended to the log of positions.
+    /// Returns the name and a batch for each group that has changed since the last call. The caller appends the batches
+    /// to the offsets log.
     pub fn take_changes(&mut self, create_time: Timestamp) -> Vec<(String, Vec<u8>)> {
         let changed = std::mem::take(&mut self.changed);
         let batches = changed.into_iter().filter_map(|name| {
@@ -115,13 +118,13 @@ impl Groups {
                 self.modern.get(&name).filter(|it| !it.is_empty() && it.kind == Kind::Consumer);
             let value = classic.map(|it| encode(CLASSIC, &it.stored()));
             let value = value.or_else(|| modern.map(|it| encode(MODERN, &it.stored())));
-            // A group that does not fit a record rebalances after a failover.
+            // A group that is too large for one record is not stored, and rebalances after a failover.
             let value = value.filter(|value| value.len() <= VALUE_BYTES_MAX);
             let key = [&KEY, name.as_bytes()].concat();
             let record =
                 Record { key: Some(&key), value: value.as_deref(), create_time, headers: &[] };
             let mut builder = RowsBuilder::new(BuilderConfig::default());
-            builder.push(&record).ok()?; // a first record within the limits always fits
+            builder.push(&record).ok()?; // A first record within the limits always fits.
             Some((name, builder.finish(None).ok()?))
         });
         batches.collect()

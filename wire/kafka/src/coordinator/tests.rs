@@ -1,4 +1,4 @@
-//! Groups as their members see them.
+//! Tests of classic consumer groups from the viewpoint of their members.
 
 use pyralog_formats::batch::{Decoder, Items};
 use pyralog_formats::ids::{LogId, Timestamp};
@@ -16,7 +16,7 @@ use crate::messages::groups::{
 
 const VERSION: i16 = 5;
 
-/// Topics, each with the number of its partitions.
+/// A mock catalog: its version, and the topics with their partition counts.
 pub(super) struct Logs(pub(super) u64, pub(super) Vec<(&'static str, u32)>);
 
 impl Topics for Logs {
@@ -34,14 +34,14 @@ impl Topics for Logs {
     }
 }
 
-/// A coordinator with a clock, and what it has answered.
+/// A test harness with a coordinator, a simulated clock and the responses so far.
 pub(super) struct Room {
     pub(super) groups: Groups,
     pub(super) now: Duration,
     pub(super) topics: Logs,
     tickets: Ticket,
     commands: Vec<Command>,
-    /// The batches in the log of positions.
+    /// The batches in the offsets log.
     log: Vec<u8>,
 }
 
@@ -54,14 +54,14 @@ impl Default for Room {
 }
 
 impl Room {
-    /// Sends a request in a version without varints, if there is one. Returns its ticket.
+    /// Sends a request, in a non-flexible version if there is one. Returns its ticket.
     pub(super) fn ask(&mut self, api: &api::Api, request: &impl Field) -> Ticket {
         let mut frame = Vec::new();
         for number in [api.key, VERSION.min(*api.versions.end())] {
             frame.extend(number.to_be_bytes());
         }
         let version = VERSION.min(*api.versions.end());
-        frame.extend([0, 0, 0, 7, 0xff, 0xff]); // correlation 7, no name
+        frame.extend([0, 0, 0, 7, 0xff, 0xff]); // Correlation id 7, null client id.
         if api.is_flexible(version) {
             frame.push(0);
         }
@@ -81,7 +81,7 @@ impl Room {
         self.tickets
     }
 
-    /// Stores what has changed, and replaces the coordinator with one that has read the log.
+    /// Stores the pending changes, and replaces the coordinator with one restored from the log.
     pub(super) fn fail_over(&mut self) {
         self.log.extend(self.groups.take_changes(Timestamp::ZERO).into_iter().flat_map(|it| it.1));
         let (mut stored, mut decoder) = (StoredGroups::default(), Decoder::new());
@@ -92,7 +92,7 @@ impl Room {
         self.groups = Groups::restore(stored, self.now, SESSION_TIMEOUT);
     }
 
-    /// The answer to a request, if it was given.
+    /// Returns the response to a request, if it has been sent.
     pub(super) fn answer<A: Field>(&self, api: &api::Api, ticket: Ticket) -> Option<A> {
         let version = VERSION.min(*api.versions.end());
         let frame = self.commands.iter().find_map(|command| match command {
@@ -129,7 +129,7 @@ impl Room {
         self.answer(&api::JOIN_GROUP, ticket)
     }
 
-    /// Joins as a client does: it is told its number, and comes again.
+    /// Joins like a real client, which first gets its member id and then joins again with that id.
     fn enter(&mut self) -> (String, Ticket) {
         let first = self.join("", None);
         let told = self.joined(first).unwrap();
@@ -181,7 +181,7 @@ impl Room {
         answer.topics[0].partitions[0].error_code
     }
 
-    /// Deletes the position of a topic.
+    /// Deletes the group's committed offset for a topic.
     fn forget(&mut self, topic: &str) -> i16 {
         let partitions = vec![OffsetDeleteRequestPartition::default()];
         let topics = vec![OffsetDeleteRequestTopic { name: topic.to_owned(), partitions }];
@@ -198,7 +198,7 @@ impl Room {
         answer.results[0].error_code
     }
 
-    /// A group of two with partitions. Returns their numbers, the leader first.
+    /// Creates a group of two members with assigned partitions. Returns their member ids, with the leader first.
     fn of_two() -> (Self, [String; 2]) {
         let mut room = Self::default();
         let (first, ticket) = room.enter();
@@ -288,7 +288,7 @@ fn members_that_do_not_come_in_time_are_left_out() {
     let mut commands = Vec::new();
     for _ in 0..7 {
         room.now += Duration::from_secs(9);
-        // It lives, and does not join.
+        // The member sends heartbeats but does not rejoin.
         room.beat(&second, 2);
         room.groups.expire(room.now, &mut commands);
     }
@@ -307,7 +307,7 @@ fn a_member_with_a_name_of_its_own_goes_on_after_a_restart() {
     assert_eq!(room.assigned(ticket), Some((0, Bytes::from_static(b"all"))));
     let ticket = room.join("", Some("web-1"));
     let now = room.joined(ticket).unwrap();
-    assert_eq!((now.error_code, now.generation_id), (0, 1), "nobody else has to do anything");
+    assert_eq!((now.error_code, now.generation_id), (0, 1), "the restart causes no rebalance");
     assert_ne!(now.member_id, now.leader, "its partitions are assigned");
     let ticket = room.sync(&now.member_id, 1, &[]);
     assert_eq!(room.assigned(ticket), Some((0, Bytes::from_static(b"all"))));
@@ -317,7 +317,7 @@ fn a_member_with_a_name_of_its_own_goes_on_after_a_restart() {
 #[test]
 fn other_programs_read_who_is_in_a_group() {
     let (mut room, [first, _]) = Room::of_two();
-    // Version 0, "orders", partitions 1 and 2.
+    // The assignment has version 0, topic `orders`, and partitions 1 and 2.
     let assigned = "\0\0\0\0\0\x01\0\x06orders\0\0\0\x02\0\0\0\x01\0\0\0\x02";
     let again = room.join(&first, None);
     room.now += Duration::from_mins(1);

@@ -1,4 +1,5 @@
-//! What administrators ask about groups: their members are with the coordinator, and those without members have positions.
+//! Administrative requests about groups. The coordinator knows the groups that have members, and the offsets log
+//! provides the empty groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +19,11 @@ use crate::messages::groups::{
 
 /// The state of a group without members.
 const EMPTY: &str = "Empty";
-/// That of one which is not known.
+/// The state of an unknown group.
 const DEAD: &str = "Dead";
 
 impl Broker {
-    /// Asks the coordinator; `rest` is what it needs besides.
+    /// Sends a request to the coordinator and decodes the response. `rest` is extra data to append after the message.
     pub(crate) async fn consult<A: Field>(
         &self,
         api: &'static Api,
@@ -35,7 +36,7 @@ impl Broker {
         answer.map_err(|bad| ErrorReply::new(ErrorCode::Internal, bad.to_string()))
     }
 
-    /// The groups with positions that are `wanted`, and of which kind they were last.
+    /// Returns the groups that have committed offsets and that `wanted` selects, each with its most recent type.
     async fn kinds(
         &self,
         wanted: impl Fn(&str) -> bool,
@@ -85,7 +86,7 @@ impl Broker {
         Ok(groups)
     }
 
-    /// Deletes a group and its positions, unless it has members. Returns an error code.
+    /// Deletes a group and its committed offsets, unless it has members. Returns a Kafka error code.
     async fn delete_group(&self, name: &str) -> Result<i16, ErrorReply> {
         let found = self.records(self.positions().await?, |group| group == name).await?;
         let mut builder = RowsBuilder::new(BuilderConfig::default());
@@ -93,10 +94,10 @@ impl Broker {
             let key = key.encode();
             let create_time = Timestamp::new(0);
             let record = Record { key: Some(&key), value: None, create_time, headers: &[] };
-            let full = |_| ErrorReply::new(ErrorCode::Internal, "the group has too many positions");
+            let full = |_| ErrorReply::new(ErrorCode::Internal, "the group has too many committed offsets");
             builder.push(&record).map_err(full)?;
         }
-        // Err: there is nothing to delete.
+        // `finish` fails only if there is nothing to delete.
         let records = builder.finish(None).unwrap_or_default();
         let request = DeleteGroupsRequest { groups_names: vec![name.to_owned()] };
         let answer = self.consult(&api::DELETE_GROUPS, &request, &records).await?;
@@ -105,7 +106,7 @@ impl Broker {
     }
 }
 
-/// Lists the groups that have members or positions.
+/// Handles `ListGroups`, which lists the groups that have members or committed offsets.
 pub(crate) async fn list(broker: Broker, request: ListGroupsRequest) -> ListGroupsResponse {
     let mut groups = match broker.listed_groups().await {
         Ok(groups) => groups,
@@ -125,7 +126,7 @@ pub(crate) async fn list(broker: Broker, request: ListGroupsRequest) -> ListGrou
     ListGroupsResponse { groups, ..Default::default() }
 }
 
-/// Tells who is in groups.
+/// Handles `DescribeGroups`, which returns the members of groups.
 pub(crate) async fn describe(
     broker: Broker,
     mut request: DescribeGroupsRequest,
@@ -141,7 +142,7 @@ pub(crate) async fn describe(
     DescribeGroupsResponse { groups, ..Default::default() }
 }
 
-/// Deletes groups without members.
+/// Handles `DeleteGroups`, which deletes groups that have no members.
 pub(crate) async fn delete(broker: Broker, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let mut answer = DeleteGroupsResponse::default();
     for group_id in request.groups_names {

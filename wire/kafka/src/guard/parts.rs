@@ -1,4 +1,5 @@
-//! Requests that name several things, each of which is allowed or refused, and answers that may name what the account must not see.
+//! Authorizes each resource of a request separately, and removes from responses the resources that the account must not
+//! see.
 
 use bytes::Bytes;
 use pyralog_wire::rights::Permission::{self, Manage, Read, Write};
@@ -43,11 +44,11 @@ use crate::messages::transactions::{
 
 type Amend<A> = Box<dyn FnOnce(&mut A, &Rights)>;
 
-/// A request after the refused parts were taken out.
+/// The result of removing the denied parts from a request.
 pub(super) struct Sifted<A> {
-    /// Whether anything is left to carry out.
+    /// Whether any part of the request is left to execute.
     pub(super) has_rest: bool,
-    /// Adds the refusals to the answer for the rest, and removes what the account must not see.
+    /// Adds the errors for the denied parts to the response, and removes the entries that the account must not see.
     pub(super) amend: Amend<A>,
 }
 
@@ -60,7 +61,8 @@ impl<A: 'static> Sifted<A> {
         Self { has_rest: false, amend: Box::new(|answer, _| *answer = refusal) }
     }
 
-    /// Takes out the parts for which `refuse` has an answer. These go into the list that `answers` finds.
+    /// Removes the parts for which `refuse` returns an error entry. The entries are later added to the response list
+    /// that `answers` selects.
     fn of<P, R: 'static>(
         parts: &mut Vec<P>,
         answers: fn(&mut A) -> &mut Vec<R>,
@@ -82,14 +84,14 @@ impl<A: 'static> Sifted<A> {
     }
 }
 
-/// Finds a list in an answer of this type.
+/// Creates a closure that selects a list in a response of the given type.
 macro_rules! list {
     ($answer:ident.$list:ident) => {
         |answer: &mut $answer| &mut answer.$list
     };
 }
 
-/// The answers of this type for partitions that are all refused with one code.
+/// Builds result entries of the given type for partitions that are all denied with the same code.
 macro_rules! partitions {
     ($answer:ident, $indexes:expr, $code:expr) => {{
         let refused = |partition_index| {
@@ -101,7 +103,8 @@ macro_rules! partitions {
     }};
 }
 
-/// The answer for positions in a topic, unless the account may commit them. `allowed` is the verdict on the rest of the request.
+/// Returns the error entry for a topic if the account may not commit its offsets. `allowed` is the result of the
+/// request-level checks.
 fn refuse_commit(
     judge: &Judge<'_>,
     allowed: &Allowed,
@@ -136,7 +139,8 @@ pub(super) fn commit_in_transaction(
     })
 }
 
-/// Topics are looked up in the name of the client, so the core judges them.
+/// Authorizes the groups of an `OffsetFetch`. The core authorizes the topics, because they are looked up with the
+/// client's rights.
 pub(super) fn positions(
     judge: &Judge<'_>,
     request: &mut OffsetFetchRequest,
@@ -151,7 +155,7 @@ pub(super) fn positions(
     let Err((error_code, _)) = judge.require(Read, Scope::Group, &request.group_id) else {
         return Sifted::all();
     };
-    // Version 1 has a code for each partition only.
+    // Version 1 has error codes only per partition.
     let topics = request.topics.take().into_iter().flatten().map(|topic| {
         let indexes = topic.partition_indexes.into_iter();
         let partitions = partitions!(OffsetFetchResponsePartition, indexes, error_code);
@@ -182,7 +186,7 @@ pub(super) fn list_groups(_: &Judge<'_>, _: &mut ListGroupsRequest) -> Sifted<Li
     })
 }
 
-/// A member that reads a topic which the account must not see is shown without its topics.
+/// Authorizes `DescribeGroups`. A member that reads a topic hidden from the account is shown without any of its topics.
 pub(super) fn describe_groups(
     judge: &Judge<'_>,
     request: &mut DescribeGroupsRequest,
@@ -254,7 +258,8 @@ pub(super) fn delete_groups(
     })
 }
 
-/// Topics are listed in the name of the client, so it finds offsets only in those that it may see.
+/// Authorizes the groups of a `DescribeShareGroupOffsets`. Topics are listed with the client's rights, so only visible
+/// topics are reported.
 pub(super) fn share_offsets(
     judge: &Judge<'_>,
     request: &mut DescribeShareGroupOffsetsRequest,
@@ -305,7 +310,7 @@ pub(super) fn delete_share_offsets(
     })
 }
 
-/// As in Kafka, either all partitions are added or none.
+/// Authorizes `AddPartitionsToTxn`. As in Kafka, either all partitions are added or none.
 pub(super) fn add_partitions(
     judge: &Judge<'_>,
     request: &mut AddPartitionsToTxnRequest,
@@ -374,7 +379,8 @@ pub(super) fn describe_transactions(
     })
 }
 
-/// Whether the account may read or manage the settings of a resource. Any permission on a topic allows to read them.
+/// Checks that the account may read or change the configs of a resource. Any permission on a topic allows reading its
+/// configs.
 fn configures(judge: &Judge<'_>, permission: Permission, kind: i8, name: &str) -> Allowed {
     match kind {
         TOPIC if permission == Read => judge.sees(Scope::Log, name),

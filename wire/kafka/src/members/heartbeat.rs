@@ -1,8 +1,10 @@
-//! Heartbeats of native and HTTP members, as the requests that a client of Kafka would send to the coordinator.
+//! Translates the heartbeats of native and HTTP group members into the requests that a Kafka client would send to the
+//! coordinator.
 //!
-//! The order makes a hand-over safe: the positions are committed first, and only then the coordinator hears that the member has let
-//! go. A member that waits for the answer processes nothing, so it lets go of everything and gets back what it may keep. That takes
-//! one request, where Kafka's clients need three. Nothing is kept here, so any core of any node answers.
+//! The order of the steps makes a partition handover safe: offsets are committed first, and only then does the
+//! coordinator learn that the member has released its partitions. A member processes nothing while it waits for the
+//! response, so it releases all partitions and gets back those that it may keep. This needs one request, where Kafka
+//! clients need three. This module keeps no state, so any core of any node can respond.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,23 +29,24 @@ use crate::messages::modern::{
 };
 use crate::{error, groups};
 
-/// The epoch that Kafka's protocol has for a member that leaves.
+/// The member epoch with which a member leaves its group in the Kafka protocol.
 const LEAVES: i32 = -1;
 
-/// Where a request without a client's name says so: behind its kind, version and number.
+/// The byte range of the null client id in a request header, after the API key, version and correlation id.
 const CLIENT_NAME: Range<usize> = 8..10;
 
-/// A heartbeat that is being answered.
+/// A heartbeat that is being processed.
 struct Heartbeat<'a> {
     broker: &'a Broker,
     request: GroupHeartbeat,
 }
 
-/// Answers a heartbeat whose fields are checked. Its positions are durable when this resolves to an answer.
+/// Handles a heartbeat whose fields are already validated. On success, its offsets are durably committed.
 ///
 /// # Errors
-/// [`ErrorCode::MemberFenced`] if the member was left out; [`ErrorCode::GroupRefused`] if the group cannot take it. After an error
-/// that may be retried, the positions may be committed, and the same heartbeat can be sent again.
+/// Returns [`ErrorCode::MemberFenced`] if the member was removed from the group, and [`ErrorCode::GroupRefused`] if the
+/// group cannot accept it. After a retriable error the offsets may already be committed, and the same heartbeat can be
+/// sent again.
 pub async fn heartbeat(
     broker: &Broker,
     mut request: GroupHeartbeat,
@@ -59,7 +62,8 @@ pub async fn heartbeat(
     let heartbeat = Heartbeat { broker, request };
     let answer = heartbeat.answer().await;
     if answer.as_ref().is_err_and(|refused| refused.is(ErrorCode::MemberFenced)) {
-        // With an old epoch it is still a member, and the others would wait for its partitions. If this fails, they do.
+        // A member with a stale epoch is still in the group. It leaves now, so that the others need not wait for its
+        // partitions. If leaving fails, they have to wait.
         heartbeat.beat(LEAVES).await.ok();
     }
     answer
@@ -70,7 +74,7 @@ impl Heartbeat<'_> {
         let GroupHeartbeat { member, epoch, intent, .. } = self.request;
         self.commit(epoch.cast_signed(), &self.request.positions).await?;
         if intent == MemberIntent::Leave {
-            self.beat(LEAVES).await?; // refused if it is no member, and then it has left, too
+            self.beat(LEAVES).await?; // A rejection means that the member has already left.
             return Ok(GroupAssignment { member, epoch: 0, interval_ms: 0, positions: Vec::new() });
         }
         let answer = self.beat(epoch.cast_signed()).await?;
@@ -109,7 +113,7 @@ impl Heartbeat<'_> {
         partitions.try_for_each(|it| self.check(it.error_code, None))
     }
 
-    /// A heartbeat with all fields, so that its answer has the assignment.
+    /// Sends a full heartbeat, so that the response includes the assignment.
     async fn beat(&self, epoch: i32) -> Result<GroupHeartbeatResponse, ErrorReply> {
         let GroupHeartbeat { group, name, log, intent, positions, .. } = &self.request;
         let held = (*intent == MemberIntent::Hold).then(|| TopicPartitions {
@@ -128,8 +132,8 @@ impl Heartbeat<'_> {
         self.ask(&api::CONSUMER_GROUP_HEARTBEAT, &beat).await
     }
 
-    /// Where the member goes on in its partitions. One whose position cannot be told now, for example because it waits for the end of
-    /// a transaction, is left to the next heartbeat.
+    /// Returns the offset at which the member resumes in each assigned partition. A partition whose offset is
+    /// unavailable, for example because of a pending transaction, is deferred to the next heartbeat.
     async fn positions(
         &self,
         epoch: i32,
@@ -158,13 +162,14 @@ impl Heartbeat<'_> {
             known.into_iter().map(|(partition, next)| GroupPosition { partition, next });
         let positions: Vec<_> = positions.collect();
         if at == FetchFrom::Latest {
-            // Otherwise the next reader would begin at the oldest record.
+            // Without this commit, the next reader would start at the oldest record.
             self.commit(epoch, &positions).await?;
         }
         Ok(positions)
     }
 
-    /// The committed positions of those partitions that can be told: `None` if the group has none.
+    /// Returns the committed offsets of the partitions, and omits those that are currently unavailable. `None` means
+    /// that the group has no committed offset.
     async fn committed(&self, partition_indexes: Vec<i32>) -> BTreeMap<i32, Option<Offset>> {
         if partition_indexes.is_empty() {
             return BTreeMap::new();
@@ -188,10 +193,10 @@ impl Heartbeat<'_> {
     ) -> Result<A, ErrorReply> {
         let (head, mut frame) = Head::ask(api, message);
         let client = self.request.client.as_bytes();
-        let len = i16::try_from(client.len()).expect("names of clients are checked");
+        let len = i16::try_from(client.len()).expect("the length of the client id is validated");
         frame.splice(CLIENT_NAME, len.to_be_bytes().iter().chain(client).copied());
         let answer = self.broker.ask_coordinator(frame).await.map_err(|refused| {
-            // The log of positions is just being made. The caller would think of its own log.
+            // The offsets log is still being created. The caller would take `UnknownLog` to mean its own log.
             if refused.is(ErrorCode::UnknownLog) { ErrorCode::Busy.into() } else { refused }
         })?;
         head.read_answer(answer).map_err(|it| ErrorReply::new(ErrorCode::Internal, it.to_string()))
@@ -201,7 +206,7 @@ impl Heartbeat<'_> {
         format!("{:016x}", self.request.member)
     }
 
-    /// An error code of the coordinator, in our terms.
+    /// Converts an error code from the coordinator into a native error.
     fn check(&self, code: i16, message: Option<String>) -> Result<(), ErrorReply> {
         let group = &self.request.group;
         let (code, text) = match code {
@@ -209,22 +214,23 @@ impl Heartbeat<'_> {
             error::GROUP_ID_NOT_FOUND => (
                 ErrorCode::GroupRefused,
                 format!(
-                    "the group `{group}` has clients of Kafka that use the classic protocol: stop them and start them with \
-                     group.protocol=consumer, or use another group"
+                    "the group `{group}` has Kafka clients that use the classic protocol: stop \
+                     them and restart them with group.protocol=consumer, or use another group"
                 ),
             ),
             error::UNKNOWN_MEMBER_ID | error::STALE_MEMBER_EPOCH | error::FENCED_MEMBER_EPOCH => (
                 ErrorCode::MemberFenced,
                 format!(
-                    "the group `{group}` has left this member out, because it was silent or slow for too long. \
-                     Records behind its last commit are read again: drop them and join again"
+                    "this member was removed from the group `{group}`, because it was \
+                     unresponsive or slow for too long. Records after its last commit will be \
+                     read again: discard them and rejoin the group"
                 ),
             ),
             error::UNKNOWN_TOPIC_OR_PARTITION => return Err(ErrorCode::UnknownLog.into()),
             error::COORDINATOR_NOT_AVAILABLE => (
                 ErrorCode::Busy,
                 message
-                    .unwrap_or_else(|| "the positions cannot be stored now: try again".to_owned()),
+                    .unwrap_or_else(|| "the offsets cannot be committed now: try again".to_owned()),
             ),
             code => (ErrorCode::GroupRefused, message.unwrap_or_else(|| format!("error {code}"))),
         };

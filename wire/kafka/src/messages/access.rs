@@ -1,36 +1,36 @@
-//! Messages of SASL, and of access control lists (ACLs).
+//! Messages for SASL authentication and access control lists (ACLs).
 
 use bytes::Bytes;
 
 use crate::codec::messages;
 
 messages! {
-    /// Chooses how to log in.
+    /// Selects the SASL mechanism.
     SaslHandshakeRequest {
         mechanism: String [0..],
     }
 
-    /// Answers a [`SaslHandshakeRequest`].
+    /// The response to a [`SaslHandshakeRequest`].
     SaslHandshakeResponse {
         error_code: i16 [0..],
         mechanisms: Vec<String> [0..],
     }
 
-    /// A step of logging in.
+    /// Sends one step of SASL authentication.
     SaslAuthenticateRequest {
         auth_bytes: Bytes [0..],
     }
 
-    /// Answers a [`SaslAuthenticateRequest`].
+    /// The response to a [`SaslAuthenticateRequest`].
     SaslAuthenticateResponse {
         error_code: i16 [0..],
         error_message: Option<String> [0..],
         auth_bytes: Bytes [0..],
-        /// 0: the client need not log in again.
+        /// The lifetime of the login session. 0 means that the client need not reauthenticate.
         session_lifetime_ms: i64 [1..],
     }
 
-    /// Who may do what with a resource.
+    /// An ACL, which allows or denies a principal an operation on a resource.
     Acl {
         resource_type: i8 [1..],
         resource_name: String [1..],
@@ -41,7 +41,7 @@ messages! {
         permission_type: i8 [1..],
     }
 
-    /// Selects ACLs; `None` stands for any. It is also the request `DescribeAcls`.
+    /// A filter for ACLs, in which `None` matches any value. It is also the body of a `DescribeAcls` request.
     AclFilter {
         resource_type: i8 [1..],
         resource_name: Option<String> [1..],
@@ -52,7 +52,7 @@ messages! {
         permission_type: i8 [1..],
     }
 
-    /// Answers an [`AclFilter`].
+    /// The response to a `DescribeAcls` request, which is an [`AclFilter`].
     DescribeAclsResponse {
         throttle_time_ms: i32 [1..],
         error_code: i16 [1..],
@@ -68,7 +68,7 @@ messages! {
         acls: Vec<AclDescription> [1..],
     }
 
-    /// One of them.
+    /// One ACL of a resource.
     AclDescription {
         principal: String [1..],
         host: String [1..],
@@ -81,13 +81,13 @@ messages! {
         creations: Vec<Acl> [1..],
     }
 
-    /// Answers a [`CreateAclsRequest`], in its order.
+    /// The response to a [`CreateAclsRequest`], with the results in request order.
     CreateAclsResponse {
         throttle_time_ms: i32 [1..],
         results: Vec<AclCreationResult> [1..],
     }
 
-    /// What became of one.
+    /// The result of creating one ACL.
     AclCreationResult {
         error_code: i16 [1..],
         error_message: Option<String> [1..],
@@ -98,20 +98,20 @@ messages! {
         filters: Vec<AclFilter> [1..],
     }
 
-    /// Answers a [`DeleteAclsRequest`], in its order.
+    /// The response to a [`DeleteAclsRequest`], with the results in request order.
     DeleteAclsResponse {
         throttle_time_ms: i32 [1..],
         filter_results: Vec<DeleteAclsFilterResult> [1..],
     }
 
-    /// The ACLs that one filter has selected.
+    /// The ACLs that matched one filter.
     DeleteAclsFilterResult {
         error_code: i16 [1..],
         error_message: Option<String> [1..],
         matching_acls: Vec<DeleteAclsMatchingAcl> [1..],
     }
 
-    /// What became of one.
+    /// The result of deleting one ACL.
     DeleteAclsMatchingAcl {
         error_code: i16 [1..],
         error_message: Option<String> [1..],

@@ -1,30 +1,30 @@
-//! Messages of administrators: settings, deleted records, the brokers.
+//! Administrative messages for configs, record deletion and brokers.
 
 use crate::codec::messages;
 
 messages! {
-    /// Which settings do topics or brokers have?
+    /// Requests the configs of topics, groups or brokers.
     DescribeConfigsRequest {
         resources: Vec<DescribeConfigsResource> [1..],
         _include_synonyms: bool [1..],
         _include_documentation: bool [3..],
     }
 
-    /// One of them.
+    /// A resource whose configs are requested.
     DescribeConfigsResource {
         resource_type: i8 [1..],
         resource_name: String [1..],
-        /// `None` stands for all.
+        /// The requested config names, or `None` for all.
         configuration_keys: Option<Vec<String>> [1..],
     }
 
-    /// Answers a [`DescribeConfigsRequest`].
+    /// The response to a [`DescribeConfigsRequest`].
     DescribeConfigsResponse {
         throttle_time_ms: i32 [1..],
         results: Vec<DescribeConfigsResult> [1..],
     }
 
-    /// The settings of one.
+    /// The configs of one resource.
     DescribeConfigsResult {
         error_code: i16 [1..],
         error_message: Option<String> [1..],
@@ -33,7 +33,7 @@ messages! {
         configs: Vec<DescribeConfigsResourceResult> [1..],
     }
 
-    /// A setting.
+    /// One config and its value.
     DescribeConfigsResourceResult {
         name: String [1..],
         value: Option<String> [1..],
@@ -45,59 +45,59 @@ messages! {
         documentation: Option<String> [3..],
     }
 
-    /// Another place that a setting may come from; never told here.
+    /// An alternative source of a config's value. The server never sends one.
     DescribeConfigsSynonym {
         name: String [1..],
         value: Option<String> [1..],
         source: i8 [1..],
     }
 
-    /// Replaces all settings: those that are left out get their defaults.
+    /// Replaces all configs of resources. Omitted configs are reset to their defaults.
     AlterConfigsRequest {
         resources: Vec<AlterConfigsResource> [0..],
         validate_only: bool [0..],
     }
 
-    /// Those of one topic.
+    /// The new configs of one resource.
     AlterConfigsResource {
         resource_type: i8 [0..],
         resource_name: String [0..],
         configs: Vec<AlterableConfig> [0..],
     }
 
-    /// A setting.
+    /// A config and its new value.
     AlterableConfig {
         name: String [0..],
         value: Option<String> [0..],
     }
 
-    /// Changes some settings.
+    /// Changes individual configs of resources.
     IncrementalAlterConfigsRequest {
         resources: Vec<IncrementalAlterConfigsResource> [0..],
         validate_only: bool [0..],
     }
 
-    /// Those of one topic.
+    /// The config changes for one resource.
     IncrementalAlterConfigsResource {
         resource_type: i8 [0..],
         resource_name: String [0..],
         configs: Vec<IncrementalAlterableConfig> [0..],
     }
 
-    /// What to do with a setting.
+    /// An operation on one config.
     IncrementalAlterableConfig {
         name: String [0..],
         config_operation: i8 [0..],
         value: Option<String> [0..],
     }
 
-    /// Answers an [`AlterConfigsRequest`] or an [`IncrementalAlterConfigsRequest`].
+    /// The response to an [`AlterConfigsRequest`] or an [`IncrementalAlterConfigsRequest`].
     AlterConfigsResponse {
         throttle_time_ms: i32 [0..],
         responses: Vec<AlterConfigsResourceResponse> [0..],
     }
 
-    /// What became of the settings of one topic.
+    /// The result of changing the configs of one resource.
     AlterConfigsResourceResponse {
         error_code: i16 [0..],
         error_message: Option<String> [0..],
@@ -111,46 +111,46 @@ messages! {
         _timeout_ms: i32 [0..],
     }
 
-    /// Those of a topic.
+    /// The partitions of one topic to delete records from.
     DeleteRecordsTopic {
         name: String [0..],
         partitions: Vec<DeleteRecordsPartition> [0..],
     }
 
-    /// Those of a partition.
+    /// The offset before which records are deleted in one partition.
     DeleteRecordsPartition {
         partition_index: i32 [0..],
-        /// The first that stays; -1 if none does.
+        /// The first offset to keep, or -1 to delete all records.
         offset: i64 [0..],
     }
 
-    /// Answers a [`DeleteRecordsRequest`].
+    /// The response to a [`DeleteRecordsRequest`].
     DeleteRecordsResponse {
         throttle_time_ms: i32 [0..],
         topics: Vec<DeleteRecordsTopicResult> [0..],
     }
 
-    /// For a topic.
+    /// The deletion results for one topic.
     DeleteRecordsTopicResult {
         name: String [0..],
         partitions: Vec<DeleteRecordsPartitionResult> [0..],
     }
 
-    /// The oldest record of a partition now.
+    /// The new low watermark of one partition.
     DeleteRecordsPartitionResult {
         partition_index: i32 [0..],
         low_watermark: i64 [0..] = -1,
         error_code: i16 [0..],
     }
 
-    /// Which brokers are there?
+    /// Requests the list of brokers.
     DescribeClusterRequest {
         _include_cluster_authorized_operations: bool [0..],
         endpoint_type: i8 [1..] = 1,
         _include_fenced_brokers: bool [2..],
     }
 
-    /// Answers a [`DescribeClusterRequest`].
+    /// The response to a [`DescribeClusterRequest`].
     DescribeClusterResponse {
         throttle_time_ms: i32 [0..],
         error_code: i16 [0..],
@@ -162,7 +162,7 @@ messages! {
         cluster_authorized_operations: i32 [0..] = i32::MIN,
     }
 
-    /// Where clients reach a broker.
+    /// The address of a broker.
     DescribeClusterBroker {
         broker_id: i32 [0..],
         host: String [0..],
@@ -171,42 +171,42 @@ messages! {
         is_fenced: bool [2..],
     }
 
-    /// How much do the brokers store?
+    /// Requests the sizes of the partitions that a broker stores.
     DescribeLogDirsRequest {
-        /// `None` stands for all.
+        /// The requested topics, or `None` for all topics.
         topics: Option<Vec<DescribableLogDirTopic>> [1..],
     }
 
-    /// One topic.
+    /// A topic whose size is requested.
     DescribableLogDirTopic {
         topic: String [1..],
         _partitions: Vec<i32> [1..],
     }
 
-    /// Answers a [`DescribeLogDirsRequest`].
+    /// The response to a [`DescribeLogDirsRequest`].
     DescribeLogDirsResponse {
         throttle_time_ms: i32 [1..],
         error_code: i16 [3..],
         results: Vec<DescribeLogDirsResult> [1..],
     }
 
-    /// What a directory has.
+    /// The contents of one log directory.
     DescribeLogDirsResult {
         error_code: i16 [1..],
         log_dir: String [1..],
         topics: Vec<DescribeLogDirsTopic> [1..],
-        /// -1: not told.
+        /// The size of the volume, or -1 if it is not reported.
         total_bytes: i64 [4..] = -1,
         usable_bytes: i64 [4..] = -1,
     }
 
-    /// The partitions of a topic.
+    /// The partition sizes of one topic.
     DescribeLogDirsTopic {
         name: String [1..],
         partitions: Vec<DescribeLogDirsPartition> [1..],
     }
 
-    /// The bytes of one.
+    /// The size of one partition, in bytes.
     DescribeLogDirsPartition {
         partition_index: i32 [1..],
         partition_size: i64 [1..],

@@ -1,4 +1,4 @@
-//! Messages of consumer groups.
+//! Messages of classic consumer groups, committed offsets and group administration.
 
 #![expect(clippy::struct_field_names, reason = "the names are Kafka's")]
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::codec::messages;
 
 messages! {
-    /// A member wants to be in a group. Answered when all members have come.
+    /// Joins a group. The response is sent once all members have joined.
     JoinGroupRequest {
         group_id: String [0..],
         session_timeout_ms: i32 [0..],
@@ -19,13 +19,13 @@ messages! {
         _reason: Option<String> [8..],
     }
 
-    /// A way to assign partitions that the member knows, and what it says in it.
+    /// An assignment protocol that the member supports, with the member's metadata for it.
     JoinGroupRequestProtocol {
         name: String [0..],
         metadata: Bytes [0..],
     }
 
-    /// Answers a [`JoinGroupRequest`].
+    /// The response to a [`JoinGroupRequest`].
     JoinGroupResponse {
         throttle_time_ms: i32 [2..],
         error_code: i16 [0..],
@@ -38,14 +38,14 @@ messages! {
         members: Vec<JoinGroupResponseMember> [0..],
     }
 
-    /// A member, as the leader is told.
+    /// A member of the group, as reported to the group leader.
     JoinGroupResponseMember {
         member_id: String [0..],
         group_instance_id: Option<String> [5..],
         metadata: Bytes [0..],
     }
 
-    /// A member asks for its partitions; the leader brings those of all.
+    /// Requests a member's assignment. The group leader's request carries the assignments of all members.
     SyncGroupRequest {
         group_id: String [0..],
         generation_id: i32 [0..],
@@ -56,13 +56,13 @@ messages! {
         assignments: Vec<SyncGroupRequestAssignment> [0..],
     }
 
-    /// The partitions of a member.
+    /// The assignment of one member.
     SyncGroupRequestAssignment {
         member_id: String [0..],
         assignment: Bytes [0..],
     }
 
-    /// Answers a [`SyncGroupRequest`].
+    /// The response to a [`SyncGroupRequest`].
     SyncGroupResponse {
         throttle_time_ms: i32 [1..],
         error_code: i16 [0..],
@@ -71,7 +71,7 @@ messages! {
         assignment: Bytes [0..],
     }
 
-    /// A member lives.
+    /// Keeps a member's session alive.
     HeartbeatRequest {
         group_id: String [0..],
         generation_id: i32 [0..],
@@ -79,41 +79,41 @@ messages! {
         group_instance_id: Option<String> [3..],
     }
 
-    /// Answers a [`HeartbeatRequest`].
+    /// The response to a [`HeartbeatRequest`].
     HeartbeatResponse {
         throttle_time_ms: i32 [1..],
         error_code: i16 [0..],
     }
 
-    /// Members leave.
+    /// Removes members from a group.
     LeaveGroupRequest {
         group_id: String [0..],
         member_id: String [0..=2],
         members: Vec<MemberIdentity> [3..],
     }
 
-    /// One of them.
+    /// A member that leaves the group.
     MemberIdentity {
         member_id: String [3..],
         group_instance_id: Option<String> [3..],
         _reason: Option<String> [5..],
     }
 
-    /// Answers a [`LeaveGroupRequest`].
+    /// The response to a [`LeaveGroupRequest`].
     LeaveGroupResponse {
         throttle_time_ms: i32 [1..],
         error_code: i16 [0..],
         members: Vec<MemberResponse> [3..],
     }
 
-    /// What became of one.
+    /// The result of removing one member.
     MemberResponse {
         member_id: String [3..],
         group_instance_id: Option<String> [3..],
         error_code: i16 [3..],
     }
 
-    /// Up to where a group has read.
+    /// Commits a group's offsets.
     OffsetCommitRequest {
         group_id: String [2..],
         generation_id: i32 [2..] = -1,
@@ -123,13 +123,13 @@ messages! {
         topics: Vec<OffsetCommitRequestTopic> [2..],
     }
 
-    /// In a topic.
+    /// The offsets to commit for one topic.
     OffsetCommitRequestTopic {
         name: String [2..],
         partitions: Vec<OffsetCommitRequestPartition> [2..],
     }
 
-    /// In a partition.
+    /// The offset to commit for one partition.
     OffsetCommitRequestPartition {
         partition_index: i32 [2..],
         committed_offset: i64 [2..],
@@ -137,25 +137,25 @@ messages! {
         committed_metadata: Option<String> [2..],
     }
 
-    /// Answers an [`OffsetCommitRequest`].
+    /// The response to an [`OffsetCommitRequest`].
     OffsetCommitResponse {
         throttle_time_ms: i32 [3..],
         topics: Vec<OffsetCommitResponseTopic> [2..],
     }
 
-    /// For a topic.
+    /// The commit results for one topic.
     OffsetCommitResponseTopic {
         name: String [0..],
         partitions: Vec<OffsetCommitResponsePartition> [0..],
     }
 
-    /// For a partition.
+    /// The commit result for one partition.
     OffsetCommitResponsePartition {
         partition_index: i32 [0..],
         error_code: i16 [0..],
     }
 
-    /// Up to where have groups read?
+    /// Requests the committed offsets of groups.
     OffsetFetchRequest {
         group_id: String [1..=7],
         topics: Option<Vec<OffsetFetchRequestTopic>> [1..=7],
@@ -163,7 +163,7 @@ messages! {
         require_stable: bool [7..],
     }
 
-    /// One group.
+    /// A group whose committed offsets are requested.
     OffsetFetchRequestGroup {
         group_id: String [8..],
         member_id: Option<String> [9..],
@@ -171,13 +171,13 @@ messages! {
         topics: Option<Vec<OffsetFetchRequestTopic>> [8..],
     }
 
-    /// One topic.
+    /// The partitions of one topic whose committed offsets are requested.
     OffsetFetchRequestTopic {
         name: String [1..],
         partition_indexes: Vec<i32> [1..],
     }
 
-    /// Answers an [`OffsetFetchRequest`].
+    /// The response to an [`OffsetFetchRequest`].
     OffsetFetchResponse {
         throttle_time_ms: i32 [3..],
         topics: Vec<OffsetFetchResponseTopic> [1..=7],
@@ -185,44 +185,44 @@ messages! {
         groups: Vec<OffsetFetchResponseGroup> [8..],
     }
 
-    /// The positions of a group.
+    /// The committed offsets of one group.
     OffsetFetchResponseGroup {
         group_id: String [8..],
         topics: Vec<OffsetFetchResponseTopic> [8..],
         error_code: i16 [8..],
     }
 
-    /// Those in a topic.
+    /// The committed offsets for one topic.
     OffsetFetchResponseTopic {
         name: String [1..],
         partitions: Vec<OffsetFetchResponsePartition> [1..],
     }
 
-    /// That in a partition.
+    /// The committed offset for one partition.
     OffsetFetchResponsePartition {
         partition_index: i32 [1..],
-        /// -1 if the group has none.
+        /// The committed offset, or -1 if the group has none.
         committed_offset: i64 [1..] = -1,
         committed_leader_epoch: i32 [5..] = -1,
         metadata: Option<String> [1..] = Some(String::new()),
         error_code: i16 [1..],
     }
 
-    /// Which groups are there?
+    /// Requests the list of groups.
     ListGroupsRequest {
-        /// Empty for all.
+        /// The group states to list. An empty filter matches all states.
         states_filter: Vec<String> [4..],
         types_filter: Vec<String> [5..],
     }
 
-    /// Answers a [`ListGroupsRequest`].
+    /// The response to a [`ListGroupsRequest`].
     ListGroupsResponse {
         throttle_time_ms: i32 [1..],
         error_code: i16 [0..],
         groups: Vec<ListedGroup> [0..],
     }
 
-    /// A group.
+    /// One group in a listing.
     ListedGroup {
         group_id: String [0..],
         protocol_type: String [0..],
@@ -230,13 +230,13 @@ messages! {
         group_type: String [5..],
     }
 
-    /// Who is in these groups?
+    /// Requests the state and members of groups.
     DescribeGroupsRequest {
         groups: Vec<String> [0..],
         _include_authorized_operations: bool [3..],
     }
 
-    /// Answers a [`DescribeGroupsRequest`].
+    /// The response to a [`DescribeGroupsRequest`].
     DescribeGroupsResponse {
         throttle_time_ms: i32 [1..],
         groups: Vec<DescribedGroup> [0..],
@@ -253,7 +253,7 @@ messages! {
         authorized_operations: i32 [3..] = i32::MIN,
     }
 
-    /// A member.
+    /// A member of a described group.
     DescribedGroupMember {
         member_id: String [0..],
         group_instance_id: Option<String> [4..],
@@ -263,54 +263,54 @@ messages! {
         member_assignment: Bytes [0..],
     }
 
-    /// Deletes groups and their positions.
+    /// Deletes groups and their committed offsets.
     DeleteGroupsRequest {
         groups_names: Vec<String> [0..],
     }
 
-    /// Answers a [`DeleteGroupsRequest`].
+    /// The response to a [`DeleteGroupsRequest`].
     DeleteGroupsResponse {
         throttle_time_ms: i32 [0..],
         results: Vec<DeletableGroupResult> [0..],
     }
 
-    /// What became of one.
+    /// The result of deleting one group.
     DeletableGroupResult {
         group_id: String [0..],
         error_code: i16 [0..],
     }
 
-    /// Deletes positions of a group.
+    /// Deletes committed offsets of a group.
     OffsetDeleteRequest {
         group_id: String [0..],
         topics: Vec<OffsetDeleteRequestTopic> [0..],
     }
 
-    /// Those in a topic.
+    /// The partitions of one topic whose committed offsets are deleted.
     OffsetDeleteRequestTopic {
         name: String [0..],
         partitions: Vec<OffsetDeleteRequestPartition> [0..],
     }
 
-    /// That in a partition.
+    /// A partition whose committed offset is deleted.
     OffsetDeleteRequestPartition {
         partition_index: i32 [0..],
     }
 
-    /// Answers an [`OffsetDeleteRequest`].
+    /// The response to an [`OffsetDeleteRequest`].
     OffsetDeleteResponse {
         error_code: i16 [0..],
         throttle_time_ms: i32 [0..],
         topics: Vec<OffsetDeleteResponseTopic> [0..],
     }
 
-    /// For a topic.
+    /// The offset deletion results for one topic.
     OffsetDeleteResponseTopic {
         name: String [0..],
         partitions: Vec<OffsetDeleteResponsePartition> [0..],
     }
 
-    /// For a partition.
+    /// The offset deletion result for one partition.
     OffsetDeleteResponsePartition {
         partition_index: i32 [0..],
         error_code: i16 [0..],

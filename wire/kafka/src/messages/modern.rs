@@ -1,9 +1,10 @@
-//! Messages of groups in which the server assigns partitions.
+//! Messages of groups with server-side partition assignment (KIP-848).
 
 use crate::codec::{Nullable, messages};
 
 messages! {
-    /// A member joins, lives or leaves. What has not changed since the last time may be left out.
+    /// Joins a group, keeps the membership alive, or leaves the group. Fields that are unchanged since the last
+    /// heartbeat may be omitted.
     ConsumerGroupHeartbeatRequest {
         group_id: String [0..],
         member_id: String [0..],
@@ -14,17 +15,17 @@ messages! {
         subscribed_topic_names: Option<Vec<String>> [0..],
         subscribed_topic_regex: Option<String> [1..],
         server_assignor: Option<String> [0..],
-        /// What the member reads.
+        /// The partitions that the member currently owns.
         topic_partitions: Option<Vec<TopicPartitions>> [0..],
     }
 
-    /// Partitions of a topic.
+    /// A set of partitions of one topic.
     TopicPartitions {
         topic_id: u128 [0..],
         partitions: Vec<i32> [0..],
     }
 
-    /// Answers a [`ConsumerGroupHeartbeatRequest`].
+    /// The response to a [`ConsumerGroupHeartbeatRequest`].
     GroupHeartbeatResponse {
         throttle_time_ms: i32 [0..],
         error_code: i16 [0..],
@@ -35,18 +36,18 @@ messages! {
         assignment: Nullable<HeartbeatAssignment> [0..],
     }
 
-    /// What the member may read.
+    /// The partitions assigned to the member.
     HeartbeatAssignment {
         topic_partitions: Vec<TopicPartitions> [0..],
     }
 
-    /// Who is in these groups?
+    /// Requests the state and members of KIP-848 consumer groups or share groups.
     GroupDescribeRequest {
         group_ids: Vec<String> [0..],
         _include_authorized_operations: bool [0..],
     }
 
-    /// Answers a [`GroupDescribeRequest`] about consumer groups.
+    /// The response to a [`GroupDescribeRequest`] for consumer groups.
     ConsumerGroupDescribeResponse {
         throttle_time_ms: i32 [0..],
         groups: Vec<ModernDescribedGroup> [0..],
@@ -65,7 +66,7 @@ messages! {
         authorized_operations: i32 [0..] = i32::MIN,
     }
 
-    /// A member.
+    /// A member of a described consumer group.
     ConsumerGroupMember {
         member_id: String [0..],
         instance_id: Option<String> [0..],
@@ -77,16 +78,16 @@ messages! {
         subscribed_topic_regex: Option<String> [0..],
         assignment: DescribedAssignment [0..],
         target_assignment: DescribedAssignment [0..],
-        /// 1: it speaks the protocol of its group.
+        /// The member's protocol. 1 means the KIP-848 protocol, which its group uses.
         member_type: i8 [1..] = 1,
     }
 
-    /// Partitions of a member.
+    /// The current or target assignment of a member.
     DescribedAssignment {
         topic_partitions: Vec<DescribedTopicPartitions> [0..],
     }
 
-    /// Those of a topic.
+    /// The assigned partitions of one topic.
     DescribedTopicPartitions {
         topic_id: u128 [0..],
         topic_name: String [0..],

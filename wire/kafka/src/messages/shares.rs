@@ -1,10 +1,11 @@
-//! Messages of share groups. Version 0 of those for members was a preview, which no client speaks any more.
+//! Messages of share groups. Version 0 of the member requests was a preview that no current client uses.
 
 use super::modern::{DescribedAssignment, TopicPartitions};
 use crate::codec::{Pieces, messages};
 
 messages! {
-    /// A member joins, lives or leaves. It is answered as one of a consumer group.
+    /// Joins a share group, keeps the membership alive, or leaves the group. The response has the same format as for a
+    /// consumer group.
     ShareGroupHeartbeatRequest {
         group_id: String [1..],
         member_id: String [1..],
@@ -13,7 +14,7 @@ messages! {
         subscribed_topic_names: Option<Vec<String>> [1..],
     }
 
-    /// Answers a [`GroupDescribeRequest`](super::modern::GroupDescribeRequest) about share groups.
+    /// The response to a [`GroupDescribeRequest`](super::modern::GroupDescribeRequest) for share groups.
     ShareGroupDescribeResponse {
         throttle_time_ms: i32 [1..],
         groups: Vec<DescribedShareGroup> [1..],
@@ -32,7 +33,7 @@ messages! {
         authorized_operations: i32 [1..] = i32::MIN,
     }
 
-    /// A member.
+    /// A member of a described share group.
     ShareGroupMember {
         member_id: String [1..],
         rack_id: Option<String> [1..],
@@ -43,11 +44,11 @@ messages! {
         assignment: DescribedAssignment [1..],
     }
 
-    /// Acknowledges records, and asks for more.
+    /// Acknowledges records and fetches more.
     ShareFetchRequest {
         group_id: Option<String> [1..],
         member_id: Option<String> [1..],
-        /// 0 opens a session, -1 closes it.
+        /// The share session epoch. 0 opens a session, and -1 closes it.
         share_session_epoch: i32 [1..],
         max_wait_ms: i32 [1..],
         _min_bytes: i32 [1..],
@@ -56,48 +57,48 @@ messages! {
         _batch_size: i32 [1..],
         _share_acquire_mode: i8 [2..],
         is_renew_ack: bool [2..],
-        /// These are part of the session from now on.
+        /// The partitions to add to the share session, with their acknowledgements.
         topics: Vec<AcknowledgedTopic> [1..],
         forgotten_topics_data: Vec<TopicPartitions> [1..],
     }
 
-    /// Partitions of a topic.
+    /// The acknowledgements for one topic.
     AcknowledgedTopic {
         topic_id: u128 [1..],
         partitions: Vec<AcknowledgedPartition> [1..],
     }
 
-    /// What became of records of a partition.
+    /// The acknowledgements for one partition.
     AcknowledgedPartition {
         partition_index: i32 [1..],
         batches: Vec<AcknowledgementBatch> [1..],
     }
 
-    /// What became of consecutive records: one type for all, or one for each.
+    /// The acknowledgement of consecutive records, with either one type for all records or one type per record.
     AcknowledgementBatch {
         first_offset: i64 [1..],
         last_offset: i64 [1..],
         acknowledge_types: Vec<i8> [1..],
     }
 
-    /// Answers a [`ShareFetchRequest`].
+    /// The response to a [`ShareFetchRequest`].
     ShareFetchResponse {
         throttle_time_ms: i32 [1..],
         error_code: i16 [1..],
         error_message: Option<String> [1..],
         acquisition_lock_timeout_ms: i32 [1..],
         responses: Vec<ShareFetchTopic> [1..],
-        /// Always empty: no other leader is ever named.
+        /// Always empty, because the server never names another leader.
         node_endpoints: Vec<i8> [1..],
     }
 
-    /// The records of a topic.
+    /// The fetched records of one topic.
     ShareFetchTopic {
         topic_id: u128 [1..],
         partitions: Vec<ShareFetchPartition> [1..],
     }
 
-    /// Whole batches of a partition, and which of their records are the member's.
+    /// Complete batches of one partition, and the records in them that the member has acquired.
     ShareFetchPartition {
         partition_index: i32 [1..],
         error_code: i16 [1..],
@@ -109,13 +110,13 @@ messages! {
         acquired_records: Vec<AcquiredRecords> [1..],
     }
 
-    /// Never said.
+    /// A hint about the partition's leader. The server always leaves it unset.
     CurrentLeader {
         leader_id: i32 [1..] = -1,
         leader_epoch: i32 [1..] = -1,
     }
 
-    /// Consecutive records, and which attempt this is for them.
+    /// A range of consecutive acquired records and their delivery count.
     AcquiredRecords {
         first_offset: i64 [1..],
         last_offset: i64 [1..],
@@ -131,7 +132,7 @@ messages! {
         topics: Vec<AcknowledgedTopic> [1..],
     }
 
-    /// Answers a [`ShareAcknowledgeRequest`].
+    /// The response to a [`ShareAcknowledgeRequest`].
     ShareAcknowledgeResponse {
         throttle_time_ms: i32 [1..],
         error_code: i16 [1..],
@@ -142,13 +143,13 @@ messages! {
         node_endpoints: Vec<i8> [1..],
     }
 
-    /// For a topic.
+    /// The acknowledgement results for one topic.
     ShareAcknowledgeTopic {
         topic_id: u128 [1..],
         partitions: Vec<ShareAcknowledgePartition> [1..],
     }
 
-    /// For a partition.
+    /// The acknowledgement result for one partition.
     ShareAcknowledgePartition {
         partition_index: i32 [1..],
         error_code: i16 [1..],
@@ -156,31 +157,31 @@ messages! {
         current_leader: CurrentLeader [1..],
     }
 
-    /// How far are share groups?
+    /// Requests the start offsets and lag of share groups.
     DescribeShareGroupOffsetsRequest {
         groups: Vec<AskedShareGroup> [0..],
     }
 
-    /// One of them.
+    /// A share group whose offsets are requested.
     AskedShareGroup {
         group_id: String [0..],
-        /// `None` stands for all.
+        /// The requested topics, or `None` for all topics.
         topics: Option<Vec<AskedShareTopic>> [0..],
     }
 
-    /// Partitions of a topic.
+    /// The requested partitions of one topic.
     AskedShareTopic {
         topic_name: String [0..],
         partitions: Vec<i32> [0..],
     }
 
-    /// Answers a [`DescribeShareGroupOffsetsRequest`].
+    /// The response to a [`DescribeShareGroupOffsetsRequest`].
     DescribeShareGroupOffsetsResponse {
         throttle_time_ms: i32 [0..],
         groups: Vec<ShareGroupOffsets> [0..],
     }
 
-    /// How far a group is.
+    /// The offsets of one share group.
     ShareGroupOffsets {
         group_id: String [0..],
         topics: Vec<ShareTopicOffsets> [0..],
@@ -188,14 +189,14 @@ messages! {
         error_message: Option<String> [0..],
     }
 
-    /// In a topic.
+    /// A share group's offsets in one topic.
     ShareTopicOffsets {
         topic_name: String [0..],
         topic_id: u128 [0..],
         partitions: Vec<SharePartitionOffset> [0..],
     }
 
-    /// In a partition.
+    /// A share group's start offset and lag in one partition.
     SharePartitionOffset {
         partition_index: i32 [0..],
         start_offset: i64 [0..] = -1,
@@ -205,25 +206,25 @@ messages! {
         error_message: Option<String> [0..],
     }
 
-    /// Has a share group without members go on elsewhere.
+    /// Resets the start offsets of a share group that has no members.
     AlterShareGroupOffsetsRequest {
         group_id: String [0..],
         topics: Vec<AlterShareTopic> [0..],
     }
 
-    /// In a topic.
+    /// The new start offsets for one topic.
     AlterShareTopic {
         topic_name: String [0..],
         partitions: Vec<AlterSharePartition> [0..],
     }
 
-    /// In a partition.
+    /// The new start offset for one partition.
     AlterSharePartition {
         partition_index: i32 [0..],
         start_offset: i64 [0..],
     }
 
-    /// Answers an [`AlterShareGroupOffsetsRequest`].
+    /// The response to an [`AlterShareGroupOffsetsRequest`].
     AlterShareGroupOffsetsResponse {
         throttle_time_ms: i32 [0..],
         error_code: i16 [0..],
@@ -231,32 +232,32 @@ messages! {
         responses: Vec<AlteredShareTopic> [0..],
     }
 
-    /// For a topic.
+    /// The reset results for one topic.
     AlteredShareTopic {
         topic_name: String [0..],
         topic_id: u128 [0..],
         partitions: Vec<AlteredSharePartition> [0..],
     }
 
-    /// For a partition.
+    /// The reset result for one partition.
     AlteredSharePartition {
         partition_index: i32 [0..],
         error_code: i16 [0..],
         error_message: Option<String> [0..],
     }
 
-    /// Has a share group without members forget topics.
+    /// Deletes the offsets for some topics from a share group that has no members.
     DeleteShareGroupOffsetsRequest {
         group_id: String [0..],
         topics: Vec<DeleteShareTopic> [0..],
     }
 
-    /// One of them.
+    /// A topic whose offsets are deleted.
     DeleteShareTopic {
         topic_name: String [0..],
     }
 
-    /// Answers a [`DeleteShareGroupOffsetsRequest`].
+    /// The response to a [`DeleteShareGroupOffsetsRequest`].
     DeleteShareGroupOffsetsResponse {
         throttle_time_ms: i32 [0..],
         error_code: i16 [0..],
@@ -264,7 +265,7 @@ messages! {
         responses: Vec<DeletedShareTopic> [0..],
     }
 
-    /// For a topic.
+    /// The offset deletion result for one topic.
     DeletedShareTopic {
         topic_name: String [0..],
         topic_id: u128 [0..],

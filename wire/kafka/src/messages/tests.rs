@@ -1,4 +1,5 @@
-//! The crate `kafka-protocol`, which was made from Kafka's own schema, reads what we write, and the other way round.
+//! Checks in both directions that the messages are compatible with the `kafka-protocol` crate, which is generated from
+//! Kafka's own schema.
 
 use bytes::Bytes;
 use kafka_protocol::messages as theirs;
@@ -9,7 +10,7 @@ use super::*;
 use crate::api::{self, Api};
 use crate::codec::{Field, Reader, Writer};
 
-/// Writes a message of theirs, reads it as ours, and nothing is left; and the other way round.
+/// Checks that this crate decodes a `kafka-protocol` request with no bytes left over, and the reverse for the response.
 fn exchange<OurQ: Field, OurA: Field + Default, TheirQ: Encodable + Default, TheirA: Decodable>(
     api: &Api,
     fill: impl Fn(&mut TheirQ, i16),
@@ -28,7 +29,7 @@ fn exchange<OurQ: Field, OurA: Field + Default, TheirQ: Encodable + Default, The
         OurA::default().write(&mut writer);
         let mut bytes = Bytes::from(writer.finish());
         TheirA::decode(&mut bytes, version).unwrap();
-        assert!(bytes.is_empty(), "the answer to {api:?} in version {version}");
+        assert!(bytes.is_empty(), "the response to {api:?} in version {version}");
     }
 }
 
@@ -314,13 +315,13 @@ fn every_version_about_logins_and_acls_is_understood() {
     });
 }
 
-/// Some bytes of a stranger, as a request of each kind.
+/// Arbitrary untrusted bytes, to be decoded as each request type.
 #[derive(Clone, Debug)]
 struct Hostile(Vec<u8>);
 
 impl Arbitrary for Hostile {
     fn arbitrary(source: &mut Gen) -> Self {
-        // Lengths that are far too large are the likeliest to do harm.
+        // Huge lengths are the most likely to cause harm.
         let mut bytes = Vec::<u8>::arbitrary(source);
         if bool::arbitrary(source) {
             bytes.extend([0x7f, 0xff, 0xff, 0xff, 0x0f]);
@@ -334,7 +335,7 @@ fn strangers_cannot_make_it_panic_or_take_much_memory() {
     fn read<Q: Field>(api: &Api, bytes: &[u8]) {
         for version in api.versions.clone() {
             let bytes = Bytes::copy_from_slice(bytes);
-            // Err: as it should be, most of the time.
+            // Most inputs are expected to fail.
             Q::read(&mut Reader::new(bytes, version, api.is_flexible(version))).ok();
         }
     }
@@ -445,7 +446,7 @@ fn every_version_about_groups_with_a_server_that_assigns_is_understood() {
     >(&api::CONSUMER_GROUP_DESCRIBE, |request, _| request.group_ids = vec![text("g").into()]);
 }
 
-/// The crate has the first versions only.
+/// The `kafka-protocol` crate has only the first versions of the share group messages.
 #[test]
 fn the_first_version_about_share_groups_is_understood() {
     use super::modern::{GroupDescribeRequest, GroupHeartbeatResponse};

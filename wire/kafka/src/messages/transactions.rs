@@ -4,7 +4,7 @@ use super::groups::OffsetCommitResponseTopic;
 use crate::codec::messages;
 
 messages! {
-    /// A producer is about to write to these partitions.
+    /// Adds partitions to a transaction before the producer writes to them.
     AddPartitionsToTxnRequest {
         transactional_id: String [0..],
         producer_id: i64 [0..],
@@ -12,31 +12,31 @@ messages! {
         topics: Vec<AddPartitionsToTxnTopic> [0..],
     }
 
-    /// Those of one topic.
+    /// The partitions of one topic in a transaction.
     AddPartitionsToTxnTopic {
         name: String [0..],
         partitions: Vec<i32> [0..],
     }
 
-    /// Answers an [`AddPartitionsToTxnRequest`].
+    /// The response to an [`AddPartitionsToTxnRequest`].
     AddPartitionsToTxnResponse {
         throttle_time_ms: i32 [0..],
         results: Vec<AddPartitionsToTxnTopicResult> [0..],
     }
 
-    /// What became of those of one topic.
+    /// The results of adding the partitions of one topic.
     AddPartitionsToTxnTopicResult {
         name: String [0..],
         results: Vec<AddPartitionsToTxnPartitionResult> [0..],
     }
 
-    /// What became of one.
+    /// The result of adding one partition.
     AddPartitionsToTxnPartitionResult {
         partition_index: i32 [0..],
         error_code: i16 [0..],
     }
 
-    /// A producer is about to commit positions of a group.
+    /// Adds a group to a transaction before the producer commits offsets for it.
     AddOffsetsToTxnRequest {
         transactional_id: String [0..],
         producer_id: i64 [0..],
@@ -44,7 +44,7 @@ messages! {
         group_id: String [0..],
     }
 
-    /// Answers an [`AddOffsetsToTxnRequest`] or an [`EndTxnRequest`].
+    /// The response to an [`AddOffsetsToTxnRequest`] or an [`EndTxnRequest`].
     TxnResponse {
         throttle_time_ms: i32 [0..],
         error_code: i16 [0..],
@@ -58,12 +58,12 @@ messages! {
         committed: bool [0..],
     }
 
-    /// Ends transactions in partitions, whatever their coordinator knows.
+    /// Ends transactions directly in partitions, regardless of the coordinator's state.
     WriteTxnMarkersRequest {
         markers: Vec<WritableTxnMarker> [0..],
     }
 
-    /// That of one producer; it is always aborted.
+    /// The marker for one producer's transaction. The server always aborts the transaction.
     WritableTxnMarker {
         producer_id: i64 [0..],
         _producer_epoch: i16 [0..],
@@ -72,36 +72,36 @@ messages! {
         _coordinator_epoch: i32 [0..],
     }
 
-    /// In partitions of one topic.
+    /// The partitions of one topic that get the marker.
     WritableTxnMarkerTopic {
         name: String [0..],
         partition_indexes: Vec<i32> [0..],
     }
 
-    /// Answers a [`WriteTxnMarkersRequest`].
+    /// The response to a [`WriteTxnMarkersRequest`].
     WriteTxnMarkersResponse {
         markers: Vec<WritableTxnMarkerResult> [0..],
     }
 
-    /// What became of that of one producer.
+    /// The results of writing one producer's marker.
     WritableTxnMarkerResult {
         producer_id: i64 [0..],
         topics: Vec<WritableTxnMarkerTopicResult> [0..],
     }
 
-    /// In partitions of one topic.
+    /// The marker results for one topic.
     WritableTxnMarkerTopicResult {
         name: String [0..],
         partitions: Vec<WritableTxnMarkerPartitionResult> [0..],
     }
 
-    /// In one partition.
+    /// The marker result for one partition.
     WritableTxnMarkerPartitionResult {
         partition_index: i32 [0..],
         error_code: i16 [0..],
     }
 
-    /// Positions that count if the transaction is committed.
+    /// Commits offsets in a transaction. They take effect only if the transaction commits.
     TxnOffsetCommitRequest {
         transactional_id: String [0..],
         group_id: String [0..],
@@ -113,13 +113,13 @@ messages! {
         topics: Vec<TxnOffsetCommitTopic> [0..],
     }
 
-    /// Those in one topic.
+    /// The offsets to commit for one topic.
     TxnOffsetCommitTopic {
         name: String [0..],
         partitions: Vec<TxnOffsetCommitPartition> [0..],
     }
 
-    /// That in one partition.
+    /// The offset to commit for one partition.
     TxnOffsetCommitPartition {
         partition_index: i32 [0..],
         committed_offset: i64 [0..],
@@ -127,20 +127,20 @@ messages! {
         committed_metadata: Option<String> [0..],
     }
 
-    /// Answers a [`TxnOffsetCommitRequest`].
+    /// The response to a [`TxnOffsetCommitRequest`].
     TxnOffsetCommitResponse {
         throttle_time_ms: i32 [0..],
         topics: Vec<OffsetCommitResponseTopic> [0..],
     }
 
-    /// Which transactional ids are there?
+    /// Requests the list of transactional ids.
     ListTransactionsRequest {
         state_filters: Vec<String> [0..],
         producer_id_filters: Vec<i64> [0..],
         duration_filter_ms: i64 [1..] = -1,
     }
 
-    /// Answers a [`ListTransactionsRequest`].
+    /// The response to a [`ListTransactionsRequest`].
     ListTransactionsResponse {
         throttle_time_ms: i32 [0..],
         error_code: i16 [0..],
@@ -148,25 +148,25 @@ messages! {
         transaction_states: Vec<ListedTransaction> [0..],
     }
 
-    /// One of them.
+    /// One transactional id in a listing.
     ListedTransaction {
         transactional_id: String [0..],
         producer_id: i64 [0..],
         transaction_state: String [0..],
     }
 
-    /// How far are these?
+    /// Requests the state of transactions.
     DescribeTransactionsRequest {
         transactional_ids: Vec<String> [0..],
     }
 
-    /// Answers a [`DescribeTransactionsRequest`].
+    /// The response to a [`DescribeTransactionsRequest`].
     DescribeTransactionsResponse {
         throttle_time_ms: i32 [0..],
         transaction_states: Vec<DescribedTransaction> [0..],
     }
 
-    /// How far one is.
+    /// The state of one transaction.
     DescribedTransaction {
         error_code: i16 [0..],
         transactional_id: String [0..],

@@ -1,9 +1,9 @@
-//! Checking that a batch with known sequence numbers is really a retry.
+//! Verifies that a batch with already used sequence numbers is really a retry.
 //!
-//! `KafkaJS` reuses the sequence numbers of a failed `send` for the next one. If the failed batch was stored and the next has as many
-//! records, the partition takes it for a duplicate, and its records would be acknowledged and lost. So the broker reads the original
-//! back and compares the records. That works for every codec and storage format, and after a failover. Timestamps are not compared,
-//! because `KafkaJS` sets new ones in a retry.
+//! `KafkaJS` reuses the sequence numbers of a failed `send` for the next one. If the failed batch was stored and the
+//! next batch has the same record count, the partition treats it as a duplicate, and its records would be acknowledged
+//! but lost. The broker therefore reads the original back and compares the records. This works for every codec and
+//! storage format, and after a failover. Timestamps are not compared, because `KafkaJS` sets new ones in a retry.
 
 use pyralog_formats::batch::Record;
 use pyralog_formats::batch::kafka::{BadRecords, KafkaBatch, PREFIX_BYTES};
@@ -28,7 +28,8 @@ impl RecordChecksums {
         Ok(Self(checksums))
     }
 
-    /// Compares the batch with the records that are stored from `base` on, as far as compaction and retention have left them.
+    /// Compares the batch with the records stored from offset `base` on. Skips records that compaction or retention has
+    /// removed.
     pub(super) async fn verify(
         &self,
         broker: &Broker,
@@ -39,7 +40,7 @@ impl RecordChecksums {
             let text = "the batch with these sequence numbers cannot be read yet: send it again";
             (error::REQUEST_TIMED_OUT, text.to_owned())
         };
-        // The producer may lack the permission to read.
+        // The read uses the server's rights, because the producer may lack read permission.
         let core = broker.core.as_server().unwrap_or_else(|| broker.core.clone());
         let server = Broker { core, ..broker.clone() };
         let (log, partition) = (append.log, append.partition);

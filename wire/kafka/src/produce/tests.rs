@@ -1,4 +1,4 @@
-//! The error codes that a producer gets.
+//! Tests of the error codes that a producer gets.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use pyralog_wire::{ErrorReply, Request};
 use super::*;
 use crate::{Core, Pieces};
 
-/// A partition whose next append has a given outcome.
+/// A mock partition whose next append has a scripted outcome.
 #[derive(Default)]
 struct Scripted {
     error: RefCell<Option<ErrorReply>>,
@@ -49,7 +49,8 @@ impl Core for Scripted {
     }
 }
 
-/// Sends one record for each sequence number and outcome over one connection. Returns the codes, and the last number at the partition.
+/// Sends one record for each sequence number and scripted outcome, over one connection. Returns the error codes, and
+/// the last sequence number that the partition saw.
 fn codes<const N: usize>(script: [(i32, Option<ErrorReply>); N]) -> ([i16; N], u64) {
     let core = Rc::new(Scripted::default());
     let broker = Broker::new(Rc::<Scripted>::clone(&core), crate::hostile::settings());

@@ -1,4 +1,5 @@
-//! Records that the crate `kafka-protocol` has written come back as they were, through batches of ours.
+//! Round-trip tests: records encoded by the `kafka-protocol` crate are stored in Pyralog batches and read back
+//! unchanged.
 
 use std::io::Write;
 
@@ -26,7 +27,7 @@ fn record(number: i64, producer_id: i64) -> Theirs {
         producer_epoch: if producer_id < 0 { -1 } else { 3 },
         timestamp_type: TimestampType::Creation,
         offset: number,
-        // Without a producer the first is -1, and the library wants them to rise.
+        // Without a producer the first sequence number is -1, and the library requires the numbers to increase.
         sequence: i32::try_from(number).unwrap() + if producer_id < 0 { -1 } else { 70 },
         timestamp: 1_700_000_000_000 + number * 7,
         key: (number % 3 > 0).then(|| Bytes::from(format!("key {number}"))),
@@ -47,7 +48,7 @@ fn encode(records: &[Theirs]) -> Vec<u8> {
     bytes.to_vec()
 }
 
-/// Seals batches as a partition does, from an offset on.
+/// Seals batches as a partition does, starting at the offset `next`.
 fn append(batches: &mut [u8], mut next: u64) {
     let mut rest = batches;
     while !rest.is_empty() {
@@ -58,7 +59,7 @@ fn append(batches: &mut [u8], mut next: u64) {
     }
 }
 
-/// What is appended for a batch of a producer.
+/// Converts a producer's Kafka batch to the bytes that are appended to the log.
 fn keep(bytes: &[u8]) -> Result<Vec<u8>, BadRecords> {
     let batch = KafkaBatch::parse(bytes)?;
     let session = |it: Producer| Session {
@@ -85,7 +86,7 @@ fn batches_come_back_as_they_came_and_their_columns_say_the_same() {
         append(&mut ours, 1000);
         assert_eq!(read(&ours), [&1000_i64.to_be_bytes(), &bytes[8..]].concat());
 
-        // As programs read it from the file.
+        // Reads the batch as programs do that open the segment file.
         let rows = ArrowRows::open(&Buffer::from_slice_ref(&ours), &mut Decoder::new()).unwrap();
         let values = rows.rows().iter().map(|row| row.value);
         assert!(values.eq(sent.iter().map(|it| it.value.as_deref())));
@@ -122,7 +123,7 @@ fn readers_get_nothing_of_an_aborted_batch() {
     append(&mut ours, 10);
     let found = RecordBatchDecoder::decode(&mut read(&ours)).unwrap().records;
     let found: Vec<_> = found.iter().map(|it| (it.offset, it.control)).collect();
-    assert_eq!(found, [(11, true)], "they go on behind it");
+    assert_eq!(found, [(11, true)], "clients continue after the marker");
 }
 
 #[test]
@@ -156,7 +157,7 @@ fn what_changed_on_the_way_is_refused() {
     assert!(matches!(keep(&old), Err(BadRecords::OldFormat)));
 }
 
-/// Compresses as clients do.
+/// Compresses records as Kafka clients do.
 fn compress(codec: u8, records: &[u8]) -> Vec<u8> {
     match codec {
         0 => records.to_vec(),
@@ -175,7 +176,7 @@ fn compress(codec: u8, records: &[u8]) -> Vec<u8> {
     }
 }
 
-/// A batch of compressed records whose header is right about length and checksum.
+/// Builds a batch of compressed records with a correct length and checksum in its header.
 fn batch(codec: u8, count: i32, records: &[u8]) -> Vec<u8> {
     let mut batch = encode(&[record(1, -1)]);
     batch.truncate(HEADER_BYTES);
@@ -196,7 +197,7 @@ fn sign(batch: &mut [u8]) {
 
 #[test]
 fn whatever_is_taken_can_be_read_over_both_protocols() {
-    /// Records in which something may be wrong, before or after they were compressed.
+    /// A batch whose records may have been corrupted before or after compression.
     #[derive(Clone, Debug)]
     struct Forged(Vec<u8>);
 
@@ -222,7 +223,7 @@ fn whatever_is_taken_can_be_read_over_both_protocols() {
             let count = *source.choose(&[count, count, count, count, -1, 0, i32::MAX]).unwrap();
             let mut batch = batch(codec, count, &records);
             if bool::arbitrary(source) {
-                // Times, producer and numbers, but not the codec.
+                // Corrupts the timestamps, producer or counters, but not the codec.
                 let place = 23 + usize::arbitrary(source) % (HEADER_BYTES - 23);
                 batch[place] = u8::arbitrary(source);
                 sign(&mut batch);
@@ -232,14 +233,14 @@ fn whatever_is_taken_can_be_read_over_both_protocols() {
     }
 
     fn property(Forged(bytes): Forged) -> bool {
-        // Err: as it should be, most of the time.
+        // Most inputs are expected to be rejected.
         let Ok(mut ours) = keep(&bytes) else { return true };
         append(&mut ours, 1000);
         let mut decoder = Decoder::new();
         let mut rows = |batch| decoder.rows(&batch).unwrap().len();
         let count: usize = Items::new(&ours).batches().map(|batch| rows(batch.unwrap())).sum();
         let back = read(&ours);
-        // The other library is built without codecs, and takes no times that overflow.
+        // `kafka-protocol` is built without codecs, and does not accept timestamps that overflow.
         let is_plain = back[ATTRIBUTES_AT + 1].is_multiple_of(8) && back[27..35] == bytes[27..35];
         !is_plain || {
             let sets = RecordBatchDecoder::decode_all(&mut { back }).unwrap();

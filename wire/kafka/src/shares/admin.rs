@@ -1,4 +1,5 @@
-//! What administrators ask about share groups. Connections read the log of positions; changes are made by the coordinator.
+//! Administrative requests for share groups. Connections read the offsets log directly, and the coordinator makes the
+//! changes.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,13 +27,13 @@ use crate::messages::shares::{
     ShareGroupOffsets, SharePartitionOffset, ShareTopicOffsets,
 };
 
-/// Whether a share group or a member may be called so.
+/// Returns whether `name` is a valid share group id or member id.
 pub(crate) fn is_name(name: &str) -> bool {
     (1..=SHARE_NAME_BYTES_MAX).contains(&name.len())
 }
 
 impl Shares {
-    /// Has a group without members go on at other offsets.
+    /// Resets the start offsets of a share group that has no members.
     pub(super) async fn reset(
         &self,
         request: AlterShareGroupOffsetsRequest,
@@ -75,7 +76,7 @@ impl Shares {
         AlterShareGroupOffsetsResponse { throttle_time_ms: 0, error_code, error_message, responses }
     }
 
-    /// Has a group without members forget topics.
+    /// Deletes the offsets for some topics from a share group that has no members.
     pub(super) async fn delete(
         &self,
         request: DeleteShareGroupOffsetsRequest,
@@ -108,7 +109,7 @@ impl Shares {
         }
     }
 
-    /// Changes settings of a group. They count at once, also for its members.
+    /// Changes a group's settings. They take effect immediately, even for current members.
     pub(super) async fn change_settings(
         &self,
         request: ChangeSettings,
@@ -122,7 +123,7 @@ impl Shares {
                 if !DEFAULTS.iter().any(|(known, ..)| *known == name) {
                     return Err((
                         error::INVALID_CONFIG,
-                        format!("{name:.100} is not supported: leave it out"),
+                        format!("{name:.100} is not supported: remove this setting"),
                     ));
                 }
                 match value {
@@ -147,13 +148,14 @@ impl Shares {
 
     async fn turn_at(&self, group: &str) -> Result<Turn<'_>, Refusal> {
         if !is_name(group) {
-            let text = format!("the name of a group has 1 to {SHARE_NAME_BYTES_MAX} bytes");
+            let text = format!("the group id must have 1 to {SHARE_NAME_BYTES_MAX} bytes");
             return Err((error::INVALID_GROUP_ID, text));
         }
         self.turn().await.map_err(unavailable)
     }
 
-    /// Takes the turn and forgets the queues of a group, unless it has members. One that joins now waits for the turn to read them.
+    /// Acquires the `Turn` and unloads a group's queues. Fails if the group has members. A member that joins afterwards
+    /// must wait for the `Turn` to load the queues.
     async fn turn_at_empty(
         &self,
         group: &str,
@@ -174,7 +176,7 @@ impl Shares {
 }
 
 impl Broker {
-    /// Changes settings of a group. Those without a value go back to their default.
+    /// Changes a group's settings. A setting without a value is reset to its default.
     pub(crate) async fn change_share_settings(
         &self,
         group: &str,
@@ -194,7 +196,7 @@ impl Broker {
         }
     }
 
-    /// The stored queues of the groups that are `wanted`.
+    /// Returns the stored queues of the `wanted` groups.
     async fn queues(
         &self,
         wanted: &BTreeSet<&str>,
@@ -259,7 +261,7 @@ impl Broker {
                     let place = log.zip(u32::try_from(partition_index).ok());
                     if let Some((place, queue)) = place.and_then(|it| queues.get_key_value(&it)) {
                         told.start_offset = queue.start().cast_signed();
-                        // Err: the lag is not known for now.
+                        // On an error, the lag is reported as unknown.
                         if let Ok(found) = self.find_offset(*place, FetchFrom::Latest).await {
                             told.lag =
                                 queue.lag(&(found.low.get()..found.high.get())).cast_signed();
@@ -280,7 +282,7 @@ impl Broker {
     }
 }
 
-/// Tells who is in share groups.
+/// Handles `ShareGroupDescribe`, which returns the members of share groups.
 pub(crate) async fn describe(
     broker: Broker,
     mut request: GroupDescribeRequest,
@@ -296,13 +298,13 @@ pub(crate) async fn describe(
     ShareGroupDescribeResponse { throttle_time_ms: 0, groups }
 }
 
-/// Tells how far share groups are.
+/// Handles `DescribeShareGroupOffsets`, which returns the start offsets and lag of share groups.
 pub(crate) async fn offsets(
     broker: Broker,
     request: DescribeShareGroupOffsetsRequest,
 ) -> DescribeShareGroupOffsetsResponse {
     let groups = broker.share_offsets(&request.groups).await.unwrap_or_else(|refused| {
-        tracing::debug!(%refused, "cannot read where share groups are");
+        tracing::debug!(%refused, "cannot read the offsets of share groups");
         let error_code = error::COORDINATOR_NOT_AVAILABLE;
         let failed = |it: AskedShareGroup| ShareGroupOffsets {
             error_code,
@@ -315,5 +317,5 @@ pub(crate) async fn offsets(
 }
 
 fn unavailable(code: i16) -> Refusal {
-    (code, "the log of positions cannot be written now: try again".to_owned())
+    (code, "the offsets log cannot be written now: try again".to_owned())
 }

@@ -1,36 +1,37 @@
-//! What a connection and the coordinator of share groups say to each other. These messages are ours: they travel under the numbers of
-//! the requests that cause them, which connections never hand on as they came.
+//! The internal messages between a connection and the share group coordinator. They reuse the API keys of the client
+//! requests that cause them. Connections never forward those client requests unchanged.
 
 use crate::codec::messages;
 use crate::messages::admin::AlterableConfig;
 use crate::messages::shares::{AcknowledgedTopic, AcquiredRecords};
 
 messages! {
-    /// For `ShareFetch`: what a member is done with, and what it wants. Carried out in the order of the fields.
+    /// The internal request for a `ShareFetch`: the records that a member has finished, and the partitions it wants
+    /// records from. The fields are applied in order.
     Exchange {
         group: String [0..],
         member: String [0..],
-        /// The broker that the member talks to: it has a session with each.
+        /// The broker that the member is connected to. A member has one share session per broker.
         broker: i32 [0..],
         acknowledged: Vec<AcknowledgedTopic> [0..],
         /// Offsets that turned out to have no records.
         gaps: Vec<Ranges> [0..],
-        /// Records that were acquired and not sent.
+        /// Records that were acquired but not sent.
         unsent: Vec<Ranges> [0..],
-        /// Whether the member lets go of what it has from this broker.
+        /// Whether the member releases all records that it acquired through this broker.
         ends_session: bool [0..],
         records_max: i32 [0..],
         wanted: Vec<Extent> [0..],
     }
 
-    /// Offsets of a partition, in ascending order.
+    /// Offset ranges of one partition, in ascending order.
     Ranges {
         topic_id: u128 [0..],
         partition: i32 [0..],
         offsets: Vec<AcquiredRecords> [0..],
     }
 
-    /// The offsets that a partition has.
+    /// The low and high watermarks of a partition.
     Extent {
         topic_id: u128 [0..],
         partition: i32 [0..],
@@ -38,24 +39,25 @@ messages! {
         high: i64 [0..],
     }
 
-    /// Answers an [`Exchange`].
+    /// The response to an [`Exchange`].
     Exchanged {
         error_code: i16 [0..],
         lock_ms: i32 [0..],
         refused: Vec<Refused> [0..],
         acquired: Vec<Ranges> [0..],
-        /// Whether records may become available without new ones being appended.
+        /// Whether records may become available even if none are appended.
         is_busy: bool [0..],
     }
 
-    /// A partition whose acknowledgements do not count.
+    /// A partition whose acknowledgements were rejected.
     Refused {
         topic_id: u128 [0..],
         partition: i32 [0..],
         error_code: i16 [0..],
     }
 
-    /// For `IncrementalAlterConfigs`: changes settings of a group. Those without a value go back to their default.
+    /// The internal request for an `IncrementalAlterConfigs` on a group. A setting without a value is reset to its
+    /// default.
     ChangeSettings {
         group: String [0..],
         wanted: Vec<AlterableConfig> [0..],

@@ -1,4 +1,4 @@
-//! One partition as the queue of one share group: a machine without clock and sockets.
+//! The delivery state of one partition for one share group, as a state machine without clock or I/O.
 //!
 //! ```text
 //!                acquire                accept, reject
@@ -8,10 +8,11 @@
 //!       release, lock expires      the same, at the last attempt
 //! ```
 //!
-//! Only *open* records are kept: those that were handed out and are not done. The window limits their number, not the distance
-//! between them as in Kafka, so one slow record does not hold up those behind it.
+//! Only *open* (in-flight) records are tracked, which have been delivered but are not done. The window limits their
+//! count, whereas Kafka limits their offset range. One slow record therefore does not block later records.
 //!
-//! It is stored as the header [`HEADER`] of the group's position, without the locks. Integers are little-endian.
+//! The queue is stored without its locks, in the header [`HEADER`] of the group's committed offset. Integers are
+//! little-endian.
 //!
 //! ```text
 //! 0 version u8 = 1 | 1 end u64 | 9 runs of open records, each: first offset u64 | count u16 | failed attempts u16
@@ -26,88 +27,90 @@ use crate::error;
 use crate::limits::SHARE_WINDOW_MAX;
 use crate::messages::shares::{AcknowledgementBatch, AcquiredRecords};
 
-/// The name of the header that makes a position that of a share group.
+/// The name of the record header that marks a committed offset as belonging to a share group.
 pub(crate) const HEADER: &str = "share";
 
 const VERSION: u8 = 1;
 const RUN_BYTES: usize = 12;
 
-// What a member says of a record. It reports a gap for an offset that its batch does not have.
+// Acknowledgement types. A member reports a gap for an offset that is missing from its batch.
 const GAP: i8 = 0;
 pub(super) const RELEASE: i8 = 2;
 pub(super) const RENEW: i8 = 4;
 
-/// Who has locked a record.
+/// The holder of a record lock.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Holder {
     pub(super) member: String,
-    /// The broker of its session.
+    /// The broker of the member's share session.
     pub(super) broker: i32,
 }
 
-/// A claim on a record.
+/// An acquisition lock on a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Lock {
     pub(super) holder: Rc<Holder>,
     pub(super) until: Duration,
 }
 
-/// What one answer may still take.
+/// The remaining capacity of one response.
 #[derive(Debug)]
 pub(super) struct Room {
     pub(super) records: usize,
     pub(super) is_empty: bool,
 }
 
-/// Invariant: `open` is ordered and below `end`; every other offset below `end` is done.
+/// The delivery state of a partition. Invariants: `open` is sorted and below `end`, and every other offset below `end`
+/// is done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Queue {
-    /// The first offset that was never handed out.
+    /// The first offset that has never been delivered.
     end: u64,
     open: Vec<Open>,
-    /// Whether something has happened that has to be stored.
+    /// Whether the queue has changes that must be stored.
     has_changed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Open {
     offset: u64,
-    /// Attempts that ended with a release or an expired lock.
+    /// The number of delivery attempts that ended with a release or an expired lock.
     failed: u16,
     lock: Option<Lock>,
 }
 
 impl Queue {
-    /// One that begins at an offset.
+    /// Creates an empty queue that starts at the offset `start`.
     pub(crate) fn new(start: u64) -> Self {
         Self { end: start, open: Vec::new(), has_changed: false }
     }
 
-    /// The first offset that is not done.
+    /// Returns the first offset that is not done.
     pub(super) fn start(&self) -> u64 {
         self.open.first().map_or(self.end, |open| open.offset)
     }
 
-    /// How many of a partition's offsets are not done.
+    /// Returns the number of offsets in `extent` that are not done.
     pub(super) fn lag(&self, extent: &Range<u64>) -> u64 {
         let open = self.open.iter().filter(|open| extent.contains(&open.offset)).count();
         open as u64 + extent.end.saturating_sub(self.end.max(extent.start))
     }
 
-    /// Whether a lock lasts beyond `now`.
+    /// Returns whether any lock lasts beyond `now`.
     pub(super) fn is_locked(&self, now: Duration) -> bool {
         self.open.iter().filter_map(|open| open.lock.as_ref()).any(|lock| now < lock.until)
     }
 
-    /// Whether it has to be stored since the last call. Locks need not be.
+    /// Returns whether the queue has changed since the last call and must be stored. Locks do not count, because they
+    /// are not stored.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Locks available records below `high`, the oldest first.
+    /// Locks available records below `high`, oldest first.
     ///
-    /// A record that has failed before comes alone at its last attempt. Otherwise one that crashes its reader would use up the attempts
-    /// of all that come with it.
+    /// A record that has failed before is delivered alone on its last attempt. Otherwise a record that crashes its
+    /// consumer would use up the attempts of all records delivered with it.
     pub(super) fn acquire(
         &mut self,
         lock: &Lock,
@@ -138,10 +141,11 @@ impl Queue {
         acquired
     }
 
-    /// Takes what the holder of `lock` says of records; renewed ones get that lock.
+    /// Applies the acknowledgements from the holder of `lock`. Renewed records get `lock` as their new lock.
     ///
     /// # Errors
-    /// Kafka's code if it makes no sense, or one of the records is not locked by that member. Then nothing has changed.
+    /// Returns a Kafka error code if the acknowledgements are invalid, or if the member does not hold the lock on one
+    /// of the records. The queue is then unchanged.
     pub(super) fn acknowledge(
         &mut self,
         lock: &Lock,
@@ -157,14 +161,14 @@ impl Queue {
             if !is_sound {
                 return Err(error::INVALID_REQUEST);
             }
-            // As in Kafka, it is no error to speak of what lies before the start.
+            // As in Kafka, acknowledging offsets before the start offset is not an error.
             for offset in offsets.start.max(self.start())..offsets.end {
                 let index = self.open.binary_search_by_key(&offset, |open| open.offset).ok();
                 let index = index.filter(|index| self.open[*index].is_held_by(&lock.holder.member));
                 let place = usize::try_from(offset - offsets.start).unwrap_or(0);
                 said.push((index.ok_or(error::INVALID_RECORD_STATE)?, types[place % types.len()]));
             }
-            // Each record may be renewed and then settled.
+            // Each record may appear twice: once renewed and once settled.
             if said.len() > 2 * SHARE_WINDOW_MAX {
                 return Err(error::INVALID_REQUEST);
             }
@@ -173,7 +177,7 @@ impl Queue {
         for (index, kind) in said {
             let open = &mut self.open[index];
             match kind {
-                _ if open.lock.is_none() => {} // named twice
+                _ if open.lock.is_none() => {} // The record was listed twice.
                 RENEW => open.lock = Some(lock.clone()),
                 RELEASE => open.fail(),
                 _ => is_done[index] = true,
@@ -185,7 +189,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Unlocks records that a member has never got. That is no attempt.
+    /// Unlocks records that were never sent to the member. This does not count as a delivery attempt.
     pub(super) fn give_back(&mut self, member: &str, offsets: &Range<u64>) {
         let within = self.within(offsets);
         for open in self.open[within].iter_mut().filter(|open| open.is_held_by(member)) {
@@ -193,7 +197,7 @@ impl Queue {
         }
     }
 
-    /// Takes note that there are no records at these offsets.
+    /// Marks `offsets` as done, because they have no records.
     pub(super) fn skip(&mut self, offsets: &Range<u64>) {
         let within = self.within(offsets);
         self.has_changed |= self.open.drain(within).len() > 0;
@@ -202,13 +206,15 @@ impl Queue {
         }
     }
 
-    /// Forgets what lies at `high` and beyond: the partition has lost these records, and will give their offsets to new ones.
+    /// Discards the state for offsets at or above `high`. The partition has lost those records, and will reuse their
+    /// offsets.
     pub(super) fn cut(&mut self, high: u64) {
         self.open.retain(|open| open.offset < high);
         self.end = self.end.min(high);
     }
 
-    /// Ends the locks that are `over`, each as a failed attempt. Returns the offsets that are given up, because they have no attempt left.
+    /// Releases the locks that `over` selects, and counts each as a failed attempt. Returns the offsets that are
+    /// dropped because they have no attempts left.
     pub(super) fn expire(&mut self, over: impl Fn(&Lock) -> bool, settings: &Settings) -> Vec<u64> {
         for open in self.open.iter_mut().filter(|open| open.lock.as_ref().is_some_and(&over)) {
             open.fail();
@@ -218,25 +224,25 @@ impl Queue {
         let given_up: Vec<u64> = self.open.extract_if(.., spent).map(|open| open.offset).collect();
         self.has_changed |= !given_up.is_empty();
         if self.open.is_empty() {
-            self.open = Vec::new(); // an idle queue takes no memory
+            self.open = Vec::new(); // An idle queue frees its buffer.
         }
         given_up
     }
 
-    /// The value of its header.
+    /// Encodes the queue as the value of its record header.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = [&[VERSION][..], &self.end.to_le_bytes()].concat();
         let follows =
             |one: &Open, next: &Open| one.offset + 1 == next.offset && one.failed == next.failed;
         for run in self.open.chunk_by(follows) {
             bytes.extend(run[0].offset.to_le_bytes());
-            bytes.extend(u16::try_from(run.len()).expect("the window is small").to_le_bytes());
+            bytes.extend(u16::try_from(run.len()).expect("the window size fits in u16").to_le_bytes());
             bytes.extend(run[0].failed.to_le_bytes());
         }
         bytes
     }
 
-    /// What a header says, or `None` if it is not a sound one of this version.
+    /// Decodes a header value. Returns `None` if it is invalid or has another version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&VERSION, rest) = bytes.split_first()? else { return None };
         let (end, rest) = rest.split_first_chunk()?;
@@ -254,7 +260,7 @@ impl Queue {
         Some(queue)
     }
 
-    /// The places in `open` of these offsets.
+    /// Returns the range of indexes in `open` that covers `offsets`.
     fn within(&self, offsets: &Range<u64>) -> Range<usize> {
         let place = |offset| self.open.partition_point(|open| open.offset < offset);
         place(offsets.start)..place(offsets.end.max(offsets.start))
@@ -271,7 +277,7 @@ impl Open {
     }
 }
 
-/// The offsets from `first` up to and including `last`; none if one of them is negative.
+/// Returns the offsets from `first` to `last`, inclusive. The range is empty if either is negative.
 pub(super) fn offsets(first: i64, last: i64) -> Range<u64> {
     match (u64::try_from(first), u64::try_from(last)) {
         (Ok(first), Ok(last)) => first..last + 1,
@@ -279,7 +285,7 @@ pub(super) fn offsets(first: i64, last: i64) -> Range<u64> {
     }
 }
 
-/// Adds a record behind others.
+/// Appends an offset to `ranges`, and extends the last range if possible.
 pub(super) fn extend(ranges: &mut Vec<AcquiredRecords>, offset: u64, delivery_count: i16) {
     let offset = offset.cast_signed();
     match ranges.last_mut() {

@@ -1,10 +1,11 @@
-//! What the connection of a member does for `ShareFetch` and `ShareAcknowledge`.
+//! The connection's side of `ShareFetch` and `ShareAcknowledge`.
 //!
-//! It asks the partitions how far they are, has the coordinator lock offsets, and reads these. What does not fit into the answer it
-//! gives back, and it reports offsets that have no records.
+//! The connection looks up the partitions' watermarks, has the coordinator lock offsets, and reads those offsets. It
+//! returns the records that do not fit in the response to the coordinator, and reports offsets that have no records.
 //!
-//! A *session* is the partitions that a member reads over this connection. Its epochs are not compared: franz-go acknowledges over
-//! another connection, which counts them too, and the locks decide whose acknowledgement counts anyway.
+//! A *share session* is the set of partitions that a member reads over this connection. Session epochs are not
+//! compared, because franz-go acknowledges over a second connection that also increments them. The locks already decide
+//! whose acknowledgement is valid.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -29,47 +30,48 @@ use crate::messages::shares::{
 };
 use crate::{api, error};
 
-/// The epoch that opens a session.
+/// The epoch that opens a share session.
 const OPENS: i32 = 0;
-/// The one that closes it.
+/// The epoch that closes a share session.
 const CLOSES: i32 = -1;
 
-/// How soon the coordinator is asked again while other members have the records.
+/// Interval at which the coordinator is polled while other members hold the records.
 const AGAIN_MS: i64 = 50;
-/// How often a request asks it. Then the member is answered, because it may itself have what fills the window, and cannot acknowledge
-/// while it waits.
+/// Maximum number of coordinator polls per request. The member then gets a response, because it may itself hold the
+/// records that fill the window, and it cannot acknowledge them while it waits.
 const ROUNDS: usize = 4;
-/// The first read of a partition. Each further one is twice as long: how long the records are is not known before.
+/// Size of the first read from a partition. Each further read doubles it, because record sizes are not known in
+/// advance.
 const READ_BYTES: u32 = 64 << 10;
 
-/// A partition as clients name it: the id of its topic, and its number.
+/// A partition as clients identify it: topic id and partition index.
 type Named = (u128, i32);
 
-/// What a member reads over a connection.
+/// The share session of a member on one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Session {
-    /// Group and member.
+    /// The group id and the member id.
     of: (String, String),
     partitions: BTreeSet<Named>,
-    /// Counts requests, so that the partitions take turns to be first.
+    /// A request counter that rotates which partition is served first.
     fetches: usize,
 }
 
-/// The answer that is being made.
+/// A response under construction.
 struct Delivery {
     partitions: BTreeMap<Named, ShareFetchPartition>,
     bytes_left: usize,
     lock_ms: i32,
 }
 
-/// What the header of a batch in Kafka's format says.
+/// A batch in Kafka's format, with the fields parsed from its header.
 struct Batch {
     bytes: Bytes,
     offsets: Range<u64>,
     has_records: bool,
 }
 
-/// Takes acknowledgements, and answers with records that are locked for the member.
+/// Handles `ShareFetch`. Applies the acknowledgements, and responds with records that are locked for the member.
 pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFetchResponse {
     let epoch = request.share_session_epoch;
     let begun = broker.exchange_for(request.group_id.as_ref(), request.member_id.as_ref());
@@ -87,7 +89,7 @@ pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFe
     let wait_ms = i64::from(request.max_wait_ms).clamp(0, wait_max_ms);
     let deadline_ms = broker.now_ms() + wait_ms;
     let acknowledged = broker.readable(request.topics, &mut delivery);
-    // A new session knows nothing of what the one before had.
+    // Opening a session also releases the records of the previous one, which the new session does not know about.
     let mut exchange = Exchange { acknowledged, ends_session: epoch <= OPENS, ..member.clone() };
     for _ in 0..ROUNDS {
         exchange.wanted = broker.extents(&wanted, &mut delivery).await;
@@ -98,7 +100,7 @@ pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFe
             broker.deliver(acquired, &mut delivery, &mut returned).await;
         }
         if returned != member {
-            // If this fails, the locks expire.
+            // If this fails, the locks eventually expire.
             broker.exchange(&returned, &mut delivery).await;
         }
         let left_ms = (deadline_ms - broker.now_ms()).min(wait_ms);
@@ -121,7 +123,7 @@ pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFe
     }
 }
 
-/// Takes acknowledgements, and answers when they are durable.
+/// Handles `ShareAcknowledge`, and responds once the acknowledgements are durable.
 pub(crate) async fn acknowledge(
     broker: Broker,
     request: ShareAcknowledgeRequest,
@@ -155,7 +157,7 @@ pub(crate) async fn acknowledge(
 }
 
 impl Broker {
-    /// An exchange that names the member, and nothing else.
+    /// Creates an empty exchange that only identifies the member.
     fn exchange_for(
         &self,
         group: Option<&String>,
@@ -168,7 +170,7 @@ impl Broker {
         Ok(Exchange { group: name(group)?, member: name(member)?, broker, ..Default::default() })
     }
 
-    /// The acknowledgements for topics that the client may read. The others get an error.
+    /// Keeps the acknowledgements for topics that the client may read, and records an error for the others.
     fn readable(
         &self,
         mut topics: Vec<AcknowledgedTopic>,
@@ -185,7 +187,7 @@ impl Broker {
         topics
     }
 
-    /// Opens, changes or closes the session. Returns its partitions, in the order in which they are to be served.
+    /// Opens, updates or closes the share session. Returns its partitions in the order in which to serve them.
     fn session(&self, request: &ShareFetchRequest, member: &Exchange) -> Result<Vec<Named>, i16> {
         let of = (member.group.clone(), member.member.clone());
         let mut session = self.share_session.take();
@@ -212,7 +214,7 @@ impl Broker {
         Ok(partitions)
     }
 
-    /// The offset that a position stands for, and which offsets its partition has.
+    /// Resolves `at` to an offset, and returns it with the partition's watermarks.
     pub(super) async fn find_offset(
         &self,
         (log, partition): Place,
@@ -222,7 +224,7 @@ impl Broker {
         Ok(ask!(self, FindOffset, find)?.0)
     }
 
-    /// The offsets that these partitions have. Those that cannot tell get an error.
+    /// Returns the watermarks of the `wanted` partitions. Records an error in `delivery` for each lookup that fails.
     async fn extents(&self, wanted: &[Named], delivery: &mut Delivery) -> Vec<Extent> {
         let extent = async |(topic_id, partition): Named| {
             let log = self.may_read(topic_id)?;
@@ -241,7 +243,7 @@ impl Broker {
             .collect()
     }
 
-    /// Asks the coordinator, and puts into the answer what became of the acknowledgements.
+    /// Sends an exchange to the coordinator, and records the acknowledgement results in `delivery`.
     async fn exchange(&self, exchange: &Exchange, delivery: &mut Delivery) -> Exchanged {
         match self.consult::<Exchanged>(&api::SHARE_FETCH, exchange, &[]).await {
             Ok(answer) if answer.error_code == error::NONE => {
@@ -253,10 +255,10 @@ impl Broker {
                 answer
             }
             failed => {
-                tracing::debug!(?failed, "no answer of the coordinator of share groups");
+                tracing::debug!(?failed, "the request to the share group coordinator failed");
                 for topic in &exchange.acknowledged {
                     for it in topic.partitions.iter().filter(|it| !it.batches.is_empty()) {
-                        // With this code clients expect the records to come again.
+                        // After this code, clients expect the records to be redelivered.
                         delivery
                             .partition((topic.topic_id, it.partition_index))
                             .acknowledge_error_code = error::NOT_LEADER;
@@ -267,7 +269,8 @@ impl Broker {
         }
     }
 
-    /// Puts the batches with the acquired records into the answer, as far as they fit, and the other offsets into `returned`.
+    /// Adds the batches that hold the acquired records to the response, as many as fit. Adds the remaining offsets to
+    /// `returned`.
     async fn deliver(&self, acquired: &Ranges, delivery: &mut Delivery, returned: &mut Exchange) {
         let Ranges { topic_id, partition, .. } = *acquired;
         let Some(log) = self.log_of_id(topic_id) else { return };
@@ -283,7 +286,7 @@ impl Broker {
             while let Some(&(next, _)) = left.front().filter(|_| delivery.bytes_left > 0)
                 && let Some(batch) = Batch::take(&mut rest)
             {
-                // A gap is reported to its end, so that the queue leaps over a long one.
+                // The whole gap is reported, so that the queue skips a long gap in one step.
                 let gap_end =
                     if batch.has_records { batch.offsets.start } else { batch.offsets.end };
                 if next < gap_end {
@@ -301,7 +304,8 @@ impl Broker {
                 }
             }
             if left.len() == count {
-                // Out of range: retention was faster, and the coordinator hears of that with the next request.
+                // An out-of-range offset means that retention deleted the records. The coordinator learns this from the
+                // next request.
                 if sent.is_empty()
                     && !matches!(data.error_code, error::NONE | error::OFFSET_OUT_OF_RANGE)
                 {
@@ -329,7 +333,7 @@ impl Broker {
         }
     }
 
-    /// Waits until one of the partitions has grown, at most for so long.
+    /// Waits up to `wait_ms` for one of the partitions to grow.
     async fn wait(&self, extents: &[Extent], wait_ms: i64) {
         let wait_ms = u32::try_from(wait_ms).unwrap_or(0);
         let grown = extents.iter().filter_map(|it| {
@@ -340,7 +344,7 @@ impl Broker {
 }
 
 impl Delivery {
-    /// Clients expect to hear of every partition that they have named.
+    /// Creates a response with an entry for every partition in `topics`, because clients expect a result for each.
     fn new(topics: &[AcknowledgedTopic], bytes_left: usize) -> Self {
         let lock = super::Settings::default().lock;
         let lock_ms = i32::try_from(lock.as_millis()).unwrap_or(i32::MAX);
@@ -362,7 +366,7 @@ impl Delivery {
             | error::UNKNOWN_TOPIC_OR_PARTITION
             | error::TOPIC_AUTHORIZATION_FAILED
             | error::CORRUPT_MESSAGE => code,
-            // Java's client takes most other codes for a bug.
+            // Java's client treats most other codes as a bug.
             _ => error::STORAGE_ERROR,
         };
     }
@@ -377,7 +381,7 @@ impl Delivery {
 }
 
 impl Batch {
-    /// Takes the first batch off, if it is whole.
+    /// Splits off the first batch, if it is complete.
     fn take(batches: &mut Bytes) -> Option<Self> {
         const CONTROL: u8 = 32;
         let header: [u8; 61] = *batches.first_chunk()?;

@@ -1,4 +1,5 @@
-//! The settings of a share group, under Kafka's names, and how the log of positions keeps those that were set.
+//! The settings of a share group under their Kafka names, and the format in which the offsets log stores explicitly set
+//! values.
 //!
 //! ```text
 //! key      0 version u8 = 1 | 1 kind u8 = 4 | 2 name of the group, empty for the epoch of the coordinator
@@ -22,8 +23,8 @@ const ATTEMPTS: &str = "share.delivery.count.limit";
 const WINDOW: &str = "share.partition.max.record.locks";
 const ISOLATION: &str = "share.isolation.level";
 
-/// The name of each setting, its default, and Kafka's number for the type of its values. The defaults are Kafka's, except that every
-/// reader gets committed records only.
+/// The name, default value and Kafka `config_type` code of each setting. The defaults are Kafka's, except that members
+/// always read only committed records.
 pub(crate) const DEFAULTS: [(&str, &str, i8); 5] = [
     (RESET, "latest", 2),
     (LOCK, "30000", 3),
@@ -32,10 +33,10 @@ pub(crate) const DEFAULTS: [(&str, &str, i8); 5] = [
     (ISOLATION, "read_committed", 2),
 ];
 
-/// The settings that differ from their defaults, by name.
+/// The explicitly set values, by setting name.
 pub(crate) type Set = BTreeMap<String, String>;
 
-/// Where a group begins in a partition that it has never read.
+/// The start position of a group in a partition that it has never read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Begin {
     Earliest,
@@ -43,27 +44,27 @@ pub(super) enum Begin {
     Ago(Duration),
 }
 
-/// How a group works.
+/// The parsed settings of a share group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Settings {
     pub(super) begin: Begin,
-    /// How long a member may take for a record.
+    /// The lock duration, within which a member must process a record.
     pub(super) lock: Duration,
-    /// How often a record is delivered before it is given up.
+    /// The maximum number of delivery attempts before a record is dropped.
     pub(super) attempts: u16,
-    /// How many records of a partition may be open.
+    /// The maximum number of in-flight records per partition.
     pub(super) window: usize,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self::of(&Set::new()).expect("the defaults are sound")
+        Self::of(&Set::new()).expect("the defaults are valid")
     }
 }
 
 impl Settings {
     /// # Errors
-    /// What is wrong with them, for people.
+    /// Returns a human-readable message if a value is invalid.
     pub(super) fn of(set: &Set) -> Result<Self, String> {
         let begin = match value(set, RESET) {
             "earliest" => Some(Begin::Earliest),
@@ -71,12 +72,12 @@ impl Settings {
             other => other.strip_prefix("by_duration:").and_then(duration).map(Begin::Ago),
         };
         if value(set, ISOLATION) != "read_committed" {
-            return Err(format!("{ISOLATION} is always read_committed: leave it out"));
+            return Err(format!("{ISOLATION} is always read_committed: remove this setting"));
         }
         let lock_max = u64::try_from(SHARE_LOCK_MAX.as_millis()).unwrap_or(u64::MAX);
         Ok(Self {
             begin: begin
-                .ok_or(format!("{RESET} must be earliest, latest, or such as by_duration:PT12H"))?,
+                .ok_or(format!("{RESET} must be earliest, latest, or a duration such as by_duration:PT12H"))?,
             lock: Duration::from_millis(number(set, LOCK, 1000..=lock_max)?),
             attempts: number(set, ATTEMPTS, 1..=SHARE_ATTEMPTS_MAX)?,
             window: number(set, WINDOW, 1..=SHARE_WINDOW_MAX)?,
@@ -85,7 +86,7 @@ impl Settings {
 }
 
 impl Broker {
-    /// The settings that were set for a group.
+    /// Returns the settings that were explicitly set for a group.
     pub(crate) async fn share_settings(&self, group: &str) -> Result<Set, ErrorReply> {
         let found = self.kept(self.positions().await?, key_of(group), |row| {
             let lines = str::from_utf8(row.value?).ok()?.lines();
@@ -100,7 +101,7 @@ pub(super) fn key_of(group: &str) -> Vec<u8> {
     [&[1, 4], group.as_bytes()].concat()
 }
 
-/// The record that keeps the settings of a group.
+/// Builds the record that stores a group's settings.
 pub(super) fn record(group: &str, set: &Set) -> Kept {
     let lines: Vec<_> = set.iter().map(|(name, value)| format!("{name}={value}")).collect();
     Kept {
@@ -123,7 +124,7 @@ where
     number.ok_or_else(|| format!("{name} must be from {} to {}", allowed.start(), allowed.end()))
 }
 
-/// Days, hours, minutes and seconds as ISO 8601 has them: `P1DT12H`.
+/// Parses an ISO 8601 duration of days, hours, minutes and seconds, such as `P1DT12H`.
 fn duration(text: &str) -> Option<Duration> {
     let text = text.strip_prefix('P').filter(|text| text.ends_with(['D', 'H', 'M', 'S']))?;
     let (mut days, mut time) = text.split_once('T').unwrap_or((text, ""));

@@ -1,4 +1,4 @@
-//! Connections and the coordinator together, on a server in memory.
+//! Tests of the connections and the share group coordinator together, on an in-memory mock server.
 
 use std::rc::Weak;
 
@@ -24,22 +24,22 @@ use crate::{Answer, Command, Context, Core, Reply, Topics};
 
 const POSITIONS: LogId = LogId::new(1);
 const JOBS: LogId = LogId::new(2);
-/// The id of that topic.
+/// The topic id of `JOBS`.
 pub(crate) const TOPIC: u128 = 1 << 64 | 2;
 
 const ACCEPT: i8 = 1;
 
-/// The offsets of a batch, and its bytes.
+/// The offset range and the bytes of a batch.
 type Sealed = (Range<u64>, Vec<u8>);
 
-/// A server with the topic `a`, which has one partition.
+/// A mock server with the topic `a`, which has one partition.
 #[derive(Default)]
 pub(crate) struct Server {
     me: Weak<Self>,
     logs: RefCell<BTreeMap<LogId, Vec<Sealed>>>,
-    /// The epoch of the coordinator that has written last.
+    /// The epoch of the coordinator that wrote last.
     epoch: Cell<u32>,
-    /// So many of the next writes are refused.
+    /// The number of upcoming writes to reject.
     refusals: Cell<u32>,
     groups: RefCell<Groups>,
     shares: RefCell<Option<Rc<Shares>>>,
@@ -79,7 +79,8 @@ impl Core for Server {
 }
 
 impl Server {
-    /// One whose topic has batches of records of 100 bytes at these offsets, and whose group `group` begins at the oldest.
+    /// Creates a server whose topic has the given batches (first offset, count) of 100-byte records. Its group `group`
+    /// starts at the earliest offset.
     pub(crate) fn new(batches: &[(u64, u64)]) -> Rc<Self> {
         let server = Rc::new_cyclic(|me| Self { me: me.clone(), ..Default::default() });
         for (first, count) in batches {
@@ -96,7 +97,7 @@ impl Server {
         Broker::new(self.me.upgrade().unwrap(), crate::hostile::settings())
     }
 
-    /// The connection of a member that has joined `group`.
+    /// Joins `group`, and returns the member's connection.
     pub(crate) fn join(&self, id: &'static str) -> Member {
         let member = Member { broker: self.connect(), id, epoch: Cell::new(0) };
         assert_eq!(member.heartbeat(0).assignment.0.unwrap().topic_partitions[0].partitions, [0]);
@@ -114,7 +115,7 @@ impl Server {
         self.shares.take()
     }
 
-    /// The stored start offset of the group, and its lag.
+    /// Returns the group's stored start offset and its lag.
     fn progress(&self) -> Option<(i64, i64)> {
         let groups = vec![AskedShareGroup { group_id: "group".to_owned(), topics: None }];
         let answer: DescribeShareGroupOffsetsResponse = ask(
@@ -215,7 +216,7 @@ impl Server {
                 let offset = if find.at == FetchFrom::Latest { high } else { low };
                 Response::FindOffset(OffsetFound { offset, low, high })
             }
-            // One batch at a time.
+            // Each fetch returns one batch.
             Request::Fetch(fetch) => {
                 let (low, high) = self.extent(fetch.log);
                 let from = if let FetchFrom::Offset(from) = fetch.from { from } else { low };
@@ -261,7 +262,7 @@ pub(crate) struct Member {
     epoch: Cell<i32>,
 }
 
-/// First offset, last offset and attempt.
+/// The first offset, last offset and delivery count of each acquired range.
 type Got = Vec<(i64, i64, i16)>;
 
 fn topics(batches: Vec<AcknowledgementBatch>) -> Vec<AcknowledgedTopic> {
@@ -378,7 +379,7 @@ fn offsets_without_records_are_passed_at_once() {
     let member = server.join("a");
     assert_eq!(member.get(10), [(1000, 1001, 1)]);
     assert_eq!(member.get(10), [(1_000_000, 1_000_001, 1)]);
-    server.logs.borrow_mut().get_mut(&JOBS).unwrap().remove(0); // retention
+    server.logs.borrow_mut().get_mut(&JOBS).unwrap().remove(0); // Simulates retention.
     assert_eq!((member.get(10), server.progress()), (vec![], Some((1_000_000, 2))));
 }
 
@@ -434,7 +435,7 @@ fn only_a_group_without_members_is_reset_or_deleted() {
     assert_eq!((reset(), server.join("a").get(9)), (error::NONE, vec![(7, 8, 1)]));
     member.heartbeat(-1);
     assert_eq!((delete(), server.progress()), (error::NONE, None));
-    assert_eq!(server.join("b").get(1), [(0, 0, 1)], "what was in memory does not count");
+    assert_eq!(server.join("b").get(1), [(0, 0, 1)], "state that was only in memory is discarded");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The records of another Kafka, with their offsets.
+//! Decodes the records fetched from the source cluster, with their offsets.
 
 use std::collections::BTreeSet;
 
@@ -9,14 +9,15 @@ use pyralog_formats::ids::Offset;
 use super::{Fetched, SourceError, offset};
 use crate::limits::SOURCE_BATCH_BYTES_MAX;
 
-/// A record, and how its batch was compressed. The record is an error if no log of ours can have it.
+/// A record with its offset and the codec of its batch. The record is an error if a Pyralog log cannot store it.
 pub type Found<'a> = (Offset, Codec, Result<Record<'a>, BadRecords>);
 
 impl Fetched {
-    /// Hands out the records of committed transactions, and those of none, from an offset on. Returns the offset after the last batch.
+    /// Calls `take` for each committed or non-transactional record from the offset `from` on. Returns the offset after
+    /// the last batch.
     ///
     /// # Errors
-    /// If they cannot be read, or what `take` says.
+    /// Fails if a batch cannot be decoded, or if `take` returns an error.
     pub fn each<E: From<SourceError>>(
         &self,
         from: Offset,
@@ -32,7 +33,7 @@ impl Fetched {
                 let problem = match bad {
                     BadRecords::Corrupt(problem) => problem,
                     BadRecords::OldFormat => {
-                        "it has a format from before Kafka 0.11, which is not supported".to_owned()
+                        "it uses a format from before Kafka 0.11, which is not supported".to_owned()
                     }
                     other => other.to_string(),
                 };
@@ -47,7 +48,7 @@ impl Fetched {
                 aborted_producers.insert(begun.producer_id);
             }
             if batch.is_control() {
-                aborted_producers.remove(&producer); // it ends the transaction
+                aborted_producers.remove(&producer); // A control batch ends the transaction.
             } else if !batch.is_transactional() || !aborted_producers.contains(&producer) {
                 let taken = batch.each(SOURCE_BATCH_BYTES_MAX, |delta, record| {
                     let at = offset(batch.base_offset().saturating_add(delta));
@@ -67,14 +68,14 @@ impl Fetched {
     }
 }
 
-/// The first batch. The last one of an answer may be cut off.
+/// Splits off the first complete batch. The last batch of a response may be truncated.
 fn split(records: &[u8]) -> Option<(&[u8], &[u8])> {
     let len = records.get(8..PREFIX_BYTES)?.first_chunk()?;
     let len = usize::try_from(i32::from_be_bytes(*len)).ok()?;
     records.split_at_checked(PREFIX_BYTES + len).filter(|(batch, _)| batch.len() > FORMAT_AT)
 }
 
-/// Whose fault it is.
+/// An error from either decoding a batch or the caller's callback.
 enum Bad<E> {
     Batch(BadRecords),
     Taker(E),

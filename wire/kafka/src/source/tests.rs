@@ -1,4 +1,4 @@
-//! Batches that the crate `kafka-protocol` has written, with all that a partition of Kafka may have.
+//! Tests with batches encoded by the `kafka-protocol` crate, covering everything that a Kafka partition may contain.
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::protocol::StrBytes;
@@ -42,7 +42,7 @@ fn records_of_committed_transactions_are_found_at_their_offsets() {
     for record in &batches {
         RecordBatchEncoder::encode(&mut records, [record], &options).unwrap();
     }
-    records.truncate(records.len() - 1); // the last one comes again
+    records.truncate(records.len() - 1); // The truncated last batch must be fetched again.
     let fetched = Fetched {
         topic: "t".to_owned(),
         partition: 0,

@@ -1,15 +1,17 @@
-//! Rejecting requests that arrive late on a connection which their producer has given up.
+//! Rejects requests that arrive late on a connection that their producer has abandoned.
 //!
-//! Below transaction version 2 (KIP-890), all transactions of a producer have the same epoch. An `EndTxn` or `TxnOffsetCommit` that
-//! the network has delayed past its timeout would therefore act on the producer's next transaction. The connection tells them apart,
-//! because a client closes it at a timeout. Such a request is executed if its connection was opened during the current transaction,
-//! or is the one that the producer has used last. Otherwise it gets a retriable error, and only a live client retries.
+//! Before transaction version 2 (KIP-890), all transactions of a producer have the same epoch. An `EndTxn` or
+//! `TxnOffsetCommit` that the network delays past its timeout would therefore act on the producer's next transaction.
+//! The connection identifies such a stale request, because a client closes its connection on a timeout. These requests
+//! are executed only if their connection was opened during the current transaction, or is the one that the producer
+//! used last. Otherwise they get a retriable error, and only a live client retries.
 
 use bytes::Bytes;
 
 use crate::codec::Reader;
 
-/// The connection on which a request has arrived, as its broker describes it after the request: `address@opened_ms`.
+/// The identity of the connection on which a request arrived. The broker appends it to the request as
+/// `address@opened_ms`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Connection(pub(crate) Bytes);
 
@@ -18,7 +20,8 @@ impl Connection {
         Self(format!("{address}@{opened_ms}").into())
     }
 
-    /// A broker of an earlier release sends no time, and its connections count as new.
+    /// Returns whether the connection was opened before `time_ms`. A broker of an earlier release sends no time, so its
+    /// connections count as new.
     fn is_older_than(&self, time_ms: i64) -> bool {
         let opened =
             str::from_utf8(&self.0).ok().and_then(|it| it.rsplit_once('@')?.1.parse().ok());
@@ -26,7 +29,7 @@ impl Connection {
     }
 }
 
-/// Takes the bytes that follow a request.
+/// Reads the connection from the bytes that follow a request.
 impl From<Reader> for Connection {
     fn from(reader: Reader) -> Self {
         // A slice would keep the whole request in memory.
@@ -34,27 +37,27 @@ impl From<Reader> for Connection {
     }
 }
 
-/// The connections that a producer has used last. None is known after the coordinator has moved.
+/// The connections that a producer used last. They are unknown after the coordinator has moved.
 #[derive(Debug, Default)]
 pub(super) struct ProducerConnections {
-    /// Carries the requests for the transaction coordinator.
+    /// The connection that carries the requests for the transaction coordinator.
     transactions: Option<Connection>,
-    /// Carries `TxnOffsetCommit`, which most clients send on another connection.
+    /// The connection that carries `TxnOffsetCommit`, which most clients send on a separate connection.
     offsets: Option<Connection>,
-    /// The epoch is new, so no `TxnOffsetCommit` of an earlier transaction can be in flight.
+    /// Whether the epoch is new, so that no `TxnOffsetCommit` of an earlier transaction can be in flight.
     is_first_transaction: bool,
-    /// The producer has announced a `TxnOffsetCommit` that has not arrived.
+    /// Whether the producer has announced a `TxnOffsetCommit` that has not arrived yet.
     awaits_offsets: bool,
 }
 
 impl ProducerConnections {
-    /// Returns the state of a producer that has just got a new epoch.
+    /// Creates the state for a producer that has just received a new epoch.
     pub(super) fn new(connection: &Connection) -> Self {
         let transactions = Some(connection.clone());
         Self { transactions, is_first_transaction: true, ..Self::default() }
     }
 
-    /// Records an `AddPartitionsToTxn`. A late one adds nothing that readers would see.
+    /// Records an `AddPartitionsToTxn`. A late one is harmless, because it adds nothing that readers would see.
     pub(super) fn add_partitions(&mut self, connection: &Connection) {
         self.transactions = Some(connection.clone());
     }
@@ -84,7 +87,8 @@ impl ProducerConnections {
         began_ms: i64,
     ) -> bool {
         let previous = self.transactions.replace(connection.clone());
-        // KafkaJS, which ends at version 1, does not retry EndTxn. It could never commit after a failover.
+        // `KafkaJS` supports only up to version 1 and does not retry `EndTxn`. Without this exception it could never
+        // commit after a failover.
         let is_known = previous.map_or(version < 2, |it| it == *connection);
         let is_admitted =
             is_known || self.is_first_transaction || !connection.is_older_than(began_ms);

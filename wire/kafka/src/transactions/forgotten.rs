@@ -1,4 +1,5 @@
-//! Transactions that a partition has open and no producer ends: a record came after the end of its transaction.
+//! Aborts hanging transactions, which are open in a partition but which no producer will end. They occur when a record
+//! arrives after the end of its transaction.
 
 use pyralog_formats::batch::{Outcome, marker};
 use pyralog_formats::ids::{PartitionId, SessionId};
@@ -16,8 +17,8 @@ use crate::messages::transactions::{
 use crate::producer_id::{Owner, for_marker_request, from_marker_request};
 
 impl Broker {
-    /// Has the transaction of a session aborted that a partition has open, unless its coordinator will end it anyway. To ask also wakes
-    /// one that has yet to read what it has to end.
+    /// Requests an abort of a session's open transaction in a partition, unless the coordinator will end it anyway. The
+    /// request also makes a coordinator load its state if it has not yet done so.
     pub async fn end_forgotten(&self, session: SessionId, topic: &str, partition: PartitionId) {
         let topics = vec![WritableTxnMarkerTopic {
             name: topic.to_owned(),
@@ -26,13 +27,14 @@ impl Broker {
         let producer_id = for_marker_request(session);
         let markers = vec![WritableTxnMarker { producer_id, topics, ..Default::default() }];
         let request = WriteTxnMarkersRequest { markers };
-        // What could not be done is asked for again.
+        // The result is ignored, because the request is repeated if the transaction stays open.
         self.coordinate(Head::ask(&api::WRITE_TXN_MARKERS, &request).1.into()).await;
     }
 }
 
 impl Transactions {
-    /// Ends transactions that partitions have open, unless that will be done anyway.
+    /// Handles `WriteTxnMarkers` by aborting the transactions that are open in the partitions, unless the coordinator
+    /// will end them anyway.
     pub(super) async fn end_forgotten(
         &self,
         request: WriteTxnMarkersRequest,
@@ -76,7 +78,7 @@ impl Transactions {
             session = own;
             id
         });
-        // Its producer cannot begin another one meanwhile.
+        // The lock prevents the producer from beginning another transaction in the meantime.
         let _turn = match &known {
             Some(id) => Some(self.turn(id).await?),
             None => None,
@@ -85,9 +87,9 @@ impl Transactions {
         if found.is_some_and(|found| found.places.contains(&place)) {
             return Err(error::CONCURRENT_TRANSACTIONS);
         }
-        // A deposed coordinator would take a current transaction for a forgotten one.
+        // A deposed coordinator would mistake a current transaction for a hanging one.
         self.journal.confirm().await?;
-        tracing::warn!(producer_id, "aborting a transaction that no producer ends");
+        tracing::warn!(producer_id, "aborting a hanging transaction that no producer will end");
         let now = (self.journal.epoch(), self.broker.now());
         self.mark(place, &marker(session, 0, Outcome::Aborted, now)).await
     }

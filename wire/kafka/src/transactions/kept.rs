@@ -1,4 +1,4 @@
-//! What the coordinator of transactions writes into the log of positions, and what the next one reads there.
+//! Writes the transaction coordinator's state to the offsets log, and loads it for the next coordinator.
 
 use pyralog_formats::ids::SessionId;
 
@@ -6,11 +6,11 @@ use super::Transactions;
 use super::state::{Position, Transaction, decode, encode, id_of, key_of};
 use crate::journal::Kept;
 
-/// The session by which the log knows the coordinator of transactions.
+/// The producer session in which the transaction coordinator writes to the offsets log.
 pub(crate) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYTXNCOO"));
 
 impl Transactions {
-    /// Writes down what is known of an id from now on, with positions that count from then on.
+    /// Persists the new state of a transactional id, together with the offset commits that take effect with it.
     pub(super) async fn keep(
         &self,
         id: &str,

@@ -1,4 +1,4 @@
-//! Positions of groups that count if their transaction is committed.
+//! Transactional offset commits, which take effect only if their transaction commits.
 
 use bytes::Bytes;
 
@@ -35,7 +35,7 @@ impl Transactions {
         });
         let is_named = request.generation_id >= 0 || !request.member_id.is_empty();
         let mut outcome = match may_commit(&member) {
-            // Producers know no other code for it.
+            // Producers understand only `ILLEGAL_GENERATION` for a stale member.
             error::STALE_MEMBER_EPOCH => Err(error::ILLEGAL_GENERATION),
             code if is_named && code != error::NONE => Err(code),
             _ => ready,
@@ -70,7 +70,7 @@ impl Transactions {
             let all = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             let code = match code {
                 error::PRODUCER_FENCED => error::INVALID_PRODUCER_EPOCH,
-                // Kafka never sends this code for TxnOffsetCommit, so some clients do not retry it.
+                // Kafka never sends this code for `TxnOffsetCommit`, so some clients do not retry it.
                 error::CONCURRENT_TRANSACTIONS => error::COORDINATOR_LOAD_IN_PROGRESS,
                 code => code,
             };
@@ -100,7 +100,7 @@ impl Transactions {
         self.keep(id, Some(next), Vec::new()).await
     }
 
-    /// Whether positions of these groups wait for the end of a transaction.
+    /// Returns whether any of the requested groups has offset commits pending in an open transaction.
     pub(super) fn has_pending_positions(&self, request: &OffsetFetchRequest) -> bool {
         let all = self.all.borrow();
         let mut pending = all.values().flat_map(|transaction| &transaction.positions);
@@ -112,12 +112,13 @@ impl Transactions {
 }
 
 impl Broker {
-    /// Whether positions that are asked for wait for the end of a transaction, and the error code for a member that is none any more.
+    /// Queries the coordinator about an `OffsetFetch`. Returns whether the groups have pending transactional offsets,
+    /// and an error code if the member is stale or unknown.
     pub(crate) async fn check_positions(&self, frame: Bytes) -> (bool, i16) {
         match self.coordinate(frame).await {
             Reply::Frame(answer) => match answer.concat()[..] {
                 [is_pending, high, low] => (is_pending != 0, i16::from_be_bytes([high, low])),
-                ref answer => (answer != [0], error::NONE), // of an older node
+                ref answer => (answer != [0], error::NONE), // An older node sends only the flag.
             },
             _ => (true, error::NONE),
         }
@@ -125,7 +126,7 @@ impl Broker {
 }
 
 impl TxnOffsetCommitTopic {
-    /// The same partitions without their positions.
+    /// Returns the same partitions without their offsets.
     fn places(&self) -> OffsetCommitRequestTopic {
         let partitions = self.partitions.iter().map(|it| OffsetCommitRequestPartition {
             partition_index: it.partition_index,
@@ -136,7 +137,7 @@ impl TxnOffsetCommitTopic {
 }
 
 impl OffsetFetchRequestGroup {
-    /// The error code for a member that is none any more.
+    /// Returns the error code for a stale or unknown member, and `NONE` otherwise.
     pub(super) fn refusal(&self, may_commit: MayCommit<'_>) -> i16 {
         let Some(member_id) = self.member_id.clone().filter(|_| self.member_epoch >= 0) else {
             return error::NONE;

@@ -1,4 +1,4 @@
-//! What is known of a transactional id, and how the log of positions keeps it.
+//! The state of a transactional id, and its format in the offsets log.
 //!
 //! ```text
 //! key      0 version u8 = 1 | 1 kind u8 = 3 | 2 transactional id, empty for the epoch of the coordinator
@@ -21,22 +21,22 @@ use crate::messages::transactions::{
 const VERSION: u8 = 1;
 const KEY: [u8; 2] = [VERSION, 3];
 
-/// How far a transaction is.
+/// The stage of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// None was begun since the producer has come.
+    /// No transaction has begun since the producer was initialized.
     #[default]
     Empty,
-    /// Records are written.
+    /// The transaction is open, and the producer may write records.
     Ongoing,
-    /// It is certain how it ends, and partitions are told.
+    /// The outcome is decided, and markers are being written to the partitions.
     Ending(Outcome),
-    /// All know.
+    /// All partitions have their markers.
     Ended(Outcome),
 }
 
 impl Stage {
-    /// With the names that Kafka's tools know.
+    /// All stages, with the names that Kafka's tools use.
     const ALL: [(Self, &'static str); 6] = [
         (Self::Empty, "Empty"),
         (Self::Ongoing, "Ongoing"),
@@ -47,7 +47,7 @@ impl Stage {
     ];
 
     fn number(self) -> usize {
-        Self::ALL.iter().position(|(stage, _)| *stage == self).expect("all are in the list")
+        Self::ALL.iter().position(|(stage, _)| *stage == self).expect("every stage is in the list")
     }
 
     fn name(self) -> &'static str {
@@ -58,7 +58,7 @@ impl Stage {
         Self::ALL.iter().any(|(_, known)| *known == name)
     }
 
-    /// Whether there is nothing to be ended in the stage of this name.
+    /// Returns whether the stage with this name has no transaction left to end.
     pub(super) fn is_over(name: &str) -> bool {
         let is_over = |stage| matches!(stage, Self::Empty | Self::Ended(_));
         Self::ALL.iter().any(|(stage, known)| *known == name && is_over(*stage))
@@ -68,42 +68,43 @@ impl Stage {
 impl Field for Stage {
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         let number = usize::try_from(i8::read(reader)?).unwrap_or(usize::MAX);
-        Self::ALL.get(number).map(|(stage, _)| *stage).ok_or(Malformed("an unknown stage"))
+        Self::ALL.get(number).map(|(stage, _)| *stage).ok_or(Malformed("unknown transaction stage"))
     }
 
     fn write(&self, writer: &mut Writer) {
-        i8::try_from(self.number()).expect("there are six").write(writer);
+        i8::try_from(self.number()).expect("there are only six stages").write(writer);
     }
 }
 
 messages! {
-    /// What is known of a transactional id.
+    /// The state of a transactional id.
     Transaction {
         producer_id: i64 [0..],
         epoch: i16 [0..],
         timeout_ms: i32 [0..],
         stage: Stage [0..],
-        /// When the transaction began, or the last one ended.
+        /// The time at which the transaction began, or at which the previous one ended.
         changed_ms: i64 [0..],
-        /// The producer may still have the previous epoch: its transaction timed out, or it has not received the new epoch.
+        /// Whether the producer may still use the previous epoch, because its transaction timed out or it has not
+        /// received the new epoch.
         is_expired: bool [0..],
-        /// Where records were written.
+        /// The partitions that the transaction writes to.
         places: Vec<Place> [0..],
-        /// What groups will have read if it is committed.
+        /// The offset commits that take effect if the transaction commits.
         positions: Vec<Position> [0..],
     }
 
-    /// Up to where a group has read a partition.
+    /// A pending offset commit of a group for one partition.
     Position {
         group: String [0..],
         place: Place [0..],
         next: i64 [0..],
-        /// What the client says about it.
+        /// The client's metadata for the offset.
         metadata: String [0..],
     }
 }
 
-/// A partition.
+/// A partition, identified by its log and its index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     log: i64,
@@ -132,7 +133,7 @@ impl Place {
 }
 
 impl Position {
-    /// The record that says it, as groups without transactions write it.
+    /// Builds the record that commits this offset, in the same format as a non-transactional commit.
     pub(super) fn record(&self) -> Kept {
         let (log, partition) = self.place.ids();
         let key =
@@ -145,14 +146,14 @@ impl Position {
 }
 
 impl Transaction {
-    /// Begins it, unless it was.
+    /// Begins a transaction, unless one is already ongoing.
     pub(super) fn begin(&mut self, now_ms: i64) {
         if self.stage != Stage::Ongoing {
             (self.stage, self.changed_ms, self.is_expired) = (Stage::Ongoing, now_ms, false);
         }
     }
 
-    /// Whether a producer that says so may go on under the id.
+    /// Returns whether a producer with this id and epoch may continue to use the transactional id.
     pub(super) fn is_of(&self, producer_id: i64, epoch: i16) -> bool {
         let is_former = self.is_expired && epoch.checked_add(1) == Some(self.epoch);
         self.producer_id == producer_id && (self.epoch == epoch || is_former)
@@ -191,7 +192,7 @@ impl Transaction {
             if topics.last().is_none_or(|topic| topic.name != *name) {
                 topics.push(AddPartitionsToTxnTopic { name: name.clone(), partitions: Vec::new() });
             }
-            topics.last_mut().expect("it was just added").partitions.push(place.partition);
+            topics.last_mut().expect("an element was just added").partitions.push(place.partition);
         }
         DescribedTransaction {
             transactional_id: id,
@@ -206,12 +207,12 @@ impl Transaction {
     }
 }
 
-/// The key under which an id is kept; that of the empty one has the epoch of the coordinator.
+/// Returns the record key for a transactional id. The key for the empty id stores the coordinator's epoch.
 pub(super) fn key_of(id: &str) -> Vec<u8> {
     [&KEY, id.as_bytes()].concat()
 }
 
-/// The id that a key is of, or `None` if it is one of something else.
+/// Returns the transactional id in a record key, or `None` for a key of another kind.
 pub(super) fn id_of(key: &[u8]) -> Option<&str> {
     str::from_utf8(key.strip_prefix(&KEY)?).ok()
 }
@@ -222,7 +223,7 @@ pub(super) fn encode(transaction: &Transaction) -> Vec<u8> {
     writer.finish()
 }
 
-/// What a value says, or `None` if it is not one of this version.
+/// Decodes a record value. Returns `None` if it is malformed or has another version.
 pub(super) fn decode(value: &[u8]) -> Option<Transaction> {
     let (&VERSION, rest) = value.split_first()? else { return None };
     Transaction::read(&mut Reader::new(Bytes::copy_from_slice(rest), 0, false)).ok()

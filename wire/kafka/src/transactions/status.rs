@@ -1,6 +1,6 @@
-//! Transactions for programs that ask their coordinator over another protocol.
+//! Lets programs that reach the coordinator over another protocol inspect and abort transactions.
 //!
-//! The functions make requests and read answers of `AskCoordinator`, which are those of Kafka.
+//! These functions encode and decode the payloads of `AskCoordinator`, which are Kafka requests and responses.
 
 use super::state::Stage;
 use crate::api::{self, Head};
@@ -12,32 +12,32 @@ use crate::messages::transactions::{
 };
 use crate::messages::{InitProducerIdRequest, InitProducerIdResponse};
 
-/// What a producer does under its transactional id.
+/// The status of a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionStatus {
     /// The transactional id.
     pub id: String,
-    /// How far the transaction is, in the words of Kafka's tools.
+    /// The state of the transaction, with the name that Kafka's tools use.
     pub state: String,
-    /// When it began, or the last one ended; in milliseconds since 1970.
+    /// The time at which the transaction began or the previous one ended, in milliseconds since 1970.
     pub changed_ms: i64,
-    /// After so long it is aborted, in milliseconds.
+    /// The timeout after which the transaction is aborted, in milliseconds.
     pub timeout_ms: i32,
-    /// Where it has written, by the names of logs.
+    /// The partitions that the transaction writes to, by log name.
     pub writes: Vec<(String, Vec<i32>)>,
 }
 
 impl TransactionStatus {
-    /// Asks for all transactional ids.
+    /// Encodes a request for all transactional ids.
     #[must_use]
     pub fn ask_ids() -> Vec<u8> {
         Head::ask(&api::LIST_TRANSACTIONS, &ListTransactionsRequest::default()).1
     }
 
-    /// The answer to [`Self::ask_ids`], in order.
+    /// Decodes the response to [`Self::ask_ids`]. The ids are sorted.
     ///
     /// # Errors
-    /// If it is none.
+    /// Fails if the response is malformed or the coordinator is not ready.
     pub fn read_ids(answer: Vec<u8>) -> Result<Vec<String>, Malformed> {
         let answer: ListTransactionsResponse =
             Head::of(&api::LIST_TRANSACTIONS).read_answer(answer)?;
@@ -47,17 +47,17 @@ impl TransactionStatus {
         Ok(answer.transaction_states.into_iter().map(|it| it.transactional_id).collect())
     }
 
-    /// Asks for what is done under these ids.
+    /// Encodes a request for the status of `transactional_ids`.
     #[must_use]
     pub fn ask(transactional_ids: Vec<String>) -> Vec<u8> {
         let request = DescribeTransactionsRequest { transactional_ids };
         Head::ask(&api::DESCRIBE_TRANSACTIONS, &request).1
     }
 
-    /// The answer to [`Self::ask`]. Ids that are unknown are left out.
+    /// Decodes the response to [`Self::ask`]. Omits unknown ids.
     ///
     /// # Errors
-    /// If it is none.
+    /// Fails if the response is malformed.
     pub fn read(answer: Vec<u8>) -> Result<Vec<Self>, Malformed> {
         let answer: DescribeTransactionsResponse =
             Head::of(&api::DESCRIBE_TRANSACTIONS).read_answer(answer)?;
@@ -75,13 +75,13 @@ impl TransactionStatus {
         }
     }
 
-    /// Whether readers may wait for its end.
+    /// Returns whether the transaction is still open, so that readers may be waiting for it to end.
     #[must_use]
     pub fn is_open(&self) -> bool {
         !Stage::is_over(&self.state)
     }
 
-    /// Has the transaction aborted, and its producer fenced.
+    /// Encodes a request that aborts the transaction and fences its producer.
     #[must_use]
     pub fn ask_to_abort(&self) -> Vec<u8> {
         let request = InitProducerIdRequest {
@@ -92,14 +92,14 @@ impl TransactionStatus {
         Head::ask(&api::INIT_PRODUCER_ID, &request).1
     }
 
-    /// The answer to [`Self::ask_to_abort`].
+    /// Decodes the response to [`Self::ask_to_abort`].
     ///
     /// # Errors
-    /// If it could not be done now.
+    /// Fails if the response is malformed or the transaction cannot be aborted now.
     pub fn read_aborted(answer: Vec<u8>) -> Result<(), Malformed> {
         let answer: InitProducerIdResponse =
             Head::of(&api::INIT_PRODUCER_ID).read_answer(answer)?;
         let is_done = answer.error_code == error::NONE;
-        is_done.then_some(()).ok_or(Malformed("the transaction is just being ended: try again"))
+        is_done.then_some(()).ok_or(Malformed("the transaction is currently being ended: try again"))
     }
 }

@@ -1,4 +1,4 @@
-//! The coordinator on a server in memory, whose clock and disk do as they are told.
+//! Tests of the transaction coordinator on an in-memory server with a simulated clock and disk.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -29,12 +29,12 @@ thread_local! {
     static CONNECTION: RefCell<Connection> = RefCell::default();
 }
 
-/// The log of positions, and what partitions of others were told.
+/// A mock of the offsets log, with the markers that were written to other logs' partitions.
 #[derive(Default)]
 struct Disk {
     log: RefCell<Vec<u8>>,
     end: Cell<u64>,
-    /// Epoch and next sequence number of the coordinator.
+    /// The coordinator's epoch and next sequence number.
     session: Cell<(u32, u64)>,
     markers: RefCell<Vec<(u32, Outcome)>>,
     refuses_markers: Cell<bool>,
@@ -133,7 +133,7 @@ impl Core for Server {
     }
 }
 
-/// A coordinator that begins with what others have left on the disk.
+/// Creates a coordinator that starts from the state that its predecessors left on `disk`.
 fn coordinator(disk: &Rc<Disk>) -> Transactions {
     let settings = Settings {
         cluster: 1,
@@ -154,7 +154,7 @@ impl Transactions {
         head.read_answer(answer).unwrap()
     }
 
-    /// Begins to work under the id "mover", or goes on after an error.
+    /// Initializes a producer with the transactional id `mover`, or reinitializes it after an error.
     fn begin(&self, before: (i64, i16)) -> Result<(i64, i16), i16> {
         let request = InitProducerIdRequest {
             transactional_id: Some("mover".to_owned()),
@@ -203,7 +203,7 @@ impl Transactions {
     }
 }
 
-/// The keys that the log of positions has besides states of transactions.
+/// Counts the records in the offsets log that are not transaction states.
 fn committed_positions(disk: &Disk) -> usize {
     let (log, mut decoder) = (disk.log.borrow(), Decoder::new());
     let batches = Items::new(&log).batches().flatten();
@@ -301,7 +301,7 @@ fn a_late_request_on_an_abandoned_connection_does_not_reach_the_next_transaction
     connect(0);
     let producer = first.begin((-1, -1)).unwrap();
     assert_eq!(first.write(producer), error::NONE);
-    // The EndTxn on that connection is delayed, and the producer repeats it on another.
+    // The `EndTxn` on the first connection is delayed, and the producer retries it on a new connection.
     connect(100);
     assert_eq!(first.end_with(true, producer), error::NONE);
     disk.now_ms.set(200);
@@ -322,7 +322,7 @@ fn a_late_request_on_an_abandoned_connection_does_not_reach_the_next_transaction
     assert_eq!(committed_positions(&disk), 0);
 }
 
-/// These bytes are in data directories and never change.
+/// These bytes are stored in data directories, and must never change.
 #[test]
 fn the_format_of_a_state_is_what_it_was() {
     let mut transaction =

@@ -1,4 +1,4 @@
-//! Hashes, and what sets share with them.
+//! Hash commands, and helpers that the set commands share.
 
 use pyralog_wire::resp;
 
@@ -153,19 +153,19 @@ fn add_float(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// How many elements a command wants at random, if it says so, and whether with their values.
+/// Parses the optional count of a random sampling command, and whether `option` requests the values too.
 pub(super) fn sample_size(words: Words<'_>, option: &str) -> Result<(Option<i64>, bool), Refusal> {
     let mut options = Options(&words[2..]);
     let count = options.value().ok().map(integer).transpose()?;
     let has_values = !option.is_empty() && options.take(option);
     options.end()?;
     if count.is_some_and(|count| count < 0 && size(count) > WORDS_MAX) {
-        return exceed(format_args!("value is out of range: at most {WORDS_MAX} may be repeated"));
+        return exceed(format_args!("value is out of range: a negative count may request at most {WORDS_MAX} elements"));
     }
     Ok((count, has_values))
 }
 
-/// Numbers below `len`: so many different ones; for a negative count, any.
+/// Returns up to `count` distinct random indexes below `len`. For a negative count, the indexes may repeat.
 pub(super) fn sample(random: &mut fastrand::Rng, len: usize, count: i64) -> Vec<usize> {
     if count < 0 && len > 0 {
         return (0..size(count)).map(|_| random.usize(..len)).collect();
@@ -173,7 +173,7 @@ pub(super) fn sample(random: &mut fastrand::Rng, len: usize, count: i64) -> Vec<
     if size(count) >= len {
         return (0..len).collect();
     }
-    // Floyd's way: one draw for each.
+    // Floyd's algorithm needs one random draw per sample.
     let mut chosen = indexmap::IndexSet::new();
     for highest in len - size(count)..len {
         if !chosen.insert(random.usize(..=highest)) {
@@ -205,7 +205,7 @@ pub(super) fn any<T: Type<Of = Fields>>(
     Ok(())
 }
 
-/// `option` leaves the values out; without one there are none.
+/// Handles `HSCAN` and `SSCAN`. `option` names the flag that omits the values, and is empty for a type without values.
 pub(super) fn scan<T: Type<Of = Fields>>(
     call: &mut Call<'_>,
     words: Words<'_>,

@@ -1,4 +1,4 @@
-//! What can be done with keys of any type: deleting, renaming, expiry, scans.
+//! Commands for keys of any type: deletion, renaming, expiry and scans.
 
 use std::ops::Range;
 
@@ -42,18 +42,18 @@ pub(super) const COMMANDS: &[Command] = &[
     grows("sort", -2, Keys::Stored, sort),
 ];
 
-/// What a number of time means.
+/// The unit of a time argument, and whether it is relative or absolute.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
     Seconds,
     Milliseconds,
-    /// Since 1970.
+    /// An absolute time in seconds since 1970.
     Second,
     Millisecond,
 }
 
 impl Unit {
-    /// Its milliseconds, and the millisecond that it counts from.
+    /// Returns the unit's length in milliseconds, and its origin in milliseconds since 1970.
     fn scale(self, call: &Call<'_>) -> (i64, i64) {
         let is_relative = matches!(self, Self::Seconds | Self::Milliseconds);
         let ms = if matches!(self, Self::Seconds | Self::Second) { 1000 } else { 1 };
@@ -61,7 +61,7 @@ impl Unit {
     }
 }
 
-/// The millisecond since 1970 that a time of a command stands for.
+/// Converts a command's time argument to a deadline in milliseconds since 1970.
 pub(super) fn deadline(
     call: &Call<'_>,
     time: i64,
@@ -79,7 +79,7 @@ pub(super) fn deadline(
 }
 
 impl Call<'_> {
-    /// Returns whether there was such a key.
+    /// Deletes a key. Returns whether it existed.
     pub(super) fn delete(&mut self, key: &[u8]) -> bool {
         let was_there = self.table.remove(key);
         if was_there {
@@ -88,7 +88,7 @@ impl Call<'_> {
         was_there
     }
 
-    /// Returns whether the key would have expired.
+    /// Removes a key's expiry. Returns whether it had one.
     pub(super) fn persist(&mut self, key: &[u8]) -> bool {
         let expires = self.table.about(key).is_some_and(|it| it.expiry.is_some());
         if expires {
@@ -106,12 +106,12 @@ impl Call<'_> {
         }
     }
 
-    /// That of a key; 0 without it.
+    /// Returns the version of a key, or 0 if the key does not exist.
     pub(crate) fn version(&mut self, key: &[u8]) -> u64 {
         self.table.about(key).map_or(0, |about| about.version)
     }
 
-    /// Gives a key the result of a command, which `fill` stores: so many elements.
+    /// Replaces a key with a command's result of `len` elements, which `fill` stores.
     pub(super) fn replace(
         &mut self,
         key: &[u8],
@@ -174,7 +174,8 @@ fn copy(call: &mut Call<'_>, words: Words<'_>) -> Done {
             b"db" if Some(integer(options.value()?)?) == call.config.database.map(i64::from) => {}
             b"db" => {
                 return exceed(
-                    "Copying to another database is not supported: each is a space of its own",
+                    "Copying to another database is not supported: each database is a separate \
+                     space",
                 );
             }
             _ => return Err(SYNTAX),
@@ -235,18 +236,18 @@ fn time_left(call: &mut Call<'_>, words: Words<'_>, unit: Unit) -> Done {
     Ok(())
 }
 
-/// What any scan is told.
+/// The parsed arguments of a scan command.
 pub(crate) struct Scan<'w> {
     pub(crate) cursor: u64,
     count: usize,
     pattern: Option<&'w [u8]>,
     kind: Option<&'static str>,
-    /// Whether values or scores are left out.
+    /// Whether values or scores are omitted.
     pub(super) is_bare: bool,
 }
 
 impl<'w> Scan<'w> {
-    /// Reads the words from the cursor on. `own` is the option that only this scan has.
+    /// Parses the arguments, starting at the cursor. `own` is the option that is specific to this scan command.
     pub(crate) fn read(words: Words<'w>, own: &[u8]) -> Result<Self, Refusal> {
         let cursor = str::from_utf8(words[0]).ok().and_then(|cursor| cursor.parse().ok());
         let cursor = cursor.ok_or(Refusal::of("ERR invalid cursor"))?;
@@ -277,7 +278,8 @@ impl<'w> Scan<'w> {
         self.pattern.is_none_or(|pattern| matches(pattern, name))
     }
 
-    /// The numbers of the elements that this step goes through, of so many. Their start is the next cursor.
+    /// Returns the range of indexes that this step scans in a collection of `len` elements. The start of the range is
+    /// the next cursor.
     pub(super) fn step(&self, len: usize) -> Range<usize> {
         let end = usize::try_from(self.cursor)
             .ok()
@@ -287,7 +289,7 @@ impl<'w> Scan<'w> {
     }
 }
 
-/// The cursor is the number of the partition, and a hash.
+/// Handles `SCAN`. The cursor combines the partition index and a hash.
 fn scan(call: &mut Call<'_>, words: Words<'_>) -> Done {
     let scan = Scan::read(&words[1..], b"type")?;
     let (mut keys, next) = call.table.scan(scan.cursor % (1 << HASH_BITS), scan.count);
@@ -302,7 +304,7 @@ fn scan(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// In a transaction or script. A connection scans instead, step by step.
+/// Handles `KEYS` in a transaction or script. Outside of those, the connection scans incrementally instead.
 fn all_keys(call: &mut Call<'_>, words: Words<'_>) -> Done {
     pattern(words[1])?;
     let (mut keys, _) = call.table.scan(0, crate::limits::KEYS_MAX);

@@ -1,4 +1,4 @@
-//! Lists, and waiting for their elements.
+//! List commands, including the blocking ones.
 
 use super::{
     Command, Done, FIRST, Keys, TWO, Way, fitting, grows, pop_room, reads, timeout, writes,
@@ -62,7 +62,7 @@ fn ends(words: Words<'_>) -> Result<(End, End), Refusal> {
     Ok((end(words[3])?, end(words[4])?))
 }
 
-/// Returns the new length.
+/// Pushes values onto one end of a list. Returns the new length.
 fn add(call: &mut Call<'_>, key: &[u8], values: Words<'_>, end: End) -> Result<usize, Refusal> {
     let len = call.table.change::<Lists, _>(key, |list, log| {
         for value in values {
@@ -74,7 +74,7 @@ fn add(call: &mut Call<'_>, key: &[u8], values: Words<'_>, end: End) -> Result<u
     Ok(len)
 }
 
-/// Up to so many elements; `None` without the key.
+/// Pops up to `count` elements from one end of a list. Returns `None` if the key does not exist.
 fn take(
     call: &mut Call<'_>,
     key: &[u8],
@@ -131,7 +131,8 @@ fn pop_or_wait(call: &mut Call<'_>, words: Words<'_>, end: End) -> Done {
     Ok(())
 }
 
-/// The words of a command that pops from the first of several keys, from their number on: the keys, the end, and how many.
+/// Parses the arguments of a multi-key pop command, starting at `numkeys`. Returns the keys, the end to pop from, and
+/// the count.
 pub(super) fn many(words: Words<'_>) -> Result<(Words<'_>, &[u8], usize), Refusal> {
     let count = at_least(words[0], 1, "numkeys should be greater than 0")?;
     let (keys, rest) = words[1..].split_at_checked(count).ok_or(SYNTAX)?;
@@ -176,7 +177,7 @@ fn carry(
         .and_then(|list| if from == Left { list.iter().next() } else { list.iter().next_back() });
     let value = value.map(<[u8]>::to_vec);
     match (&value, ms) {
-        // The list must not be gone in between, with its expiry.
+        // The list must never be empty in between, because it would be deleted and lose its expiry.
         (Some(_), _) if words[1] == words[2] && from == to => {}
         (Some(value), _) => {
             add(call, words[2], &[value], to)?;
@@ -194,7 +195,7 @@ fn length(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// The element that a number names, from the end if it is negative.
+/// Resolves a list index, which counts from the end if it is negative.
 fn place(number: i64, len: usize) -> Option<usize> {
     if number < 0 {
         len.checked_sub(size(number))
@@ -219,7 +220,7 @@ fn range(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// The numbers of the elements with a value, among so many from one end.
+/// Returns the indexes of the elements that equal `value`, among the first `most` elements from one end.
 fn places<'l>(
     list: &'l List,
     value: &'l [u8],
@@ -231,7 +232,7 @@ fn places<'l>(
     std::iter::from_fn(next).take(most).filter(move |(_, it)| *it == value).map(|(at, _)| at)
 }
 
-/// 0 stands for all.
+/// Treats a count of 0 as unlimited.
 fn or_all(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
 }

@@ -1,4 +1,4 @@
-//! Commands that are about no key: settings, numbers, and the end of a transaction.
+//! Commands that have no keys: configuration, statistics and transaction commit.
 
 use std::collections::BTreeMap;
 
@@ -23,10 +23,10 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("renew", 1, Keys::None, renew).goes(Way::Internal),
 ];
 
-/// Letters of the events that `A` stands for.
+/// The keyspace event classes for which `A` is an alias.
 const USUAL_EVENTS: &str = "g$lshzxetd";
 
-/// How Redis is to lay its values out. Programs set these and read them back; nothing comes of them.
+/// Patterns of Redis's memory layout settings. Clients can set them and read them back, but they have no effect.
 const TUNINGS: [&str; 5] = [
     "*-max-ziplist-*",
     "*-max-listpack-*",
@@ -35,12 +35,12 @@ const TUNINGS: [&str; 5] = [
     "lazyfree-*",
 ];
 
-/// What `CONFIG SET` has said, until the partition is loaded again.
+/// The values set with `CONFIG SET`. They last until the partition is reloaded.
 #[derive(Clone)]
 pub(crate) struct Settings {
-    /// The letters of the events that are published.
+    /// The letters of the keyspace event classes that are published.
     pub(crate) events: Vec<u8>,
-    /// How many entries go at a time from a stream that is trimmed with `~`.
+    /// The number of entries removed at a time when a stream is trimmed with `~`.
     pub(crate) stream_run: usize,
     tunings: BTreeMap<String, String>,
 }
@@ -51,12 +51,12 @@ impl Default for Settings {
     }
 }
 
-/// What Redis calls it.
+/// Returns Redis's name for an eviction policy.
 pub(crate) fn policy(evict: Eviction) -> &'static str {
     ["noeviction", "allkeys-lru", "allkeys-lfu", "volatile-ttl"][evict as usize]
 }
 
-/// Without words, `OK`.
+/// Writes the reply to `PING` or `ECHO`, or `OK` if `words` is empty.
 pub(crate) fn ping(out: &mut Out, words: Words<'_>) -> Done {
     match words {
         [] => out.ok(),
@@ -102,7 +102,7 @@ fn config(call: &mut Call<'_>, words: Words<'_>) -> Done {
                     .iter()
                     .any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
             });
-            // One that was never set has no value here.
+            // A tuning setting that was never set has no stored value, so it is reported as 0.
             for name in words[2..].iter().filter(|name| is_tuning(name)) {
                 all.entry(shown(name).into_owned()).or_insert_with(|| "0".to_owned());
             }
@@ -113,7 +113,7 @@ fn config(call: &mut Call<'_>, words: Words<'_>) -> Done {
             return Ok(());
         }
         _ if !call.asked.may_write => {
-            return Err(Refusal::of("NOPERM this changes something, and the caller may only read"));
+            return Err(Refusal::of("NOPERM this command modifies data, but the user has only read permission"));
         }
         (b"set", (pairs @ [_, ..], [])) => {
             pairs.iter().try_for_each(|[name, value]| set(call.settings, name, value))?;
@@ -142,7 +142,7 @@ fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> Done {
             settings.events =
                 known.bytes().filter(|letter| wanted.as_bytes().contains(letter)).collect();
         }
-        // There are no snapshots to turn off.
+        // Disabling snapshots is a no-op, because there are none.
         b"save" if value.is_empty() => {}
         b"stream-node-max-entries" => {
             settings.stream_run = at_least(value, 0, "argument must be a number")?.max(1);
@@ -177,7 +177,8 @@ fn version(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// `COMMIT commands [key version]…`: carries out all the commands, unless one of the keys has another version.
+/// Handles `COMMIT commands [key version]…`. Executes all the commands, unless the version of one of the keys has
+/// changed.
 fn commit(call: &mut Call<'_>, words: Words<'_>) -> Done {
     for [key, version] in words[2..].as_chunks().0 {
         if call.version(key).cast_signed() != integer(version)? {
@@ -197,14 +198,14 @@ fn commit(call: &mut Call<'_>, words: Words<'_>) -> Done {
     })
 }
 
-/// `RENEW`: confirms that the client of a blocking command is still there.
+/// Handles `RENEW`, which confirms that the client of a blocking command is still connected.
 fn renew(call: &mut Call<'_>, _: Words<'_>) -> Done {
     call.waiters.renew(call.asked.client, call.table.now());
     call.out.ok();
     Ok(())
 }
 
-/// `UNBLOCK client [ERROR | GONE]`: ends the wait of a client, and with `GONE` its subscriptions.
+/// Handles `UNBLOCK client [ERROR | GONE]`, which unblocks a client. `GONE` also ends its subscriptions.
 fn unblock(call: &mut Call<'_>, words: Words<'_>) -> Done {
     let (client, how) = (integer(words[1])?.unsigned_abs(), words.get(2).map(|word| lower(word)));
     let answer = call.waiters.end(client, |out| match how.as_deref() {

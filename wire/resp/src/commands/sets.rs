@@ -1,4 +1,4 @@
-//! Sets.
+//! Set commands.
 
 use indexmap::IndexSet;
 
@@ -28,16 +28,16 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("sintercard", -3, Keys::Counted(1), count_common),
 ];
 
-/// Which members of several sets count.
+/// The operation that combines several sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Combine {
     Common,
     All,
-    /// Those that only the first has.
+    /// The difference: members that only the first set has.
     Rest,
 }
 
-/// Returns how many are new.
+/// Adds members to a set. Returns the number of members that are new.
 fn insert(
     call: &mut Call<'_>,
     key: &[u8],
@@ -113,7 +113,7 @@ fn carry(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// At most so many members of the sets with these keys.
+/// Combines the sets at `keys`. An intersection or difference is limited to `most` members.
 fn combined<'t>(
     table: &'t mut Table,
     keys: Words<'_>,
@@ -172,7 +172,7 @@ fn count_common(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// How far common members are counted.
+/// Parses the `LIMIT` option, which caps the count of common members.
 pub(super) fn limit(mut options: Options<'_>) -> Result<usize, Refusal> {
     let mut most = 0;
     while options.take("limit") {

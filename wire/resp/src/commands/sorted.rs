@@ -1,4 +1,4 @@
-//! Sorted sets.
+//! Sorted set commands.
 
 mod combine;
 mod range;
@@ -80,7 +80,7 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("zintercard", -3, Keys::Counted(1), combine::count),
 ];
 
-/// Members with their scores.
+/// Sorted set members with their scores.
 type Members = Vec<(Vec<u8>, f64)>;
 
 fn owned<'m>(members: impl IntoIterator<Item = (&'m [u8], f64)>) -> Members {
@@ -100,7 +100,7 @@ fn reply(out: &mut Out, members: &[(impl AsRef<[u8]>, f64)], with_scores: bool) 
     }
 }
 
-/// Makes these members all that a key has.
+/// Replaces the sorted set at `key` with `members`.
 fn replace(call: &mut Call<'_>, key: &[u8], members: &Members, event: &str) -> Done {
     call.make_room(members.iter().map(|(member, _)| member.len()).sum())?;
     call.replace(key, members.len(), |call| {
@@ -114,7 +114,7 @@ fn replace(call: &mut Call<'_>, key: &[u8], members: &Members, event: &str) -> D
     })
 }
 
-/// Removes the members with the ranks that `choose` says, and returns them, the lowest first.
+/// Removes the members in the rank range that `choose` returns. Returns them in ascending order.
 fn take(
     call: &mut Call<'_>,
     key: &[u8],
@@ -252,14 +252,14 @@ fn scan(call: &mut Call<'_>, words: Words<'_>) -> Done {
     call.out.shown(step.start);
     let found: Vec<_> =
         step.filter_map(|number| Some(set?.nth(number))).filter(|(it, _)| scan.wants(it)).collect();
-    // Flat, and with scores as text, in either version.
+    // The reply is a flat array with scores as strings, in both RESP2 and RESP3.
     let is_resp3 = std::mem::take(&mut call.out.is_resp3);
     reply(call.out, &found, !scan.is_bare);
     call.out.is_resp3 = is_resp3;
     Ok(())
 }
 
-/// Up to so many members from one end, the outermost first.
+/// Pops up to `count` members from one end, and returns them in the order popped.
 fn take_end(
     call: &mut Call<'_>,
     key: &[u8],

@@ -1,7 +1,9 @@
-//! `POST` and `DELETE /logs/{log}/groups/{group}`: reading as a member of a group in which the server assigns partitions.
+//! `POST` and `DELETE /logs/{log}/groups/{group}`: reads records as a member of a consumer group whose partitions the
+//! server assigns.
 //!
-//! A request is a heartbeat and a read. Its `from` is the header of the last answer, which names the member, its epoch and an offset
-//! for each of its partitions. So sending it commits that answer, and the listener keeps nothing. `DELETE` commits and leaves.
+//! Each request is both a heartbeat and a read. Its `from` is the `Pyralog-Next` header of the previous response, which
+//! holds the member, its epoch and an offset for each of its partitions. Sending that value commits the offsets, so the
+//! listener keeps no state. `DELETE` commits the offsets and leaves the group.
 
 use std::sync::Arc;
 
@@ -19,7 +21,8 @@ use crate::records::{Records, ask};
 use crate::refusal::Refusal;
 use crate::start::Start;
 
-/// A member, as the header of an answer tells it: `member:NUMBER:EPOCH:LOG:PARTITION-OFFSET,…`.
+/// A consumer group member's state, as encoded in the `Pyralog-Next` header:
+/// `member:NUMBER:EPOCH:LOG:PARTITION-OFFSET,…`.
 #[derive(Default)]
 pub(super) struct Member {
     number: u64,
@@ -29,7 +32,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Reads what is behind `member:`.
+    /// Parses the text after `member:`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.splitn(4, ':');
         let number = u64::from_str_radix(parts.next()?, 16).ok()?;
@@ -42,7 +45,8 @@ impl Member {
         Some(Self { number, epoch, log, positions: positions.collect::<Option<_>>()? })
     }
 
-    /// The `from` of its next request, if it has read these partitions up to these places.
+    /// Formats the `from` value of the member's next request, after it has read `partitions` up to the offsets
+    /// `places`.
     pub(super) fn next(&self, partitions: &[u32], places: &[Offset]) -> String {
         let positions = partitions.iter().zip(places);
         let positions: Vec<_> =
@@ -64,7 +68,8 @@ pub(in crate::records) async fn read(
     let new = Member { log: log.id, ..Member::default() };
     let (member, from) = match question.from {
         _ if question.partition.is_some() => {
-            return Err(Refusal::invalid("partition: in a group the server assigns them"));
+            return Err(Refusal::invalid("partition: not allowed in a consumer group, because the server assigns the \
+                 partitions"));
         }
         From::Member(member) if member.log != log.id => return Err(replaced(&log)),
         From::Member(member) => (member, FetchFrom::Earliest),
@@ -72,7 +77,8 @@ pub(in crate::records) async fn read(
         From::Start(Start::Latest) if !leaves => (new, FetchFrom::Latest),
         _ => {
             return Err(Refusal::invalid(
-                "from: expected the header Pyralog-Next of the member's last answer; or, to join with POST, earliest or latest",
+                "from: expected the Pyralog-Next header of the member's previous response, or \
+                 earliest or latest to join with POST",
             ));
         }
     };
@@ -90,7 +96,7 @@ pub(in crate::records) async fn read(
     let (assigned, _) = ask!(records.service, GroupHeartbeat, heartbeat).map_err(|error| {
         let is_fenced = error.is(ErrorCode::MemberFenced);
         let refusal = Refusal::from(error);
-        if is_fenced { refusal.saying("a POST without `from` joins") } else { refusal }
+        if is_fenced { refusal.saying("to rejoin the group, send a POST without `from`") } else { refusal }
     })?;
     if leaves {
         return Ok(StatusCode::NO_CONTENT.into_response());
@@ -101,7 +107,7 @@ pub(in crate::records) async fn read(
     let member = Some(Member { number, epoch, log: log.id, positions: Vec::new() });
     let (service, decoder) = (&*records.service, Decoder::new());
     let reader = Reader { service, log, only: None, member, partitions, places, decoder };
-    // The next heartbeat is due then.
+    // The wait must end when the next heartbeat is due.
     let wait = question.wait.min(Duration::from_millis(assigned.interval_ms.into()));
     reader.answer(wait, question.max).await
 }

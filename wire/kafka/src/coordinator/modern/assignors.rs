@@ -1,39 +1,39 @@
-//! Which member reads which partitions.
+//! The server-side partition assignors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use pyralog_formats::ids::LogId;
 
-/// A partition: its log, and its number there.
+/// A partition, identified by its log and its index.
 pub(crate) type Place = (LogId, u32);
 
-/// So often a partition that cannot be moved may be looked at, besides once for each that there is: members that read different topics
-/// share them less evenly rather than keep the others waiting.
+/// Maximum number of times that rebalancing examines a partition that it cannot move, in addition to one per partition.
+/// With differing subscriptions, a less even assignment is preferred to delaying other clients.
 const LOOKS_MAX: usize = 10_000;
 
-/// A way to assign partitions.
+/// A partition assignment strategy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Assignor {
-    /// All have as many, and keep what they have.
+    /// Gives every member the same number of partitions, and preserves existing assignments where possible.
     #[default]
     Uniform,
-    /// Each has a range of every topic: the same ranges of topics with as many partitions.
+    /// Gives every member a range of each topic. Topics with the same partition count get the same ranges.
     Range,
-    /// Each has all partitions of its topics. Only for share groups.
+    /// Gives every member all partitions of its topics. Only share groups use this.
     Everything,
 }
 
-/// A member, as far as assignments go.
+/// An assignor's view of a group member.
 #[derive(Debug)]
 pub(super) struct Reader<'a> {
-    /// The topics that it has subscribed to.
+    /// The topics that the member subscribes to.
     pub(super) reads: &'a BTreeSet<LogId>,
-    /// The partitions that it has.
+    /// The partitions assigned to the member.
     pub(super) has: BTreeSet<Place>,
 }
 
 impl Assignor {
-    /// Those that members can ask for.
+    /// The assignors that members can request.
     pub(super) const ALL: [(Self, &'static str); 2] =
         [(Self::Uniform, "uniform"), (Self::Range, "range")];
 
@@ -45,7 +45,7 @@ impl Assignor {
         Self::ALL.iter().find(|(known, _)| *known == self).map_or("simple", |(_, name)| name)
     }
 
-    /// Gives every partition of these topics to members that read the topic.
+    /// Assigns every partition of `topics` to members that subscribe to its topic.
     pub(super) fn assign(self, readers: &mut [Reader<'_>], topics: &BTreeMap<LogId, u32>) {
         match self {
             Self::Uniform => uniform(readers, topics),
@@ -105,7 +105,7 @@ fn give(readers: &mut [Reader<'_>], loads: &mut BTreeSet<(usize, usize)>, place:
     loads.insert((readers[to].has.len(), to));
 }
 
-/// Who has the fewest partitions of those that read a topic; `loads` has how many each has.
+/// Returns the subscriber of `log` with the fewest partitions. `loads` holds each member's partition count and index.
 fn lightest(
     readers: &[Reader<'_>],
     loads: &BTreeSet<(usize, usize)>,
@@ -114,7 +114,7 @@ fn lightest(
     loads.iter().copied().find(|(_, index)| readers[*index].reads.contains(&log))
 }
 
-/// A partition that somebody with more should give to somebody with fewer.
+/// Finds a partition to move from a member with more partitions to one with fewer.
 fn uneven(
     readers: &[Reader<'_>],
     loads: &BTreeSet<(usize, usize)>,
@@ -129,7 +129,7 @@ fn uneven(
             if fewer + 1 < load {
                 return Some((*place, from, to));
             }
-            next = readers[from].has.range((place.0, u32::MAX)..).next(); // of another topic
+            next = readers[from].has.range((place.0, u32::MAX)..).next(); // Skips to the next topic.
         }
     }
     None
@@ -141,8 +141,8 @@ mod tests {
 
     use super::*;
 
-    /// Assigns once, then again after the subscriptions of `later`, and checks both times that each partition has one reader who has
-    /// subscribed to it, if anybody has.
+    /// Runs the assignor for each of the two `subscriptions` in turn. Checks both times that every partition of a
+    /// subscribed topic is assigned to exactly one subscriber.
     fn is_sound(assignor: Assignor, subscriptions: [&[BTreeSet<LogId>]; 2]) -> bool {
         let topics: BTreeMap<_, _> = (0..).map(LogId::new).zip([7, 5, 3, 1]).collect();
         let mut has = vec![BTreeSet::new(); subscriptions[1].len().max(subscriptions[0].len())];

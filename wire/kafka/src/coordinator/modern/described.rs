@@ -1,4 +1,4 @@
-//! What administrators are told of groups in which the server assigns partitions.
+//! Describes groups with server-side assignment for administrative requests.
 
 use super::{Kind, Member, ModernGroup, by_topic};
 use crate::broker::topic_id;
@@ -11,10 +11,10 @@ use crate::messages::modern::{
 };
 
 impl ModernGroup {
-    /// Kafka's name for the state.
+    /// Returns Kafka's name for the group's state.
     fn state(&self) -> &'static str {
         if self.kind == Kind::Share {
-            "Stable" // nobody waits for another
+            "Stable" // Share group members never wait for each other.
         } else if self.seen.is_none() {
             "Assigning"
         } else if self.members.values().all(|member| self.has_followed(member)) {
@@ -33,7 +33,7 @@ impl ModernGroup {
         }
     }
 
-    /// As a group whose members assign partitions, for programs that know no other.
+    /// Describes the group as a classic group, for clients that support no other type.
     pub(in crate::coordinator) fn described(&self, name: String) -> DescribedGroup {
         let members = self.members.iter().map(|(id, member)| DescribedGroupMember {
             member_id: id.clone(),
@@ -53,7 +53,7 @@ impl ModernGroup {
         }
     }
 
-    /// The partitions of a member, as the leader of a group says it.
+    /// Encodes a member's partitions in the assignment format of a classic group's leader.
     fn assignment(&self, member: &Member) -> Vec<u8> {
         let topics = by_topic(member.has.keys(), |log, partitions| AssignedTopic {
             topic: self.topics.get(&log).map(|(name, _)| name.clone()).unwrap_or_default(),
@@ -61,11 +61,11 @@ impl ModernGroup {
         });
         let mut writer = Writer::new(Vec::new(), 0, false);
         Assignment { topics, ..Default::default() }.write(&mut writer);
-        (-1_i32).write(&mut writer); // no data of the program
+        (-1_i32).write(&mut writer); // The user data is null.
         writer.finish()
     }
 
-    /// With all that there is to know; `cluster` names topics.
+    /// Describes the group in full detail. `cluster` is needed to build the topic ids.
     pub(in crate::coordinator) fn detailed(
         &self,
         name: String,
@@ -104,7 +104,7 @@ impl ModernGroup {
     }
 }
 
-/// A group of which the server knows nothing, or that is of another type.
+/// Returns the error entry for a group that is unknown or has a different type.
 pub(in crate::coordinator) fn missing(group_id: String) -> ModernDescribedGroup {
     ModernDescribedGroup {
         error_code: error::GROUP_ID_NOT_FOUND,

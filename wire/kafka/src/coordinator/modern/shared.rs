@@ -1,5 +1,5 @@
-//! The members of share groups. They join, live and leave as those of other groups whose partitions the server assigns, but each reads
-//! all partitions of its topics. So none has to let go of anything or wait for another.
+//! Share group membership. Members join, send heartbeats and leave as in a KIP-848 consumer group, but each reads all
+//! partitions of its topics. No member ever has to release a partition or wait for another member.
 
 use pyralog_formats::ids::LogId;
 
@@ -10,18 +10,18 @@ use crate::messages::modern::{ConsumerGroupHeartbeatRequest, GroupHeartbeatRespo
 use crate::messages::shares::{DescribedShareGroup, ShareGroupHeartbeatRequest, ShareGroupMember};
 use crate::shares::admin::is_name;
 
-/// What the members of a group do with its partitions.
+/// The type of a group, which determines how its members share partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Each partition has one reader.
+    /// A consumer group, in which each partition has one reader.
     #[default]
     Consumer,
-    /// All read all.
+    /// A share group, in which every member reads every partition.
     Share,
 }
 
 impl Kind {
-    /// Kafka's name for the type of such groups.
+    /// Returns Kafka's name for the group type.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Consumer => "consumer",
@@ -31,7 +31,7 @@ impl Kind {
 }
 
 impl Groups {
-    /// Takes a sign of life. `client` is its name and address, for people.
+    /// Handles a share group heartbeat. `client` holds the client id and address, for display.
     pub(in crate::coordinator) fn share_heartbeat(
         &mut self,
         request: ShareGroupHeartbeatRequest,
@@ -42,7 +42,7 @@ impl Groups {
             return GroupHeartbeatResponse {
                 error_code: error::INVALID_REQUEST,
                 error_message: Some(format!(
-                    "a group and its members need names of 1 to {SHARE_NAME_BYTES_MAX} bytes"
+                    "the group id and the member id must have 1 to {SHARE_NAME_BYTES_MAX} bytes"
                 )),
                 ..Default::default()
             };
@@ -60,12 +60,12 @@ impl Groups {
         self.heartbeat(Kind::Share, request, client, context)
     }
 
-    /// The share group of this name, if it has members.
+    /// Returns the share group with this name, if it has members.
     pub(crate) fn share_group(&self, name: &str) -> Option<&ModernGroup> {
         self.modern.get(name).filter(|group| group.kind == Kind::Share && !group.is_empty())
     }
 
-    /// The members of a share group; `cluster` names topics.
+    /// Describes a share group and its members. `cluster` is needed to build the topic ids.
     pub(in crate::coordinator) fn described_share_group(
         &self,
         group_id: String,
@@ -104,7 +104,7 @@ impl Groups {
 }
 
 impl ModernGroup {
-    /// A number that is another one each time that the group has been without members.
+    /// Returns the group's incarnation, a number that changes each time a member joins the empty group.
     pub(crate) fn life(&self) -> u64 {
         self.life
     }
@@ -113,7 +113,7 @@ impl ModernGroup {
         self.members.contains_key(member)
     }
 
-    /// The name of a log, if a member has subscribed to it.
+    /// Returns the name of a log, if a member subscribes to it.
     pub(crate) fn topic(&self, log: LogId) -> Option<&str> {
         self.topics.get(&log).map(|(name, _)| &**name)
     }

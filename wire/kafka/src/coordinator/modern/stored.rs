@@ -16,7 +16,7 @@ messages! {
     StoredModernGroup {
         epoch: i32 [0..],
         assignor: String [0..],
-        /// Whether the targets are for the current members and subscriptions.
+        /// Whether the target assignment reflects the current members and subscriptions.
         is_assigned: bool [0..],
         topics: Vec<StoredTopic> [0..],
         members: Vec<StoredModernMember> [0..],
@@ -41,10 +41,10 @@ messages! {
         topics: Vec<String> [0..],
         pattern: String [0..],
         assignor: Option<String> [0..],
-        /// The grants on logs, if the account is limited.
+        /// The account's grants on logs, or `None` if its rights are unlimited.
         grants: Option<Vec<String>> [0..],
         reads: Vec<i64> [0..],
-        /// Packed by `pack`, because a list of a message has a limit of elements.
+        /// Encoded by `pack`, because the arrays of a message have an element limit.
         target: Bytes [0..],
         assigned: Bytes [0..],
         revoked: Bytes [0..],
@@ -52,7 +52,7 @@ messages! {
     }
 }
 
-/// The epoch of a group, whether its targets are current, its size, and one of its members.
+/// A group's epoch, whether its target assignment is current, its member count, and one of its members.
 type StoredPart = (i32, bool, usize, Option<StoredModernMember>);
 
 impl ModernGroup {
@@ -92,7 +92,8 @@ impl ModernGroup {
             life: 0,
             epoch: stored.epoch,
             assignor: Assignor::of(&stored.assignor).unwrap_or_default(),
-            // No catalog has this version, so the next heartbeat compares the topics and keeps the epoch if they are the same.
+            // No catalog has this version, so the next heartbeat compares the topics and keeps the epoch if they are
+            // unchanged.
             seen: stored.is_assigned.then_some(u64::MAX),
             topics: topics.collect(),
             members: members.map(|it| (it.id.clone(), Member::restore(it, now, session))).collect(),

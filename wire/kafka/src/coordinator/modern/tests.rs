@@ -1,4 +1,4 @@
-//! Groups in which the server assigns partitions, as their members see them.
+//! Tests of KIP-848 groups from the viewpoint of their members.
 
 use super::*;
 use crate::api;
@@ -7,14 +7,14 @@ use crate::members;
 use crate::messages::groups::{DescribeGroupsRequest, ListGroupsRequest, ListGroupsResponse};
 use crate::messages::modern::{ConsumerGroupDescribeResponse, GroupDescribeRequest};
 
-/// A member as a client is one: it does what it is told when it is told.
+/// A simulated client that applies each assignment as soon as it receives it.
 #[derive(Clone, Debug, Default)]
 struct Client {
     id: String,
     epoch: i32,
-    /// What it reads: topic, partition.
+    /// The partitions that the client reads.
     reads: BTreeSet<Place>,
-    /// Whether it has said so.
+    /// Whether the client has reported `reads` to the coordinator.
     has_told: bool,
 }
 
@@ -23,7 +23,7 @@ impl Client {
         Self { id: id.to_owned(), ..Self::default() }
     }
 
-    /// Everything that a member says when it joins.
+    /// Returns a full heartbeat, as a member sends it when it joins.
     fn whole(&self) -> ConsumerGroupHeartbeatRequest {
         ConsumerGroupHeartbeatRequest {
             rebalance_timeout_ms: 60_000,
@@ -47,7 +47,7 @@ impl Client {
         by_topic(self.reads.iter(), topic)
     }
 
-    /// Sends a request, and does what the answer says.
+    /// Sends a heartbeat and applies the response.
     fn send(&mut self, room: &mut Room, request: &ConsumerGroupHeartbeatRequest) -> i16 {
         let ticket = room.ask(&api::CONSUMER_GROUP_HEARTBEAT, request);
         let answer: GroupHeartbeatResponse =
@@ -76,7 +76,8 @@ impl Client {
     }
 }
 
-/// Has members say that they live until nothing changes, and checks that no partition is ever read twice. Returns how many each reads.
+/// Sends heartbeats until the assignment is stable, and checks that no partition ever has two readers. Returns each
+/// client's partition count.
 fn settle(room: &mut Room, clients: &mut [Client]) -> Vec<usize> {
     for _ in 0..5 {
         for at in 0..clients.len() {
@@ -89,7 +90,7 @@ fn settle(room: &mut Room, clients: &mut [Client]) -> Vec<usize> {
     clients.iter().map(|client| client.reads.len()).collect()
 }
 
-/// A group of three that share the partitions.
+/// Creates a stable group with three members.
 fn of_three() -> (Room, Vec<Client>) {
     let mut room = Room::default();
     let mut clients = vec![Client::new("a")];
@@ -109,7 +110,7 @@ fn a_failover_after_every_heartbeat_changes_no_epoch_and_no_assignment() {
             match round {
                 0 | 3 | 4 => clients.push(Client::new(&round.to_string())),
                 10 => room.topics = Logs(2, vec![("orders", 9)]),
-                // It stops sending heartbeats, and its session expires.
+                // The first member stops sending heartbeats, and its session expires.
                 15 => drop(clients.remove(0)),
                 _ => {}
             }
@@ -133,19 +134,19 @@ fn a_failover_after_every_heartbeat_changes_no_epoch_and_no_assignment() {
 #[test]
 fn partitions_change_hands_once_their_reader_has_let_go() {
     let (mut room, mut clients) = of_three();
-    // One leaves.
+    // A member leaves.
     let mut left = clients.remove(0);
     let request = ConsumerGroupHeartbeatRequest { member_epoch: LEAVES, ..left.short() };
     assert_eq!(left.send(&mut room, &request), error::NONE);
     assert_eq!(settle(&mut room, &mut clients), [3, 3]);
-    // One is silent, and learns that it was left out when it speaks again.
+    // A member's session expires, and its next heartbeat is rejected.
     room.now += Duration::from_secs(44);
     clients[1].beat(&mut room);
     room.now += Duration::from_secs(1);
     assert!(room.groups.expire(room.now, &mut Vec::new()).is_some());
     assert_eq!(clients[0].beat(&mut room), error::UNKNOWN_MEMBER_ID);
     assert_eq!(settle(&mut room, &mut clients[1..]), [6]);
-    // One does not let go in time.
+    // A member does not release its revoked partitions in time.
     clients[0] = Client::new("d");
     clients[0].beat(&mut room);
     let held = ConsumerGroupHeartbeatRequest { topic_partitions: None, ..clients[1].short() };
@@ -168,7 +169,7 @@ fn members_commit_what_is_theirs_in_the_epoch_that_counts() {
     assert_eq!(room.commit(&id, epoch), error::NONE);
     assert_eq!(room.commit("stranger", epoch), error::UNKNOWN_MEMBER_ID);
     assert_eq!(room.commit("", -1), error::UNKNOWN_MEMBER_ID, "others share the group");
-    // It has not heard of the next epoch, and keeps the partition in it.
+    // The member commits with its old epoch, for a partition that it still owns in the new one.
     room.topics.0 += 1;
     room.topics.1[0].1 = 9;
     assert_eq!(settle(&mut room, &mut clients), [3, 3, 3], "three partitions are new");
@@ -177,7 +178,7 @@ fn members_commit_what_is_theirs_in_the_epoch_that_counts() {
     assert_eq!(room.commit(&id, epoch + 9), error::STALE_MEMBER_EPOCH);
     let other = clients[(reader + 1) % 3].clone();
     assert_eq!(room.commit(&other.id, epoch), error::STALE_MEMBER_EPOCH, "it never had it");
-    // An answer was lost, and a member from another time.
+    // The previous epoch is accepted after a lost response, but an older epoch is fenced.
     clients[reader].epoch = epoch;
     clients[reader].has_told = false;
     assert_eq!(clients[reader].beat(&mut room), error::NONE);
@@ -256,7 +257,7 @@ fn administrators_see_the_group_with_its_type() {
     assert_eq!((group.members.len(), other.error_code), (3, error::GROUP_ID_NOT_FOUND));
     assert_eq!(group.members[0].assignment.topic_partitions[0].topic_name, "orders");
 
-    // As programs see it that know only groups which assign partitions themselves.
+    // Clients that support only classic groups can describe the group too.
     let request = DescribeGroupsRequest { groups: vec!["g".to_owned()], ..Default::default() };
     let head = api::Head::of(&api::DESCRIBE_GROUPS);
     let ticket = room.ask(&api::DESCRIBE_GROUPS, &request);

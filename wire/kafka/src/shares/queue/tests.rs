@@ -1,4 +1,4 @@
-//! A queue as its members see it.
+//! Tests of a share queue from the viewpoint of its members.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +19,15 @@ fn lock(member: &str, until: u64) -> Lock {
 }
 
 impl Queue {
-    /// First offset, last offset and attempt of what a member gets of 100 records, until second 30.
+    /// Acquires records from a partition of 100, locked until second 30. Returns the first offset, last offset and
+    /// delivery count of each range.
     fn get(&mut self, member: &str, records: usize) -> Vec<(i64, i64, i16)> {
         let room = &mut Room { records, is_empty: true };
         let acquired = self.acquire(&lock(member, 30), 100, &settings(), room).into_iter();
         acquired.map(|it| (it.first_offset, it.last_offset, it.delivery_count)).collect()
     }
 
-    /// Renewed locks last until second 60.
+    /// Acknowledges a range of records. Renewed locks last until second 60.
     fn say(
         &mut self,
         member: &str,
@@ -106,7 +107,7 @@ fn a_refused_acknowledgement_changes_nothing() {
     }
 }
 
-/// These bytes are in data directories and never change.
+/// These bytes are stored in data directories, and must never change.
 #[test]
 fn the_format_is_what_it_was() {
     let mut queue = Queue::new(7);
@@ -116,7 +117,7 @@ fn the_format_is_what_it_was() {
     let hex = format!("{bytes:02x?}").replace(['[', ',', ' ', ']'], "");
     assert_eq!(hex, "010b00000000000000070000000000000002000000090000000000000001000100");
     assert_eq!(Queue::decode(&bytes).unwrap().get("b", 4), [(7, 8, 1), (9, 9, 2), (11, 11, 1)]);
-    // Another version, runs beyond the end, and runs out of order.
+    // The cases are an unknown version, a run beyond the end, and runs out of order.
     for (at, byte) in [(0, 2), (1, 9), (21, 8)] {
         let mut damaged = bytes.clone();
         damaged[at] = byte;
@@ -125,7 +126,7 @@ fn the_format_is_what_it_was() {
     assert_eq!(Queue::decode(&bytes[..20]), None);
 }
 
-/// What members have seen of a record.
+/// The model's state for one record, as members have observed it.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
     holder: Option<&'static str>,
@@ -133,7 +134,7 @@ struct Seen {
     is_done: bool,
 }
 
-/// A queue, what was last stored of it, and the model.
+/// A queue, its last stored encoding, and the reference model.
 struct World(Queue, Vec<u8>, BTreeMap<i64, Seen>);
 
 impl World {
@@ -161,7 +162,7 @@ impl World {
         }
     }
 
-    /// Ends the locks of a member, if there is one, and stores the queue if it wants that.
+    /// Releases the locks of `member`, if it has any, and stores the queue if it has changed.
     fn settle(&mut self, member: &str) {
         for seen in self.2.values_mut().filter(|seen| seen.holder == Some(member)) {
             (seen.holder, seen.failed) = (None, seen.failed + 1);
@@ -210,7 +211,7 @@ fn every_record_has_one_holder_and_ends_once_whatever_members_and_restarts_do() 
             world.settle("");
             assert!(world.0.open.len() <= settings().window, "seed {seed}");
         }
-        // Once one member accepts everything, nothing is left.
+        // After one member has accepted every record, no record is left.
         for member in ["a", "b", "c"] {
             world.settle(member);
         }
