@@ -1,9 +1,9 @@
-//! From bytes to a checked view of a body, and from a value to bytes: the only place that calls
-//! rkyv.
+//! Converts bytes to a validated view of a frame body, and a value to bytes. This is the only module that calls rkyv
+//! for bodies.
 //!
-//! `access` walks the body once (`bytecheck`: tags, UTF-8, pointers inside the body and not
-//! overlapping), after which the view is read in place. The workspace's features make archived
-//! types unaligned and little-endian, so a body is read wherever it lies in a receive buffer.
+//! `access` validates the body in one pass (`bytecheck` checks tags, UTF-8, and that pointers stay inside the body and
+//! do not overlap). The view is then read in place. The workspace's rkyv features make archived types unaligned and
+//! little-endian, so a body can be read at any position in a receive buffer.
 
 use core::fmt;
 
@@ -15,23 +15,23 @@ use rkyv::{Archive, Deserialize, Portable, Serialize};
 
 use crate::kind::Kind;
 
-/// Serializer of bodies: appends to a vector.
+/// The serializer for bodies, which appends to a vector.
 type BodySerializer<'v, 'a> = HighSerializer<&'v mut Vec<u8>, ArenaHandle<'a>, rancor::Error>;
 
-/// A body that is no valid archive of the message its frame's kind calls for.
+/// The error for a body that is not a valid archive of the message that its frame's kind requires.
 #[derive(Debug)]
 pub struct MalformedBody {
-    /// The kind that the header named.
+    /// The kind in the frame header.
     pub kind: u16,
-    /// What `bytecheck` found.
+    /// The validation error from `bytecheck`.
     pub cause: rancor::Error,
 }
 
 impl fmt::Display for MalformedBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match Kind::from_number(self.kind) {
-            Some(kind) => write!(f, "the body is no {kind} message: {}", self.cause),
-            None => write!(f, "the body is no error reply: {}", self.cause),
+            Some(kind) => write!(f, "the body is not a valid {kind} message: {}", self.cause),
+            None => write!(f, "the body is not a valid error reply: {}", self.cause),
         }
     }
 }
@@ -42,14 +42,14 @@ impl core::error::Error for MalformedBody {
     }
 }
 
-/// A body that an encoder could not write.
+/// The error for a body that could not be serialized.
 #[derive(Debug)]
 pub struct Unwritable {
-    /// What rkyv said; it has no reason to say anything for bodies below the limit.
+    /// The error from rkyv. None is expected for a body within the size limit.
     pub cause: rancor::Error,
 }
 
-/// What can be the body of a frame. Implemented by the structs in [`crate::message`].
+/// A type that can be the body of a frame. The structs in [`crate::message`] implement it.
 pub trait Body:
     Archive<Archived: ArchivedBody<Self>> + for<'v, 'a> Serialize<BodySerializer<'v, 'a>> + Sized
 {
@@ -60,7 +60,7 @@ impl<T> Body for T where
 {
 }
 
-/// The form of a body that is read in place.
+/// The archived form of a body, which is read in place.
 pub trait ArchivedBody<T>:
     Portable
     + for<'b> CheckBytes<HighValidator<'b, rancor::Error>>
@@ -75,19 +75,19 @@ impl<T, A> ArchivedBody<T> for A where
 {
 }
 
-/// The archived view of a body, checked once; borrows the receive buffer.
+/// Validates a body once and returns its archived view, which borrows the receive buffer.
 ///
 /// # Errors
-/// If the bytes are no archive of a `T`.
+/// Fails if the bytes are not a valid archive of `T`.
 pub fn view<T: Body>(kind: u16, body: &[u8]) -> Result<&T::Archived, MalformedBody> {
     rkyv::access::<T::Archived, rancor::Error>(body).map_err(|cause| MalformedBody { kind, cause })
 }
 
-/// The message itself: the view, lifted into typed fields. Allocates for strings and lists only, so
-/// not for the messages of appends and fetches.
+/// Validates a body and deserializes it into a message. Only strings and lists allocate, so append and fetch messages
+/// do not.
 ///
 /// # Errors
-/// If the bytes are no archive of a `T`, or a field holds a number that stands for nothing.
+/// Fails if the bytes are not a valid archive of `T`, or if a field holds an undefined code.
 pub fn read<T: Body>(kind: u16, body: &[u8]) -> Result<T, MalformedBody> {
     rkyv::deserialize::<T, rancor::Error>(view::<T>(kind, body)?)
         .map_err(|cause| MalformedBody { kind, cause })

@@ -1,9 +1,10 @@
-//! The client's end of a connection as a machine: handshake, credit, matching of replies, no I/O.
+//! The client side of a connection, as a state machine without I/O. It handles the handshake and credit, and matches
+//! replies to requests.
 //!
-//! The shell sends what [`ClientConnection::hello`] and [`ClientConnection::send`] append to its
-//! outbox (payloads right after their frame), and feeds received bytes to
-//! [`ClientConnection::receive`], or to [`ClientConnection::receive_head`] if it wants to receive
-//! the payload of a fetch straight into an aligned buffer of its own.
+//! The caller does the I/O. It sends the bytes that [`ClientConnection::hello`] and [`ClientConnection::send`] append
+//! to its output buffer, with each payload directly after its frame. It passes received bytes to
+//! [`ClientConnection::receive`], or to [`ClientConnection::receive_head`] to receive a fetch payload directly into its
+//! own aligned buffer.
 
 use core::fmt;
 
@@ -20,77 +21,77 @@ use crate::message::{
     ConnectionLimits, Hello, ReadError, Reply, Request, Response, Welcome, encode_request,
 };
 
-/// Correlation of the Hello; those of later requests are larger than 32 bits.
+/// The correlation id of the Hello request. The ids of later requests do not fit into 32 bits.
 const HELLO: Correlation = Correlation::new(1);
 
-/// What the shell learns from received bytes.
+/// The result of processing received bytes on the client side.
 #[derive(Debug)]
 pub enum ClientStep<'b> {
-    /// Read more: until the buffer holds at least this many bytes there is nothing to tell.
+    /// More input is needed. Call again when the buffer holds at least `at_least` bytes.
     NeedMore {
-        /// Length that the buffer must reach.
+        /// The length that the buffer must reach.
         at_least: usize,
     },
-    /// The handshake is done; requests may be sent.
+    /// The handshake is complete, and requests may be sent.
     Welcome {
-        /// What the server said.
+        /// The server's response to the Hello.
         welcome: Welcome,
-        /// Bytes to drop.
+        /// The number of bytes to remove from the buffer.
         consumed: usize,
     },
-    /// A request was answered.
+    /// The reply to a request has arrived.
     Reply {
-        /// The one that [`ClientConnection::send`] returned.
+        /// The correlation id that [`ClientConnection::send`] returned for the request.
         correlation: Correlation,
-        /// The answer.
+        /// The response or the error.
         reply: Reply,
-        /// Bytes of its payload.
+        /// The length of the payload in bytes.
         payload_len: u32,
-        /// The payload if the whole frame was received; empty after
-        /// [`ClientConnection::receive_head`], when `payload_len` bytes follow.
+        /// The payload, if the whole frame was received. It is empty after [`ClientConnection::receive_head`], in which
+        /// case `payload_len` bytes follow.
         payload: &'b [u8],
-        /// Bytes to drop once the payload is no longer needed.
+        /// The number of bytes to remove from the buffer once the payload is no longer needed.
         consumed: usize,
     },
-    /// The connection cannot go on: close it. The outcome of requests in flight is unknown.
+    /// The connection has failed and must be closed. The outcome of requests in flight is unknown.
     Failed(ConnectionError),
 }
 
-/// Why a connection cannot go on.
+/// The reason why a connection has failed.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ConnectionError {
-    /// The server refused or ended the connection.
+    /// The server rejected or closed the connection.
     Refused(ErrorReply),
-    /// What arrived is no frame.
+    /// The received bytes are not a valid frame.
     Frame(FrameError),
-    /// What arrived is no message we can read.
+    /// The received frame does not contain a readable message.
     Read(ReadError),
-    /// The server chose a version that was not offered.
+    /// The server chose a protocol version that the client did not offer.
     VersionNotOffered {
-        /// The version.
+        /// The version that the server chose.
         version: u16,
     },
-    /// A frame that is no response.
+    /// The server sent a frame that is not a response.
     NotAResponse,
-    /// A reply to nothing in flight.
+    /// A reply does not match any request in flight.
     UnknownCorrelation {
-        /// What it claims to answer.
+        /// The correlation id of the reply.
         correlation: Correlation,
     },
-    /// A reply of another kind than its request.
+    /// The kind of a reply differs from the kind of its request.
     WrongKind {
         /// The kind of the request.
         sent: Kind,
         /// The kind of the reply.
         received: u16,
     },
-    /// A payload on a reply that has none.
+    /// A reply has a payload although its kind does not allow one.
     UnexpectedPayload {
         /// The kind of the reply.
         kind: u16,
     },
-    /// The machine was used after it failed.
+    /// The connection was used after it had failed.
     Closed,
 }
 
@@ -100,23 +101,24 @@ impl fmt::Display for ConnectionError {
             Self::Refused(error) => write!(f, "the server ended the connection: {error}"),
             Self::Frame(FrameError::BadMagic { found }) => write!(
                 f,
-                "the server answered {found:#010x}, which is no Pyralog frame: check address and \
-                 port"
+                "the server sent {found:#010x}, which is not a Pyralog frame: check the address \
+                 and port"
             ),
             Self::Frame(error) => error.fmt(f),
-            Self::Read(error) => write!(f, "the server's answer cannot be read: {error}"),
+            Self::Read(error) => write!(f, "the server's response cannot be read: {error}"),
             Self::VersionNotOffered { version } => {
                 write!(f, "the server chose protocol version {version}, which was not offered")
             }
             Self::NotAResponse => f.write_str("the server sent a request: check the port"),
             Self::UnknownCorrelation { correlation } => {
-                write!(f, "the server answered request {correlation}, which is not in flight")
+                write!(f, "the server replied to request {correlation}, which is not in flight")
             }
             Self::WrongKind { sent, received } => {
-                write!(f, "the server answered {sent} with kind {received}")
+                write!(f, "the server replied to {sent} with a response of kind {received}")
             }
             Self::UnexpectedPayload { kind } => {
-                write!(f, "the server sent a payload with kind {kind}, which has none")
+                write!(f, "the server sent a payload with a response of kind {kind}, which must not \
+                     have one")
             }
             Self::Closed => f.write_str("the connection is closed: connect again"),
         }
@@ -134,23 +136,23 @@ impl core::error::Error for ConnectionError {
     }
 }
 
-/// Why a request was not sent. The outbox is as before.
+/// The reason why a request was not sent. The output buffer is unchanged.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum SendError {
-    /// Too much is in flight: send after the next reply.
+    /// The connection's credit is used up. Send again after the next reply.
     NoCredit,
-    /// The handshake is not done, or the connection has failed.
+    /// The handshake is not complete, or the connection has failed.
     NotOpen,
-    /// Hello is sent by [`ClientConnection::hello`] only.
+    /// The request is a Hello, which only [`ClientConnection::hello`] may send.
     Handshake,
-    /// The request does not fit what the server takes.
+    /// The request exceeds the server's size limits.
     TooLarge(EncodeError),
-    /// The server is too old for what the request asks for, and would promise less.
+    /// The server is too old for an option of the request, and would give a weaker guarantee.
     NeedsVersion {
-        /// The version of the protocol that has it.
+        /// The protocol version that the request requires.
         needed: u16,
-        /// The newest one that the server speaks.
+        /// The newest protocol version that the server supports.
         spoken: u16,
     },
 }
@@ -158,14 +160,15 @@ pub enum SendError {
 impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoCredit => f.write_str("too much is in flight: send after the next reply"),
-            Self::NotOpen => f.write_str("the connection is not open: wait for the welcome"),
-            Self::Handshake => f.write_str("the handshake is done once, by the connection itself"),
+            Self::NoCredit => f.write_str("too many requests or bytes are in flight: send again after the next reply"),
+            Self::NotOpen => f.write_str("the connection is not open: wait for the handshake to complete"),
+            Self::Handshake => f.write_str("Hello cannot be sent as a request: the connection performs the handshake itself, \
+                 once"),
             Self::TooLarge(error) => error.fmt(f),
             Self::NeedsVersion { needed, spoken } => write!(
                 f,
-                "the server speaks version {spoken} of the protocol, and this needs {needed}: upgrade the server, or ask for the \
-                 default acks and read level"
+                "the server supports protocol version {spoken}, but this request needs version \
+                 {needed}: upgrade the server, or use the default acks and read level"
             ),
         }
     }
@@ -182,30 +185,30 @@ impl core::error::Error for SendError {
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// Hello was not sent.
+    /// Hello has not been sent yet.
     New,
-    /// Hello was sent.
+    /// Hello was sent, and its response is pending.
     Greeting,
-    /// The server takes this.
+    /// The handshake is complete, and the server has announced these limits.
     Open(ConnectionLimits),
     Failed,
 }
 
-/// The client's end of a connection.
+/// The client side of a connection.
 ///
-/// Invariant: what is in flight never exceeds the credit that the server granted.
+/// Invariant: the requests in flight never exceed the credit that the server granted.
 #[derive(Debug)]
 pub struct ClientConnection {
     hello: Hello,
     state: State,
-    /// The version that was agreed on.
+    /// The negotiated protocol version.
     protocol: u16,
     flight: RequestsInFlight<Kind>,
 }
 
 impl ClientConnection {
-    /// A connection of the client with this name and version, for the server's logs. Texts over
-    /// [`crate::limits::CLIENT_TEXT_BYTES_MAX`] are cut.
+    /// Creates a connection. The client's name and version are sent for the server's logs, truncated to
+    /// [`crate::limits::CLIENT_TEXT_BYTES_MAX`] bytes each.
     #[must_use]
     pub fn new(client: &str, client_version: &str) -> Self {
         let hello = Hello {
@@ -219,21 +222,21 @@ impl ClientConnection {
         Self { hello, state: State::New, protocol: PROTOCOL_VERSION_MIN, flight }
     }
 
-    /// Appends the Hello to `out`: the first thing to send.
+    /// Appends the Hello frame to `out`. It must be the first frame sent.
     ///
     /// # Panics
-    /// If it was called before.
+    /// Panics if it was called before.
     pub fn hello(&mut self, out: &mut Vec<u8>) {
-        assert!(matches!(self.state, State::New), "Hello once, not in {:?}", self.state);
+        assert!(matches!(self.state, State::New), "Hello is sent only once, but the state is {:?}", self.state);
         let encoded = encode_request(out, HELLO, &Request::Hello(self.hello.clone()), 0);
-        assert!(encoded.is_ok(), "a Hello fits a frame: {encoded:?}");
+        assert!(encoded.is_ok(), "a Hello fits into a frame: {encoded:?}");
         self.state = State::Greeting;
     }
 
-    /// Appends a request to `out`; the shell sends `payload_len` bytes right after it.
+    /// Appends a request to `out`. The caller must send `payload_len` bytes of payload directly after it.
     ///
     /// # Errors
-    /// If it cannot be sent, now or at all; `out` is as before.
+    /// Fails if the request cannot be sent, either now or at all. `out` is then unchanged.
     pub fn send(
         &mut self,
         request: &Request,
@@ -260,13 +263,13 @@ impl ClientConnection {
         self.send_checked(request, payload_len, limits, out)
     }
 
-    /// Whether a frame of this many bytes would be sent now.
+    /// Returns whether a frame of `frame_bytes` bytes can be sent now.
     #[must_use]
     pub fn may_send(&self, frame_bytes: u64) -> bool {
         matches!(self.state, State::Open(_)) && self.flight.admits(frame_bytes)
     }
 
-    /// Looks for a whole frame at the start of `bytes`.
+    /// Processes the frame at the start of `bytes`, if it is complete.
     pub fn receive<'b>(&mut self, bytes: &'b [u8]) -> ClientStep<'b> {
         match self.decoder().next(bytes) {
             _ if matches!(self.state, State::Failed) => self.fail(ConnectionError::Closed),
@@ -276,8 +279,8 @@ impl ClientConnection {
         }
     }
 
-    /// Looks for header and body at the start of `bytes`. After a [`ClientStep::Reply`] the shell
-    /// itself takes the `payload_len` bytes that follow, before it calls again.
+    /// Processes the header and body at the start of `bytes`. After a [`ClientStep::Reply`], the caller must consume
+    /// the following `payload_len` bytes before it calls again.
     pub fn receive_head<'b>(&mut self, bytes: &'b [u8]) -> ClientStep<'b> {
         match self.decoder().next_head(bytes) {
             _ if matches!(self.state, State::Failed) => self.fail(ConnectionError::Closed),
@@ -287,8 +290,7 @@ impl ClientConnection {
         }
     }
 
-    /// Ends the connection and returns the requests in flight, in order of slot: their outcome is
-    /// unknown.
+    /// Marks the connection as failed, and returns the requests in flight in slot order. Their outcome is unknown.
     pub fn abandon(&mut self) -> Vec<Correlation> {
         self.state = State::Failed;
         let keys: Vec<Key> = self.flight.keys().collect();
@@ -298,7 +300,7 @@ impl ClientConnection {
         keys.into_iter().map(|key| Correlation::new(key.get())).collect()
     }
 
-    /// What the server takes and grants, once the handshake is done.
+    /// Returns the server's limits and credit, or `None` if the connection is not open.
     #[must_use]
     pub fn limits(&self) -> Option<ConnectionLimits> {
         match self.state {
@@ -307,13 +309,13 @@ impl ClientConnection {
         }
     }
 
-    /// Requests in flight.
+    /// Returns the number of requests in flight.
     #[must_use]
     pub fn requests_in_flight(&self) -> u32 {
         self.flight.requests()
     }
 
-    /// Bytes of the frames of requests in flight.
+    /// Returns the total frame size of the requests in flight, in bytes.
     #[must_use]
     pub fn bytes_in_flight(&self) -> u64 {
         self.flight.bytes()
@@ -341,7 +343,7 @@ impl ClientConnection {
             out.truncate(start);
             return Err(SendError::NoCredit);
         };
-        assert!(key.get() == correlation.get(), "request {correlation} got {key:?}");
+        assert!(key.get() == correlation.get(), "request {correlation} was assigned a different key: {key:?}");
         Ok(correlation)
     }
 

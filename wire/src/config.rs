@@ -1,4 +1,4 @@
-//! The configuration of a log: what may be set, in which range, and changed to what.
+//! The configuration of a log: its settings, their valid ranges, and the allowed changes.
 
 mod life;
 
@@ -15,13 +15,13 @@ use crate::limits::{
 use crate::raw::{Level, OptionalLevel};
 pub use life::{Compaction, Integrity, Retention};
 
-/// Where the records of a log live.
+/// The storage that holds the records of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub enum LogStorage {
     /// In files.
     #[default]
     Durable,
-    /// In memory, within a budget; the oldest go first.
+    /// In memory, within a memory budget. The oldest records are dropped first.
     Memory,
 }
 
@@ -36,39 +36,41 @@ impl fmt::Display for LogStorage {
 
 /// The configuration of a log.
 ///
-/// Every field has a value whatever the storage is, so that a log's configuration prints and
-/// compares as a whole; those of the other storage have no effect.
+/// Every field has a value regardless of the storage type, so that a configuration can be printed and compared as a
+/// whole. Fields for the other storage type have no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct LogConfig {
-    /// How many partitions, 1 to [`PARTITIONS_MAX`]. Fixed at creation.
+    /// The number of partitions, from 1 to [`PARTITIONS_MAX`]. After creation, only an `AddPartitions` request can
+    /// change it.
     pub partitions: u32,
-    /// What an acknowledgement means unless a request says otherwise, and when readers see records.
+    /// The durability that an acknowledgement guarantees, unless a request overrides it. Readers see records once they
+    /// reach this durability.
     #[rkyv(with = Level)]
     pub durability: Durability,
-    /// Where records live. Fixed at creation.
+    /// The storage type. Fixed at creation.
     pub storage: LogStorage,
     /// Size of a segment file in bytes.
     pub segment_bytes: u64,
-    /// Budget of each partition in memory, in bytes.
+    /// The memory budget of each partition of an in-memory log, in bytes.
     pub memory_bytes_max: u64,
-    /// Milliseconds after which a record in memory may go, 0 for never.
+    /// The age in milliseconds at which a record of an in-memory log may be dropped. 0 means never.
     pub ttl_ms: u64,
     /// Whether keys are indexed, so that the newest record with a key is found without a scan.
     pub key_index: bool,
-    /// Milliseconds after which a segment is closed, however small; 0 for never.
+    /// The age in milliseconds at which a segment is closed regardless of its size. 0 means never.
     pub segment_age_ms: u64,
-    /// When the oldest segments go.
+    /// The limits at which the oldest segments are deleted.
     pub retention: Retention,
-    /// Whether only the newest record of each key is kept.
+    /// The compaction settings. Compaction keeps only the newest record of each key.
     pub compaction: Compaction,
-    /// Whether closed segments go to the object store of the server.
+    /// Whether closed segments are uploaded to the server's object store.
     pub is_tiered: bool,
-    /// What can be proven of its records. Fixed at creation.
+    /// The integrity level, which determines what can be proven about the records. Fixed at creation.
     pub integrity: Integrity,
 }
 
 impl Default for LogConfig {
-    /// One durable partition, `synced`, segments of 1 GiB.
+    /// Returns a configuration with one durable partition, `synced` durability and 1 GiB segments.
     fn default() -> Self {
         Self {
             partitions: 1,
@@ -88,16 +90,16 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// One partition in memory with the default budget; acknowledgements mean `memory`.
+    /// Returns a configuration with one in-memory partition, the default memory budget and `memory` durability.
     #[must_use]
     pub fn memory() -> Self {
         Self { durability: Durability::Memory, storage: LogStorage::Memory, ..Self::default() }
     }
 
-    /// Whether every field is in its range and they agree.
+    /// Checks that every field is in range and consistent with the others.
     ///
     /// # Errors
-    /// The first field that is not.
+    /// Returns an error for the first invalid field.
     pub fn check(&self) -> Result<(), ConfigError> {
         range("partitions", self.partitions.into(), 1, PARTITIONS_MAX.into())?;
         range("segment_bytes", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
@@ -116,10 +118,10 @@ impl LogConfig {
         life::check(self)
     }
 
-    /// This configuration with changes made.
+    /// Returns this configuration with `changes` applied.
     ///
     /// # Errors
-    /// If nothing is to be changed, or the result breaks a rule.
+    /// Fails if `changes` is empty or the result is invalid.
     pub fn changed(&self, changes: &LogChanges) -> Result<Self, ConfigError> {
         if *changes == LogChanges::default() {
             return Err(ConfigError::NoChange);
@@ -129,7 +131,7 @@ impl LogConfig {
         Ok(result)
     }
 
-    /// This configuration with changes made, sound or not.
+    /// Returns this configuration with `changes` applied, without validating the result.
     fn with(&self, changes: &LogChanges) -> Self {
         Self {
             durability: changes.durability.unwrap_or(self.durability),
@@ -145,7 +147,8 @@ impl LogConfig {
         }
     }
 
-    /// The configuration of the internal logs that clients use, on a server with files: the newest record with a key counts.
+    /// Returns the configuration of the internal logs that clients use, on a server with durable storage. These logs
+    /// are compacted and have a key index.
     #[must_use]
     pub fn internal() -> Self {
         Self {
@@ -156,29 +159,29 @@ impl LogConfig {
         }
     }
 
-    /// That of the audit log: signed, so that no change of it goes unnoticed.
+    /// Returns the configuration of the audit log. The log is signed, so that any modification is detectable.
     #[must_use]
     pub fn audit() -> Self {
         Self { integrity: Integrity::Signed, segment_bytes: 16 << 20, ..Self::default() }
     }
 }
 
-/// What the creator of a log says about it; `None` leaves a field to the settings of the server.
+/// The settings given when a log is created. A field that is `None` gets the server's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct LogOptions {
-    /// As [`LogConfig::partitions`].
+    /// Sets [`LogConfig::partitions`].
     pub partitions: Option<u32>,
-    /// As [`LogConfig::storage`].
+    /// Sets [`LogConfig::storage`].
     pub storage: Option<LogStorage>,
-    /// As [`LogConfig::integrity`].
+    /// Sets [`LogConfig::integrity`].
     pub integrity: Option<Integrity>,
-    /// The fields that can be changed later as well.
+    /// The settings that can also be changed later.
     pub changeable: LogChanges,
 }
 
 impl LogOptions {
-    /// The configuration that results from these and the defaults of a server. Of the defaults, a log in memory takes the
-    /// number of partitions only: the others are about files.
+    /// Applies these options to the server's `defaults`. An in-memory log inherits only the number of partitions,
+    /// because the other defaults concern files.
     #[must_use]
     pub fn over(&self, defaults: LogConfig) -> LogConfig {
         let base = match self.storage {
@@ -195,21 +198,21 @@ impl LogOptions {
     }
 }
 
-/// What to change in a [`LogConfig`]; `None` leaves a field as it is.
+/// Changes to a [`LogConfig`]. A field that is `None` stays unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct LogChanges {
-    /// The new level.
+    /// The new durability.
     #[rkyv(with = OptionalLevel)]
     pub durability: Option<Durability>,
-    /// The size of segments begun from now on.
+    /// The size in bytes of segments that are created from now on.
     pub segment_bytes: Option<u64>,
-    /// The new budget of each partition in memory.
+    /// The new memory budget of each in-memory partition, in bytes.
     pub memory_bytes_max: Option<u64>,
-    /// The new time to live in milliseconds; `Some(0)` for never.
+    /// The new time to live in milliseconds. `Some(0)` disables it.
     pub ttl_ms: Option<u64>,
     /// Whether keys are indexed from now on.
     pub key_index: Option<bool>,
-    /// The new age at which segments are closed; `Some(0)` for never.
+    /// The new age in milliseconds at which segments are closed. `Some(0)` means never.
     pub segment_age_ms: Option<u64>,
     /// The new [`Retention::age_ms`].
     pub retention_ms: Option<u64>,
@@ -225,53 +228,53 @@ pub struct LogChanges {
     pub compaction_lag_ms: Option<u64>,
     /// The new [`Compaction::tombstone_ms`].
     pub tombstone_ms: Option<u64>,
-    /// Whether segments go to the object store from now on. Those that are there stay. Without, there is no local retention
-    /// any more.
+    /// Whether segments are uploaded to the object store from now on. Segments that were already uploaded stay there.
+    /// Disabling tiering also clears the local retention limits.
     pub is_tiered: Option<bool>,
 }
 
-/// Why a configuration cannot be.
+/// The reason why a configuration is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// A number outside its range.
+    /// A value is outside its allowed range.
     OutOfRange {
-        /// Name of the field.
+        /// The name of the field.
         field: &'static str,
-        /// What it was.
+        /// The rejected value.
         value: u64,
-        /// The smallest allowed.
+        /// The smallest allowed value.
         min: u64,
-        /// The largest allowed.
+        /// The largest allowed value.
         max: u64,
     },
-    /// A number that must be a multiple of another.
+    /// A value is not a multiple of its required unit.
     NotMultiple {
-        /// Name of the field.
+        /// The name of the field.
         field: &'static str,
-        /// What it was.
+        /// The rejected value.
         value: u64,
-        /// What it must be a multiple of.
+        /// The number that the value must be a multiple of.
         unit: u64,
     },
-    /// A log in memory cannot promise that records survive the process.
+    /// An in-memory log cannot guarantee that records survive the end of the process.
     DurabilityInMemory {
-        /// What was asked for.
+        /// The requested durability.
         durability: Durability,
     },
-    /// A log in memory has no segments to keep, compact, move or prove.
+    /// The setting requires files. An in-memory log has no segments to retain, compact, tier or prove.
     NeedsFiles {
-        /// Name of the field.
+        /// The name of the field.
         field: &'static str,
     },
-    /// Compaction takes records out of batches that were signed for.
+    /// Compaction cannot be combined with proofs, because it removes records from batches that were hashed or signed.
     CompactionWithProofs {
-        /// What the log promises.
+        /// The integrity level of the log.
         integrity: Integrity,
     },
-    /// Files of a log may go early only if there is a copy in the object store.
+    /// Local retention requires tiering, because a file may be deleted early only if the object store has a copy.
     LocalWithoutTier,
-    /// A change that changes nothing.
+    /// The change sets no field.
     NoChange,
 }
 
@@ -286,21 +289,22 @@ impl fmt::Display for ConfigError {
             }
             Self::DurabilityInMemory { durability } => write!(
                 f,
-                "durability {durability} cannot be kept by a log in memory: use memory, or durable \
-                 storage"
+                "an in-memory log cannot provide durability {durability}: use durability memory, \
+                 or durable storage"
             ),
             Self::NeedsFiles { field } => write!(
                 f,
-                "{field} is for logs in files: create the log with durable storage (a log in memory has ttl_ms and \
-                 memory_bytes_max)"
+                "{field} is for logs in files: create the log with durable storage (an in-memory \
+                 log has ttl_ms and memory_bytes_max instead)"
             ),
             Self::CompactionWithProofs { integrity } => write!(
                 f,
-                "a log with integrity {integrity} keeps every batch as it was hashed and cannot be compacted in place: \
-                 set retention, or write the newest values to another log that is compacted"
+                "a log with integrity {integrity} must keep every batch as it was hashed, so it \
+                 cannot be compacted in place: set retention, or write the newest values to \
+                 another log that is compacted"
             ),
             Self::LocalWithoutTier => f.write_str(
-                "local retention is for tiered logs: set tiered too, or use retention_ms and retention_bytes",
+                "local retention is for tiered logs: also enable tiering, or use retention_ms and retention_bytes",
             ),
             Self::NoChange => f.write_str("no change is given: set at least one field"),
         }

@@ -1,7 +1,7 @@
-//! Errors on the wire: stable numbers, what to do about each, and the reply that carries one.
+//! Protocol errors: their stable numbers, their retry guidance, and the reply that carries them.
 //!
-//! Numbers are never reused. A client that does not know a code still has its text and its
-//! [`Retry`], which the server sends along.
+//! Error numbers are never reused. A client that does not recognize a code can still use its message and its
+//! [`Retry`], which the server sends with it.
 
 use core::fmt;
 
@@ -11,36 +11,34 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::frame::FrameError;
 use crate::limits::MESSAGE_BYTES_MAX;
 
-/// What a client may do after an error.
+/// The way in which a client may retry a request after an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Retry {
-    /// Nothing was done and nothing will be: the request has to change.
+    /// The request was not executed, and retrying it unchanged will not help.
     Never = 0,
-    /// Nothing was done: the same request may be sent again at once, in the order that the error's
-    /// detail calls for.
+    /// The request was not executed. It may be resent immediately, in the order that the error's detail requires.
     Same = 1,
-    /// Nothing was done: ask for metadata (or connect) again, then send.
+    /// The request was not executed. Refresh the metadata or reconnect, then resend it.
     AfterRefresh = 2,
-    /// Nothing was done: wait (the detail may say how long), then send.
+    /// The request was not executed. Wait, then resend it. The error's detail may specify the delay.
     AfterDelay = 3,
-    /// It may have been done. Repeating is safe for reads, and for appends of a session.
+    /// The request may have been executed. Retrying is safe for reads, and for appends with a producer session.
     UnknownOutcome = 4,
 }
 
 impl Retry {
-    /// Every variant, in order of number.
+    /// All variants, in numeric order.
     pub const ALL: [Self; 5] =
         [Self::Never, Self::Same, Self::AfterRefresh, Self::AfterDelay, Self::UnknownOutcome];
 
-    /// The number on the wire.
+    /// Returns the number that is sent on the wire.
     #[must_use]
     pub const fn number(self) -> u8 {
         self as u8
     }
 
-    /// The meaning of a number. One that this build does not know is the most careful of all:
-    /// [`Retry::UnknownOutcome`].
+    /// Converts a wire number. An unknown number maps to the most cautious variant, [`Retry::UnknownOutcome`].
     #[must_use]
     pub const fn from_number(number: u8) -> Self {
         match number {
@@ -52,7 +50,7 @@ impl Retry {
         }
     }
 
-    /// Whether sending the same request again can help at all.
+    /// Returns whether resending the same request can succeed.
     #[must_use]
     pub const fn is_retryable(self) -> bool {
         !matches!(self, Self::Never)
@@ -68,28 +66,28 @@ macro_rules! codes {
         pub enum ErrorCode { $($(#[doc = $doc])+ $name = $number,)+ }
 
         impl ErrorCode {
-            /// Every code, in order of number.
+            /// All codes, in numeric order.
             pub const ALL: &[ErrorCode] = &[$(ErrorCode::$name,)+];
 
-            /// The code with this number, if this build knows it.
+            /// Returns the code with this number, or `None` if this build does not define it.
             #[must_use]
             pub const fn from_number(number: u16) -> Option<Self> {
                 match number { $($number => Some(Self::$name),)+ _ => None }
             }
 
-            /// The name as the documentation has it.
+            /// Returns the name that the documentation uses for this code.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)+ }
             }
 
-            /// What a client may do after it.
+            /// Returns how a client may retry after this error.
             #[must_use]
             pub const fn retryability(self) -> Retry {
                 match self { $(Self::$name => Retry::$retry,)+ }
             }
 
-            /// What happened and what to do, without particulars.
+            /// Returns the default message, which describes the error and its remedy in general terms.
             #[must_use]
             pub const fn text(self) -> &'static str {
                 match self { $(Self::$name => $text,)+ }
@@ -99,88 +97,90 @@ macro_rules! codes {
 }
 
 codes! {
-    /// The first bytes are no frame. Closes.
+    /// The first bytes are not a valid frame. The connection is closed.
     BadMagic = 100, Never,
         "not a Pyralog frame: this port speaks the native protocol";
-    /// A frame's version was not agreed, or Hello offers none that the server speaks. Closes.
+    /// A frame uses a version that was not negotiated, or Hello offers no version that the server supports. The
+    /// connection is closed.
     UnsupportedVersion = 101, Never,
         "no common protocol version: use a client of the server's age";
-    /// Undefined flags or reserved bits. Closes.
+    /// A frame sets undefined flags or reserved bits. The connection is closed.
     BadFlags = 102, Never,
         "the frame sets flags that this version does not define";
-    /// Header or body changed on the way. Closes.
+    /// The header or body was corrupted in transit. The connection is closed.
     BadChecksum = 103, AfterRefresh,
-        "the frame changed on the way: connect again and resend";
-    /// Body or payload over the connection's limits. Closes.
+        "the frame was corrupted in transit: reconnect and resend";
+    /// The body or payload exceeds the connection's limits. The connection is closed.
     FrameTooLarge = 104, Never,
-        "the frame is larger than the server takes: send smaller batches";
-    /// The first frame was no Hello. Closes.
+        "the frame exceeds the server's size limit: send smaller batches";
+    /// The first frame was not a Hello. The connection is closed.
     HandshakeRequired = 105, Never,
         "the first frame of a connection must be Hello";
-    /// A second Hello. Closes.
+    /// The client sent a second Hello. The connection is closed.
     HandshakeRepeated = 106, Never,
-        "Hello was already answered on this connection";
-    /// A frame or the handshake took too long, or nothing came for too long. Closes.
+        "the handshake was already completed on this connection";
+    /// A frame or the handshake took too long, or the connection was idle for too long. The connection is closed.
     TimedOut = 107, AfterRefresh,
         "nothing complete arrived in time: connect again, and ping when idle";
-    /// The server has as many connections as it takes. Closes.
+    /// The server has reached its connection limit. The connection is closed.
     TooManyConnections = 108, AfterDelay,
-        "the server has as many connections as it takes: wait, or share connections";
-    /// A correlation id of zero, which is kept for the connection. Closes.
+        "the server has reached its connection limit: wait, or share connections";
+    /// A request has correlation id 0, which is reserved for connection errors. The connection is closed.
     BadCorrelation = 109, Never,
-        "the correlation id is 0, which is kept for errors of the connection";
-    /// The server has a certificate, and takes no plain text from other machines. Closes.
+        "the correlation id is 0, which is reserved for connection errors";
+    /// The server has a certificate, and does not accept plaintext from other hosts. The connection is closed.
     TlsRequired = 110, Never,
-        "the server takes only TLS from other machines: connect with its certificate authority";
+        "the server accepts only TLS from other hosts: connect with TLS, using its certificate \
+         authority";
 
-    /// The kind is unknown to the server.
+    /// The server does not support this kind of request.
     UnknownKind = 200, Never,
         "the server does not know this kind of request: it may be older than the client";
-    /// The body is no message of its kind.
+    /// The body is not a valid message of the frame's kind.
     MalformedBody = 201, Never,
-        "the body is no message of its kind: the client has a bug";
-    /// A payload where none belongs, or none where one does.
+        "the body is not a valid message of its kind: the client has a bug";
+    /// The request has a payload although its kind allows none, or lacks a required payload.
     BadPayload = 202, Never,
-        "only Append carries a payload, and it must";
-    /// A field outside its range.
+        "the request has a payload that its kind does not allow, or lacks a required one";
+    /// A field of the request is out of range.
     InvalidRequest = 203, Never,
         "a field of the request is outside its range";
-    /// A name that no log can have.
+    /// The name is not a valid log name.
     InvalidName = 204, Never,
-        "no log can have this name";
-    /// A configuration outside its ranges.
+        "the name is not a valid log name";
+    /// A field of the configuration is out of range.
     InvalidConfig = 205, Never,
         "a field of the configuration is outside its range";
-    /// The batch is not sound.
+    /// The batch failed validation.
     InvalidBatch = 206, Never,
-        "the batch is not sound: it was not appended";
+        "the batch is invalid and was not appended";
     /// The batch is larger than allowed.
     BatchTooLarge = 207, Never,
-        "the batch is larger than the server takes: send smaller batches";
-    /// The level cannot be given by this log.
+        "the batch exceeds the server's size limit: send smaller batches";
+    /// The log cannot provide the requested durability.
     DurabilityUnavailable = 208, Never,
-        "the log cannot give this durability: ask for less, or use a durable log";
-    /// Only nodes of the cluster may ask for this, over their own port.
+        "the log cannot provide this durability: request a lower one, or use a durable log";
+    /// Only cluster nodes may send this request, and only on the inter-node port.
     NodesOnly = 209, Never,
-        "only nodes of the cluster may ask for this, over their own port";
-    /// The server has accounts, and the connection has not logged in, or its login has ended.
+        "only cluster nodes may send this request, and only on the inter-node port";
+    /// The server requires authentication, and the connection has not logged in or its login has ended.
     LoginRequired = 210, Never,
-        "the server has accounts: log in";
-    /// The name or the password is wrong, or the account has expired. It does not say which.
+        "the server requires authentication: log in";
+    /// The name or password is wrong, or the account has expired. The error does not reveal which.
     LoginFailed = 211, Never,
         "wrong name or password, or the account has expired";
     /// The account lacks a permission.
     Denied = 212, Never,
         "the account lacks a permission";
-    /// There is nothing to log in to: everything is allowed without.
+    /// The server has no accounts, so everything is allowed without a login.
     NoAccounts = 213, Never,
         "the server has no accounts: go on without a login";
-    /// The change does not fit the accounts that there are.
+    /// The change conflicts with the existing accounts.
     AccountRefused = 214, Never,
-        "the change does not fit the accounts that there are";
-    /// The user has as many connections or stored bytes as its quota allows.
+        "the change conflicts with the existing accounts";
+    /// The user has reached the quota for connections or stored bytes.
     OverQuota = 215, Never,
-        "the account has reached its quota: free something, or ask an admin for more";
+        "the account has reached its quota: reduce its usage, or have an admin raise the quota";
 
     /// No log has this name or id.
     UnknownLog = 300, AfterRefresh,
@@ -188,127 +188,128 @@ codes! {
     /// The log has no such partition.
     UnknownPartition = 301, AfterRefresh,
         "the log has no such partition";
-    /// A log of this name exists.
+    /// A log with this name already exists.
     LogExists = 302, Never,
-        "a log of this name exists: use it, or choose another name";
-    /// The server has as many logs or partitions as it takes.
+        "a log with this name already exists: use it, or choose another name";
+    /// The server has reached its limit of logs or partitions.
     TooManyLogs = 303, Never,
-        "the server has as many logs or partitions as it takes: delete some";
-    /// The offset lies outside what the partition has.
+        "the server has reached its limit of logs or partitions: delete some logs";
+    /// The offset is outside the partition's range of offsets.
     OffsetOutOfRange = 304, Never,
         "the offset lies outside what the partition has";
     /// Another shard or node owns the partition.
     NotOwner = 305, AfterRefresh,
         "another shard owns the partition: refresh the metadata";
-    /// The log ends before records that the reader has written or read.
+    /// The log ends before records that the client has already written or read.
     RecordsLost = 306, Never,
-        "the log ends before records that the session has written or read: they were lost";
+        "records that the session has written or read were lost: the log now ends before them";
 
     /// No counter has this name.
     UnknownCounter = 310, Never,
         "no such counter: create it, or list the counters";
-    /// A counter of this name exists with another configuration.
+    /// A counter with this name already exists with a different configuration.
     CounterExists = 311, Never,
-        "a counter of this name exists with another configuration: use it, or choose another name";
-    /// The server has as many counters as it takes.
+        "a counter with this name already exists with a different configuration: use it, or \
+         choose another name";
+    /// The server has reached its limit of counters.
     TooManyCounters = 312, Never,
-        "the server has as many counters as it takes";
-    /// The node's role does not include this.
+        "the server has reached its limit of counters";
+    /// The node's role does not serve this request.
     WrongRole = 313, AfterRefresh,
-        "the node's role does not include this: ask a node of the other role";
-    /// The log keeps no index of its keys.
+        "the node's role does not serve this request: send it to a node with the other role";
+    /// The log has no key index.
     KeysNotIndexed = 314, Never,
-        "the log keeps no index of its keys: create it with one, or alter it to have one";
+        "the log has no key index: create the log with one, or alter it to add one";
     /// The log has no proofs.
     NotProvable = 315, Never,
-        "the log has no proofs: they are chosen when a log is created";
-    /// No published tree is of that size, or it does not hold the offset.
+        "the log has no proofs: they can be enabled only when a log is created";
+    /// No published Merkle tree has the requested size, or the tree does not contain the offset.
     NotInTree = 316, AfterDelay,
-        "no published tree is of that size or holds that offset: ask for the newest checkpoint";
+        "no published tree has that size or contains that offset: request the newest checkpoint";
 
-    /// The node belongs to no cluster.
+    /// The node does not belong to a cluster.
     NotClustered = 320, Never,
-        "the node belongs to no cluster: make one with `pyralog cluster init`";
+        "the node does not belong to a cluster: create one with `pyralog cluster init`";
     /// No member of the cluster has this id.
     UnknownNode = 321, Never,
         "no such member of the cluster: see `pyralog cluster status`";
     /// The node may not join the cluster.
     JoinRefused = 322, Never,
         "the node may not join the cluster";
-    /// Another epoch counts on the replica.
+    /// The replica is in a different epoch.
     WrongEpoch = 323, Never,
         "another epoch counts on the replica";
-    /// The batches do not begin where the log of the replica ends.
+    /// The batches do not start at the end of the replica's log.
     OutOfTurn = 324, Same,
         "the batches do not begin where the log of the replica ends";
-    /// The leader lacks records that are final on the replica.
+    /// The leader lacks records that are committed on the replica.
     LacksFinalRecords = 325, Never,
         "the leader lacks records that are final on the replica: choose another leader";
 
-    /// The consumer group has left the member out.
+    /// The member was removed from the consumer group.
     MemberFenced = 330, Never,
-        "the group has left this member out: join again";
-    /// The consumer group cannot take the member.
+        "this member was removed from the consumer group: join again";
+    /// The consumer group cannot accept the member.
     GroupRefused = 331, Never,
         "the group is full, or its members use Kafka's classic protocol";
 
-    /// The sequence number is above the next expected one: an earlier batch is missing.
+    /// The sequence number is higher than expected, so an earlier batch is missing.
     SequenceGap = 400, Same,
         "an earlier batch of the session is missing: resend from the expected sequence";
-    /// The server does not remember the session.
+    /// The server has no state for the producer session.
     UnknownSession = 401, Never,
-        "the server does not remember the session: open a new one";
-    /// A newer epoch of the session exists.
+        "the producer session is unknown to the server: open a new one";
+    /// A newer epoch of the producer session exists.
     SessionFenced = 402, Never,
         "a newer producer has taken over the session: stop this one";
-    /// Appended before, but so long ago that the offsets are forgotten.
+    /// The batch is a duplicate, but it is so old that its offsets are no longer stored.
     DuplicateTooOld = 403, Never,
-        "the batch was appended before, longer ago than offsets are remembered";
+        "the batch was already appended, but too long ago for its offsets to be known";
 
-    /// The server is at a limit of memory or of work.
+    /// The server has reached a memory or load limit.
     Busy = 500, AfterDelay,
         "the server is at its limit: wait and retry";
-    /// The server is going down.
+    /// The server is shutting down.
     ShuttingDown = 501, AfterRefresh,
-        "the server is going down: connect again later, or elsewhere";
-    /// The request took longer than the server waits; it may yet be carried out.
+        "the server is shutting down: reconnect later, or connect to another node";
+    /// The request exceeded the server's deadline. It may still be executed.
     DeadlineExceeded = 502, UnknownOutcome,
-        "the request took too long, it may yet be carried out";
+        "the request timed out, but it may still be executed";
 
-    /// The node's clock went back or leapt: it deals no ids until it can be believed.
+    /// The node's clock went backwards or jumped. The node issues no ids until its clock can be trusted again.
     ClockAstray = 503, AfterDelay,
-        "the node's clock cannot be believed: ask another node, or set it right";
+        "the node's clock is unreliable: use another node, or correct the clock";
 
-    /// The device is full; nothing was appended.
+    /// The disk is full. Nothing was appended.
     NoSpace = 600, AfterDelay,
         "the server's disk is full: free space, then retry";
-    /// A write or sync failed: nothing more is appended until the server restarts.
+    /// A write or sync failed. The partition accepts no appends until the server restarts.
     StorageFailed = 601, UnknownOutcome,
-        "writing failed, the partition takes no more until the server restarts";
-    /// The records asked for are damaged on disk.
+        "a write failed, and the partition accepts no appends until the server restarts";
+    /// The requested records are corrupt on disk.
     DataDamaged = 602, Never,
         "the records asked for are damaged on disk: fetch after them, or restore a copy";
-    /// Reading failed.
+    /// Reading from disk failed.
     ReadFailed = 603, AfterDelay,
         "reading from disk failed: retry, and see the server's log";
 
-    /// A counter's file is shorter than it was: dealing from it would repeat numbers.
+    /// A counter's file is shorter than it was before, so issuing numbers from it would repeat some.
     CounterBehind = 604, Never,
         "the counter's file is shorter than it was: restore the newer one, or raise the counter";
 
-    /// A bug of the server.
+    /// The server has a bug.
     Internal = 900, UnknownOutcome,
-        "the server failed in a way it should not: see its log and report it";
+        "internal server error: see the server's log and report the problem";
 }
 
 impl ErrorCode {
-    /// The number on the wire.
+    /// Returns the number that is sent on the wire.
     #[must_use]
     pub const fn number(self) -> u16 {
         self as u16
     }
 
-    /// Whether the server closes the connection after it, whatever was asked.
+    /// Returns whether the server closes the connection after this error, regardless of the request.
     #[must_use]
     pub const fn closes(self) -> bool {
         self.number() < 200
@@ -321,70 +322,70 @@ impl fmt::Display for ErrorCode {
     }
 }
 
-/// Numbers that belong to an error, for programs.
+/// Machine-readable values that accompany an error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorDetail {
     /// None.
     #[default]
     None,
-    /// With [`ErrorCode::OffsetOutOfRange`]: what the partition has.
+    /// The partition's range of offsets, for [`ErrorCode::OffsetOutOfRange`].
     OffsetOutOfRange {
         /// Oldest offset.
         low: Offset,
         /// Offset after the last committed record.
         high: Offset,
     },
-    /// With [`ErrorCode::DataDamaged`]: the damaged records.
+    /// The range of corrupt records, for [`ErrorCode::DataDamaged`].
     DataDamaged {
         /// The first of them.
         first: Offset,
-        /// The offset after the last of them: a reader may go on there.
+        /// The offset after the last corrupt record. A reader can resume there.
         next: Offset,
     },
-    /// With [`ErrorCode::Busy`], [`ErrorCode::NoSpace`] and other codes to retry after a delay.
+    /// The delay for [`ErrorCode::Busy`], [`ErrorCode::NoSpace`] and other errors that are retried after a delay.
     RetryAfter {
         /// Milliseconds to wait.
         ms: u64,
     },
-    /// With [`ErrorCode::NotOwner`]: who owns the partition.
+    /// The owner of the partition, for [`ErrorCode::NotOwner`].
     NotOwner {
-        /// Index of the shard.
+        /// The index of the owning shard.
         shard: u16,
     },
-    /// With [`ErrorCode::SequenceGap`].
+    /// The expected sequence number, for [`ErrorCode::SequenceGap`].
     SequenceGap {
-        /// The sequence number that the server takes next.
+        /// The sequence number that the server expects next.
         expected: u64,
     },
-    /// With [`ErrorCode::WrongEpoch`].
+    /// The replica's epoch, for [`ErrorCode::WrongEpoch`].
     WrongEpoch {
-        /// The epoch that counts on the replica.
+        /// The current epoch of the replica.
         current: Epoch,
     },
-    /// With [`ErrorCode::OutOfTurn`].
+    /// The expected offset, for [`ErrorCode::OutOfTurn`].
     OutOfTurn {
-        /// The offset that the replica takes next.
+        /// The offset that the replica expects next.
         expected: Offset,
     },
-    /// With [`ErrorCode::LacksFinalRecords`].
+    /// The divergence of the two logs, for [`ErrorCode::LacksFinalRecords`].
     LacksFinalRecords {
-        /// Up to where both logs are the same.
+        /// The offset up to which the logs of the leader and the replica are identical.
         agreed: Offset,
-        /// Up to where records are final on the replica.
+        /// The offset up to which records are committed on the replica.
         committed: Offset,
     },
-    /// With [`ErrorCode::UnsupportedVersion`].
+    /// The supported protocol versions, for [`ErrorCode::UnsupportedVersion`].
     UnsupportedVersion {
-        /// Oldest version that the server speaks.
+        /// The oldest version that the server supports.
         min: u16,
-        /// Newest version that the server speaks.
+        /// The newest version that the server supports.
         max: u16,
     },
 }
 
 impl ErrorDetail {
-    /// The two numbers on the wire; zeros where there is none.
+    /// Returns the two numbers that are sent on the wire. An unused number is zero.
     #[must_use]
     pub const fn numbers(self) -> (u64, u64) {
         match self {
@@ -401,7 +402,7 @@ impl ErrorDetail {
         }
     }
 
-    /// What two numbers mean with a code. Numbers that cannot be are no detail.
+    /// Interprets the two wire numbers for `code`. Out-of-range numbers yield no detail.
     fn from_numbers(code: ErrorCode, a: u64, b: u64) -> Self {
         let (first, second) = (Offset::new(a), Offset::new(b));
         match code {
@@ -426,28 +427,29 @@ impl ErrorDetail {
         }
     }
 
-    /// Whether this detail is the one that the code has.
+    /// Returns whether this detail is valid for `code`.
     fn belongs_to(self, code: ErrorCode) -> bool {
         let (a, b) = self.numbers();
         self == Self::None || self == Self::from_numbers(code, a, b)
     }
 }
 
-/// Why a request was refused or failed.
+/// The reason why a request was rejected or failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorReply {
-    /// Number of the [`ErrorCode`], maybe one of a newer server.
+    /// The number of the [`ErrorCode`]. A newer server may send a number that this build does not define.
     pub number: u16,
-    /// What the client may do.
+    /// The way in which the client may retry.
     pub retry: Retry,
-    /// What happened and what to do, for people; at most [`MESSAGE_BYTES_MAX`] bytes.
+    /// A human-readable description of the error and its remedy, at most [`MESSAGE_BYTES_MAX`] bytes long.
     pub message: String,
-    /// Numbers that belong to it.
+    /// Machine-readable values that accompany the error.
     pub detail: ErrorDetail,
 }
 
 impl ErrorReply {
-    /// An error with its own text; the code's text if `message` is empty. Too long a text is cut.
+    /// Creates an error with `message`, or with the code's default message if `message` is empty. A message that is too
+    /// long is truncated.
     #[must_use]
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let mut message = message.into();
@@ -459,10 +461,10 @@ impl ErrorReply {
         Self { number, retry, message, detail: ErrorDetail::None }
     }
 
-    /// The same with a detail.
+    /// Attaches a detail to the error.
     ///
     /// # Panics
-    /// If the code has no such detail: it would not arrive.
+    /// Panics if the detail is not valid for the error code, because the receiver could not decode it.
     #[must_use]
     pub fn with_detail(mut self, detail: ErrorDetail) -> Self {
         let fits = self.code().is_some_and(|code| detail.belongs_to(code));
@@ -471,13 +473,13 @@ impl ErrorReply {
         self
     }
 
-    /// The code, if this build knows it.
+    /// Returns the error code, or `None` if this build does not define it.
     #[must_use]
     pub const fn code(&self) -> Option<ErrorCode> {
         ErrorCode::from_number(self.number)
     }
 
-    /// Whether this is that error.
+    /// Returns whether the error has the given code.
     #[must_use]
     pub const fn is(&self, code: ErrorCode) -> bool {
         self.number == code.number()
@@ -485,7 +487,7 @@ impl ErrorReply {
 }
 
 impl From<ErrorCode> for ErrorReply {
-    /// The error with the code's own text.
+    /// Creates an error with the code's default message.
     fn from(code: ErrorCode) -> Self {
         Self::new(code, code.text())
     }
@@ -523,8 +525,8 @@ impl fmt::Display for ErrorReply {
 
 impl core::error::Error for ErrorReply {}
 
-/// An [`ErrorReply`] as it is sent: the body of an error reply, or a part of an answer. Frozen for all versions; details are
-/// two plain numbers so that clients can read replies with codes they do not know.
+/// The wire form of an [`ErrorReply`], used as the body of an error reply or as part of a response. The layout is
+/// frozen for all versions. Details are two plain numbers, so that clients can read replies with unknown codes.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ErrorBody {
     code: u16,

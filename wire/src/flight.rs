@@ -1,24 +1,24 @@
-//! Requests in flight and the credit that bounds them; both ends count with the same rule.
+//! Tracks requests in flight and the credit that limits them. Client and server count by the same rule.
 //!
-//! A request is in flight from its first byte to its reply. It may begin if fewer than
-//! `credit_requests` are in flight and, with it, their frames do not exceed `credit_bytes`; alone
-//! it may always begin, so a single large frame cannot wait for ever.
+//! A request is in flight from its first byte until its reply. It may start if fewer than `credit_requests` are in
+//! flight and all frames in flight, including its own, total at most `credit_bytes`. A request may always start if no
+//! other is in flight, so a single large frame never waits forever.
 //!
-//! A slab with generations rather than a hash map: a key finds its slot directly, a key of an
-//! answered request finds nothing, and after the first requests nothing is allocated.
+//! Requests are stored in a slab with generations rather than in a hash map. A key addresses its slot directly, the key
+//! of a completed request matches nothing, and nothing is allocated after the first requests.
 
 use crate::limits::CREDIT_REQUESTS_MAX;
 
-/// How much may be in flight.
+/// The limits on the requests in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Credit {
-    /// Requests, 1 to [`CREDIT_REQUESTS_MAX`]; what lies outside is moved to the nearer end.
+    /// The maximum number of requests. It is clamped to the range from 1 to [`CREDIT_REQUESTS_MAX`].
     pub requests: u32,
-    /// Bytes of their frames.
+    /// The maximum total size of the requests' frames, in bytes.
     pub bytes: u64,
 }
 
-/// Names a request in flight: a slot and how often it was used. Never zero.
+/// The id of a request in flight: a slot index and the slot's generation. It is never zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Key(u64);
 
@@ -35,14 +35,14 @@ impl Key {
         Self(u64::from(generation) << 32 | u64::from(slot))
     }
 
-    /// Slot and generation.
-    #[expect(clippy::cast_possible_truncation, reason = "the two halves")]
+    /// Returns the slot index and the generation.
+    #[expect(clippy::cast_possible_truncation, reason = "the casts extract the two halves")]
     const fn parts(self) -> (u32, u32) {
         (self.0 as u32, (self.0 >> 32) as u32)
     }
 }
 
-/// Requests in flight. Invariant: `requests` slots are taken and `bytes` is the sum of their bytes;
+/// The requests in flight. Invariant: `requests` slots are occupied, and `bytes` is the sum of their frame sizes. Also
 /// `requests <= credit.requests`, and `bytes <= credit.bytes` unless `requests == 1`.
 #[derive(Debug)]
 pub(crate) struct RequestsInFlight<T> {
@@ -55,7 +55,7 @@ pub(crate) struct RequestsInFlight<T> {
 
 #[derive(Debug)]
 struct Slot<T> {
-    /// Of the request in the slot, or of the next one.
+    /// The generation of the request in the slot, or of the next request if the slot is free.
     generation: u32,
     taken: Option<(u64, T)>,
 }
@@ -67,14 +67,14 @@ impl<T> RequestsInFlight<T> {
         Self { credit, slots: Vec::new(), free: Vec::new(), requests: 0, bytes: 0 }
     }
 
-    /// Whether a request with a frame of this many bytes may begin.
+    /// Returns whether a request with a frame of `frame_bytes` bytes may start.
     pub(crate) fn admits(&self, frame_bytes: u64) -> bool {
         self.requests == 0
             || (self.requests < self.credit.requests
                 && self.bytes.saturating_add(frame_bytes) <= self.credit.bytes)
     }
 
-    /// Begins a request, or hands it back if there is no credit.
+    /// Registers a request. Returns `entry` as the error if there is not enough credit.
     pub(crate) fn insert(&mut self, frame_bytes: u64, entry: T) -> Result<Key, T> {
         if !self.admits(frame_bytes) {
             return Err(entry);
@@ -93,17 +93,17 @@ impl<T> RequestsInFlight<T> {
         Ok(key)
     }
 
-    /// The key that the next request gets: a client writes it into the frame whose length decides
-    /// whether there is credit.
+    /// Returns the key that the next request will get. A client needs it in advance, because it encodes the frame
+    /// before it can check the frame's length against the credit.
     pub(crate) fn next_key(&self) -> Key {
         match self.free.last() {
             Some(&index) => Key::of(index, self.slots[index as usize].generation),
-            // All slots are taken, so there are as many as requests.
+            // All slots are occupied, so the number of slots equals the number of requests.
             None => Key::of(self.requests, 1),
         }
     }
 
-    /// The entry of a request in flight.
+    /// Returns the entry of a request in flight.
     pub(crate) fn get_mut(&mut self, key: Key) -> Option<&mut T> {
         let (slot, generation) = key.parts();
         let slot = self.slots.get_mut(slot as usize)?;
@@ -111,7 +111,7 @@ impl<T> RequestsInFlight<T> {
         (slot.generation == generation).then_some(entry)
     }
 
-    /// Ends a request and returns its credit. `None` if it is not in flight (any more).
+    /// Removes a request and releases its credit. Returns `None` if the request is not in flight.
     pub(crate) fn remove(&mut self, key: Key) -> Option<T> {
         self.get_mut(key)?;
         let (index, _) = key.parts();
@@ -125,7 +125,7 @@ impl<T> RequestsInFlight<T> {
         Some(entry)
     }
 
-    /// Keys of the requests in flight, in order of slot.
+    /// Returns the keys of the requests in flight, in slot order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = Key> + '_ {
         (0..).zip(&self.slots).filter_map(|(index, slot)| {
             slot.taken.as_ref().map(|_| Key::of(index, slot.generation))

@@ -1,4 +1,4 @@
-//! Frames: the 32-byte header, decoding whole or header first, encoding in place.
+//! Frames: the 32-byte header, whole-frame and header-first decoding, and in-place encoding.
 //!
 //! ```text
 //!  0 magic u32 "PYRW" | 4 version u16 | 6 kind u16 | 8 flags u16 | 10 reserved u16 = 0
@@ -6,10 +6,10 @@
 //! 32 body (rkyv) ... payload (batches with checksums of their own)
 //! ```
 //!
-//! `crc` is CRC32C over bytes 0..20, 24..32 and the body. The payload is left out because its
-//! batches carry their own checksums, which travel to the disk: hashing 16 MiB twice would be the
-//! largest cost of a request. So the lengths of a header are believed before its checksum can be
-//! verified; they are bounded first, and a wrong one ends the connection.
+//! `crc` is the CRC32C of bytes 0..20, bytes 24..32 and the body. It excludes the payload, because the batches carry
+//! their own checksums all the way to disk, and hashing 16 MiB twice would be the largest cost of a request. The
+//! lengths in a header must be used before its checksum can be verified. They are therefore checked against limits
+//! first, and an invalid length closes the connection.
 
 use core::fmt;
 
@@ -21,25 +21,25 @@ use crate::limits::{
 };
 use crate::message::Added;
 
-/// First four bytes of every frame: "PYRW".
+/// The first four bytes of every frame: "PYRW".
 pub const MAGIC: u32 = u32::from_le_bytes(*b"PYRW");
-/// Version in the header of Hello, of all responses, and of requests that have nothing that a later version added.
+/// The version in the header of Hello, of all responses, and of requests that use no field of a later version.
 pub const HANDSHAKE_VERSION: u16 = 1;
-/// Flag: this frame answers another.
+/// The flag that marks a frame as a response.
 pub const FLAG_RESPONSE: u16 = 1;
-/// Flag: the answer is an error reply. Only together with [`FLAG_RESPONSE`].
+/// The flag that marks a response as an error reply. It is valid only together with [`FLAG_RESPONSE`].
 pub const FLAG_ERROR: u16 = 2;
 
-/// Connects a response to its request: chosen by the client, unique among its requests in flight.
-/// Zero is kept for errors of the connection itself.
+/// The id that matches a response to its request. The client chooses it, and it is unique among the client's requests
+/// in flight. Zero is reserved for connection errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Correlation(u64);
 
 impl Correlation {
-    /// Of errors that answer no request.
+    /// The correlation id of errors that concern the connection and not a request.
     pub const CONNECTION: Self = Self(0);
 
-    /// The correlation with this number.
+    /// Creates a correlation id from its number.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         Self(number)
@@ -58,31 +58,30 @@ impl fmt::Display for Correlation {
     }
 }
 
-/// A header, its fields within limits. Its checksum is verified with the body.
+/// A frame header whose fields are within limits. Its checksum is verified together with the body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
-    /// Version of the protocol.
+    /// The protocol version.
     pub version: u16,
-    /// Number of the kind; known or not.
+    /// The number of the message kind, which may be unknown to this build.
     pub kind: u16,
-    /// [`FLAG_RESPONSE`], [`FLAG_ERROR`].
+    /// A combination of [`FLAG_RESPONSE`] and [`FLAG_ERROR`].
     pub flags: u16,
-    /// Bytes of the body.
+    /// The length of the body in bytes.
     pub body_len: u32,
-    /// Bytes of the payload.
+    /// The length of the payload in bytes.
     pub payload_len: u32,
-    /// Checksum as received.
+    /// The checksum as received.
     pub crc: u32,
-    /// Connects responses to requests.
+    /// The id that matches a response to its request.
     pub correlation: Correlation,
 }
 
 impl FrameHeader {
-    /// Parses a header and compares its lengths with `limits`: what a shell needs to know how many
-    /// bytes will come.
+    /// Parses a header and checks its lengths against `limits`. The result gives the number of bytes that follow.
     ///
     /// # Errors
-    /// If it is no header, or announces more than allowed. The connection cannot go on.
+    /// Fails if the header is invalid or its lengths exceed the limits. The connection must then be closed.
     pub fn parse(bytes: &[u8; HEADER_BYTES], limits: FrameLimits) -> Result<Self, FrameError> {
         let magic = u32_at(bytes, 0);
         if magic != MAGIC {
@@ -120,46 +119,46 @@ impl FrameHeader {
         Ok(header)
     }
 
-    /// Bytes of header and body.
+    /// Returns the combined length of the header and body in bytes.
     #[must_use]
     pub const fn head_len(&self) -> usize {
         HEADER_BYTES + self.body_len as usize
     }
 
-    /// Bytes of the whole frame.
+    /// Returns the length of the whole frame in bytes.
     #[must_use]
     pub const fn frame_len(&self) -> usize {
         self.head_len() + self.payload_len as usize
     }
 
-    /// Whether the frame answers a request.
+    /// Returns whether the frame is a response.
     #[must_use]
     pub const fn is_response(&self) -> bool {
         self.flags & FLAG_RESPONSE != 0
     }
 
-    /// Whether the frame is an error reply.
+    /// Returns whether the frame is an error reply.
     #[must_use]
     pub const fn is_error(&self) -> bool {
         self.flags & FLAG_ERROR != 0
     }
 }
 
-/// What a decoder takes from its peer.
+/// The limits on the frames that a decoder accepts from its peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameLimits {
-    /// Oldest version taken.
+    /// The oldest accepted protocol version.
     pub version_min: u16,
-    /// Newest version taken.
+    /// The newest accepted protocol version.
     pub version_max: u16,
-    /// Largest body.
+    /// The maximum body size in bytes.
     pub body_bytes_max: u32,
-    /// Largest payload.
+    /// The maximum payload size in bytes.
     pub payload_bytes_max: u32,
 }
 
 impl FrameLimits {
-    /// Before the handshake: one small frame without payload.
+    /// The limits before the handshake, which allow only a small frame without a payload.
     pub const HANDSHAKE: Self = Self {
         version_min: HANDSHAKE_VERSION,
         version_max: HANDSHAKE_VERSION,
@@ -167,7 +166,7 @@ impl FrameLimits {
         payload_bytes_max: 0,
     };
 
-    /// Everything that this build can take.
+    /// The widest limits that this build supports.
     pub const FULL: Self = Self {
         version_min: PROTOCOL_VERSION_MIN,
         version_max: PROTOCOL_VERSION_MAX,
@@ -176,58 +175,59 @@ impl FrameLimits {
     };
 }
 
-/// Header and body of a frame, checksum verified; borrows the receive buffer.
+/// The header and body of a frame, with a verified checksum. It borrows the receive buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head<'b> {
     /// The header.
     pub header: FrameHeader,
-    /// The body; [`Head::request`] and [`Head::reply`] read it, [`access::view`] looks at it.
+    /// The encoded body. [`Head::request`] and [`Head::reply`] deserialize it, and [`access::view`] reads it in place.
     pub body: &'b [u8],
 }
 
-/// A whole frame; borrows the receive buffer.
+/// A complete frame. It borrows the receive buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'b> {
-    /// Header and body.
+    /// The header and the body.
     pub head: Head<'b>,
-    /// The payload as received, not looked at.
+    /// The payload as received, without any validation.
     pub payload: &'b [u8],
 }
 
-/// What the first bytes of a receive buffer hold.
+/// The result of decoding the start of a receive buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decoded<T> {
-    /// Too little to tell: call again when the buffer holds at least this many bytes.
+    /// More input is needed. Call again when the buffer holds at least `at_least` bytes.
     NeedMore {
-        /// Length that the buffer must reach, always above its length now and at most a frame's.
+        /// The length that the buffer must reach. It is greater than the current length, and at most the length of a
+        /// frame.
         at_least: usize,
     },
-    /// This, in the first `1` bytes of the buffer.
+    /// The decoded value, and the number of bytes that it occupies at the start of the buffer.
     Ready(T, usize),
-    /// No frame of ours: answer with the error, then close.
+    /// The bytes are not a valid frame. Reply with the error, then close the connection.
     Bad(FrameError),
 }
 
-/// Finds frames in a receive buffer owned by the caller. Keeps nothing between calls.
+/// Decodes frames from a receive buffer that the caller owns. It keeps no state between calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameDecoder {
     limits: FrameLimits,
 }
 
 impl FrameDecoder {
-    /// A decoder that takes what `limits` allow.
+    /// Creates a decoder that accepts frames within `limits`.
     #[must_use]
     pub const fn new(limits: FrameLimits) -> Self {
         Self { limits }
     }
 
-    /// What it takes.
+    /// Returns the decoder's limits.
     #[must_use]
     pub const fn limits(&self) -> FrameLimits {
         self.limits
     }
 
-    /// Looks for a whole frame at the start of `bytes`.
+    /// Decodes the complete frame at the start of `bytes`.
     #[must_use]
     pub fn next<'b>(&self, bytes: &'b [u8]) -> Decoded<Frame<'b>> {
         let (head, start) = match self.next_head(bytes) {
@@ -242,8 +242,8 @@ impl FrameDecoder {
         }
     }
 
-    /// Looks for header and body at the start of `bytes`; `payload_len` bytes of payload follow
-    /// them, which the shell may receive where it likes.
+    /// Decodes the header and body at the start of `bytes`. They are followed by `payload_len` bytes of payload, which
+    /// the caller may receive into any buffer.
     #[must_use]
     pub fn next_head<'b>(&self, bytes: &'b [u8]) -> Decoded<Head<'b>> {
         let Some(first) = bytes.first_chunk::<HEADER_BYTES>() else {
@@ -265,51 +265,51 @@ impl FrameDecoder {
     }
 }
 
-/// Bytes that are no frame of this protocol. Where the next frame begins is unknown, so the
-/// connection ends.
+/// The error for bytes that are not a valid frame. The start of the next frame is then unknown, so the connection must
+/// be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FrameError {
     /// The first bytes are not "PYRW".
     BadMagic {
-        /// What they are, little-endian, zeros for those that have not arrived.
+        /// The received bytes as a little-endian number, with zeros for bytes that have not arrived.
         found: u32,
     },
-    /// A version outside what was agreed.
+    /// The version is outside the negotiated range.
     UnsupportedVersion {
         /// The version in the header.
         found: u16,
-        /// Oldest one taken here.
+        /// The oldest accepted version.
         min: u16,
-        /// Newest one taken here.
+        /// The newest accepted version.
         max: u16,
     },
-    /// A flag that this version does not define, or reserved bits that are not zero.
+    /// The header sets a flag that this version does not define, or its reserved bits are not zero.
     BadFlags {
         /// The flags.
         flags: u16,
         /// The reserved field.
         reserved: u16,
     },
-    /// A body over the limit.
+    /// The body exceeds the size limit.
     BodyTooLarge {
-        /// Its length.
+        /// The actual length in bytes.
         len: u32,
-        /// The limit.
+        /// The limit in bytes.
         max: u32,
     },
-    /// A payload over the limit.
+    /// The payload exceeds the size limit.
     PayloadTooLarge {
-        /// Its length.
+        /// The actual length in bytes.
         len: u32,
-        /// The limit.
+        /// The limit in bytes.
         max: u32,
     },
-    /// Header or body changed on the way.
+    /// The header or body was corrupted in transit.
     BadChecksum {
         /// The checksum in the header.
         stored: u32,
-        /// The checksum of what arrived.
+        /// The checksum computed from the received bytes.
         computed: u32,
     },
 }
@@ -323,7 +323,7 @@ impl fmt::Display for FrameError {
                  native protocol, not HTTP, TLS or Kafka"
             ),
             Self::UnsupportedVersion { found, min, max } => {
-                write!(f, "protocol version {found} is not spoken here: use {min} to {max}")
+                write!(f, "protocol version {found} is not supported: use version {min} to {max}")
             }
             Self::BadFlags { flags, reserved } => write!(
                 f,
@@ -331,16 +331,16 @@ impl fmt::Display for FrameError {
                  version"
             ),
             Self::BodyTooLarge { len, max } => {
-                write!(f, "the frame's body has {len} bytes: at most {max} are taken")
+                write!(f, "the frame's body has {len} bytes, but the limit is {max}")
             }
             Self::PayloadTooLarge { len, max } => write!(
                 f,
-                "the frame's payload has {len} bytes: at most {max} are taken, send smaller batches"
+                "the frame's payload has {len} bytes, but the limit is {max}: send smaller batches"
             ),
             Self::BadChecksum { stored, computed } => write!(
                 f,
-                "the frame's checksum is {stored:#010x}, its bytes give {computed:#010x}: they \
-                 changed on the way, connect again"
+                "the frame was corrupted in transit (stored checksum {stored:#010x}, computed \
+                 {computed:#010x}): reconnect"
             ),
         }
     }
@@ -348,25 +348,25 @@ impl fmt::Display for FrameError {
 
 impl core::error::Error for FrameError {}
 
-/// A frame that cannot be encoded because the peer could not take it.
+/// The error for a frame that cannot be encoded, because the peer could not accept it.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum EncodeError {
-    /// The body is over the limit: ask for less, or for fewer at once.
+    /// The body exceeds the size limit. Request less data, or fewer items at a time.
     BodyTooLarge {
         /// Its length.
         len: usize,
-        /// The limit.
+        /// The limit in bytes.
         max: u32,
     },
-    /// The payload is over the limit, which is 0 for kinds without one.
+    /// The payload exceeds the size limit, which is 0 for kinds without a payload.
     PayloadTooLarge {
-        /// Its length.
+        /// The actual length in bytes.
         len: u32,
-        /// The limit.
+        /// The limit in bytes.
         max: u32,
     },
-    /// rkyv refused to write the body.
+    /// rkyv failed to serialize the body.
     Unwritable(access::Unwritable),
 }
 
@@ -395,7 +395,7 @@ impl core::error::Error for EncodeError {
     }
 }
 
-/// The fields of a header that the caller of an encoder decides.
+/// The header fields that the caller of an encoder chooses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FrameSpec {
     kind: u16,
@@ -413,7 +413,7 @@ impl FrameSpec {
         Self { kind: kind.number(), flags, payload_len, payload_len_max, correlation, added }
     }
 
-    /// The same with a field that only version 2 has.
+    /// Adds a field that exists only in protocol version 2.
     pub(crate) const fn with(self, added: Added) -> Self {
         Self { added, ..self }
     }
@@ -430,7 +430,7 @@ impl FrameSpec {
     }
 }
 
-/// Appends header and body to `out`, which is as before if that fails.
+/// Appends a header and body to `out`. On failure, `out` is unchanged.
 pub(crate) fn encode<T: Body>(
     out: &mut Vec<u8>,
     spec: FrameSpec,
@@ -474,7 +474,7 @@ fn body_len(len: usize) -> Result<u32, EncodeError> {
     }
 }
 
-/// Less than a header: enough to refuse a peer that speaks another protocol at once.
+/// Decodes an incomplete header. Checking the magic bytes early rejects a peer that uses another protocol immediately.
 fn partial<T>(bytes: &[u8]) -> Decoded<T> {
     let magic = MAGIC.to_le_bytes();
     let known = bytes.len().min(magic.len());
@@ -486,7 +486,7 @@ fn partial<T>(bytes: &[u8]) -> Decoded<T> {
     Decoded::Bad(FrameError::BadMagic { found: u32::from_le_bytes(found) })
 }
 
-/// CRC32C over the header without its checksum field, and the body.
+/// Returns the CRC32C of the header, without its checksum field, followed by the body.
 fn checksum(header: &[u8; HEADER_BYTES], body: &[u8]) -> u32 {
     let crc = crc32c::crc32c(&header[..20]);
     let crc = crc32c::crc32c_append(crc, &header[24..]);

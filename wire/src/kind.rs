@@ -1,25 +1,25 @@
-//! The stable numbers of the kinds of requests; a response carries the kind of its request.
+//! The stable numbers of the request kinds. A response carries the kind of its request.
 
 use core::fmt;
 
 macro_rules! kinds {
     ($($(#[doc = $doc:literal])+ $name:ident = $number:literal,)+) => {
-        /// What a request asks for. Numbers are never reused; gaps group related kinds.
+        /// The kind of a request. Numbers are never reused, and gaps separate groups of related kinds.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum Kind { $($(#[doc = $doc])+ $name = $number,)+ }
 
         impl Kind {
-            /// Every kind, in order of number.
+            /// All kinds, in numeric order.
             pub const ALL: &[Kind] = &[$(Kind::$name,)+];
 
-            /// The kind with this number, if this build knows it.
+            /// Returns the kind with this number, or `None` if this build does not define it.
             #[must_use]
             pub const fn from_number(number: u16) -> Option<Self> {
                 match number { $($number => Some(Self::$name),)+ _ => None }
             }
 
-            /// The name as the documentation has it, for example `Append`.
+            /// Returns the name that the documentation uses for this kind, for example `Append`.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)+ }
@@ -29,35 +29,35 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// First frame of a connection; answered by Welcome.
+    /// Starts the handshake as the first frame of a connection. The response is Welcome.
     Hello = 1,
-    /// Is the server alive, and what time has it?
+    /// Checks that the server is alive, and returns its time.
     Ping = 2,
-    /// Counters of the node.
+    /// Returns the statistics of the node.
     Stats = 3,
-    /// What keeps the node from doing all that it should, and named numbers about it.
+    /// Returns the node's current problems and its named gauges.
     Health = 4,
-    /// A step of logging in.
+    /// Performs one step of authentication.
     Login = 5,
-    /// What may this connection do?
+    /// Returns the permissions of this connection.
     WhoAmI = 6,
-    /// A page of the users, roles and tokens.
+    /// Returns a page of the users, roles and tokens.
     ListAccounts = 7,
-    /// Adds, changes or removes one of them.
+    /// Adds, changes or removes a user, role or token.
     ChangeAccount = 8,
     /// Appends the batches of the payload to a partition.
     Append = 16,
-    /// Reads batches from a partition; may wait at the tail.
+    /// Reads batches from a partition. It may wait at the tail for new records.
     Fetch = 17,
-    /// The offset that a position or time stands for.
+    /// Returns the offset for a position or a timestamp.
     FindOffset = 18,
-    /// The newest record with a key.
+    /// Returns the newest record with a given key.
     FetchKey = 19,
-    /// Has the coordinator of a consumer group answer the payload, a request of Kafka's protocol.
+    /// Passes the payload, a Kafka protocol request, to the coordinator of a consumer group.
     AskCoordinator = 20,
-    /// A member of a consumer group joins, commits or leaves, and is told its partitions.
+    /// Joins a consumer group, commits offsets or leaves the group, and returns the member's partitions.
     GroupHeartbeat = 21,
-    /// Reads batches of an encrypted log as they are stored.
+    /// Reads batches of an encrypted log without decrypting them.
     FetchEncrypted = 22,
     /// Reads one committed batch, even if its transaction is open or was aborted.
     FetchBatch = 23,
@@ -65,9 +65,9 @@ kinds! {
     Metadata = 32,
     /// Creates a log.
     CreateLog = 33,
-    /// A log's configuration and its partitions' state.
+    /// Returns the configuration of a log and the state of its partitions.
     DescribeLog = 34,
-    /// A page of the logs, by name.
+    /// Returns a page of the logs, ordered by name.
     ListLogs = 35,
     /// Changes a log's configuration.
     AlterLog = 36,
@@ -75,108 +75,108 @@ kinds! {
     DeleteLog = 37,
     /// Removes the oldest records of a partition.
     TruncateLog = 38,
-    /// Creates a log; what the request leaves out comes from the settings of the server.
+    /// Creates a log, using the server's defaults for the settings that the request omits.
     CreateLogWith = 39,
-    /// Gives a log more partitions.
+    /// Adds partitions to a log.
     AddPartitions = 40,
-    /// Records, bytes and rates of some logs.
+    /// Returns the record counts, sizes and append rates of the given logs.
     MeasureLogs = 41,
-    /// From where a partition can be read if any replica will do.
+    /// Returns the shards that can serve reads of a partition when any replica is acceptable.
     FindReplicas = 42,
-    /// Which file of the server has a record, for programs on the same machine.
+    /// Returns the server's file that contains a record, for programs on the same host.
     FindFile = 43,
     /// Creates a log that is encrypted at rest.
     CreateEncryptedLog = 44,
     /// Wraps the key of a log with another master key.
     RewrapKey = 45,
-    /// The wrapped key of a log, if it has one.
+    /// Returns the wrapped key of a log, if it has one.
     DescribeKey = 46,
-    /// A page of the catalog, for a backup.
+    /// Returns a page of the catalog, for a backup.
     ExportCatalog = 47,
-    /// Takes a run of Scarab ids.
+    /// Allocates a range of Scarab ids.
     DealIds = 48,
     /// Creates a key-value space.
     CreateSpace = 56,
-    /// Gives a space another configuration.
+    /// Changes the configuration of a key-value space.
     AlterSpace = 57,
-    /// All spaces.
+    /// Lists all key-value spaces.
     ListSpaces = 58,
-    /// Has a partition of a space carry commands out.
+    /// Executes commands on a partition of a key-value space.
     AskSpace = 59,
     /// Creates a counter.
     CreateCounter = 64,
-    /// Takes numbers from a counter.
+    /// Allocates numbers from a counter.
     TakeNumbers = 65,
-    /// A counter's configuration and state.
+    /// Returns the configuration and state of a counter.
     DescribeCounter = 66,
-    /// A page of the counters, by name.
+    /// Returns a page of the counters, ordered by name.
     ListCounters = 67,
-    /// Makes a counter go on above a value.
+    /// Advances a counter, so that it continues above a given value.
     RaiseCounter = 68,
-    /// The newest checkpoint of a partition.
+    /// Returns the newest Merkle tree checkpoint of a partition.
     GetCheckpoint = 80,
-    /// That a batch is in the tree of a partition.
+    /// Returns a proof that a batch is included in the Merkle tree of a partition.
     ProveRecord = 81,
-    /// That one tree of a partition is the beginning of another.
+    /// Returns a proof that one Merkle tree of a partition is a prefix of another.
     ProveConsistency = 82,
-    /// Nodes of the tree of a partition.
+    /// Reads nodes of the Merkle tree of a partition.
     ReadTree = 83,
-    /// Reads the closed segments of a partition again, to find damage.
+    /// Rereads the closed segments of a partition to detect corruption.
     Scrub = 84,
-    /// From a node: a message of Raft.
+    /// Between nodes: delivers a Raft message.
     Consensus = 96,
-    /// From a node: it lives.
+    /// Between nodes: reports that the sender is alive.
     Beat = 97,
-    /// From a node: have replicas take nothing more from earlier leaders.
+    /// Between nodes: makes replicas reject further records from earlier leaders.
     SealPartitions = 98,
-    /// From a node: have a replica follow it.
+    /// Between nodes: makes a replica follow the sender as its leader.
     FollowLeader = 99,
-    /// From a node: the batches of the payload, for a replica that follows it.
+    /// Between nodes: sends the batches in the payload from a leader to a follower.
     Replicate = 100,
-    /// From a node: what is final, for a replica that follows it.
+    /// Between nodes: sends the commit point from a leader to a follower.
     CommitRecords = 101,
-    /// From a node: what became of epochs that it leads.
+    /// Between nodes: reports the outcome of the epochs that the sender leads.
     ReportEpochs = 102,
-    /// From a node that has just joined: the key that the cluster signs with.
+    /// Between nodes: returns the cluster's signing key to a node that has just joined.
     HandOverKey = 103,
-    /// From a node: a checkpoint of a partition that it leads, for a replica to keep.
+    /// Between nodes: sends a partition leader's Merkle tree checkpoint to a replica, which stores it.
     KeepCheckpoint = 104,
-    /// From a node: nodes of the tree of a replica.
+    /// Between nodes: reads nodes of a replica's Merkle tree.
     CopyTree = 105,
-    /// From a node: what a replica has that is final, whichever node leads.
+    /// Between nodes: reads the committed data of a replica, regardless of which node is the leader.
     ReadReplica = 106,
-    /// From a node: the addresses at which Kafka and Redis clients reach this one.
+    /// Between nodes: returns the addresses at which Kafka and Redis clients reach the receiver.
     DescribeEndpoints = 110,
-    /// From a node: pass the following requests of this connection on.
+    /// Between nodes: makes the receiver forward all further requests on this connection.
     Relay = 111,
-    /// The members of the cluster and its groups.
+    /// Returns the members of the cluster and its Raft groups.
     DescribeCluster = 112,
-    /// Where the replicas of a log are.
+    /// Returns the locations of a log's replicas.
     ListReplicas = 113,
-    /// Changes how many replicas a log has.
+    /// Changes the number of replicas of a log.
     SetReplicas = 114,
-    /// Has another replica lead a partition.
+    /// Transfers the leadership of a partition to another replica.
     MoveLeader = 115,
-    /// Makes a node a member of the cluster.
+    /// Adds a node to the cluster.
     JoinCluster = 116,
     /// Drains or removes a member.
     ChangeMember = 117,
-    /// Makes a new token for nodes that join.
+    /// Creates a new join token for nodes.
     RenewToken = 118,
-    /// A partition, and what each node has of it.
+    /// Returns the state of a partition and of each of its replicas.
     DescribePartition = 119,
-    /// The condition of each member, as the node sees it.
+    /// Returns the health of each member, as the responding node sees it.
     DescribeHealth = 124,
 }
 
 impl Kind {
-    /// The number on the wire.
+    /// Returns the number that is sent on the wire.
     #[must_use]
     pub const fn number(self) -> u16 {
         self as u16
     }
 
-    /// Whether a request of this kind carries a payload. Others must not.
+    /// Returns whether a request of this kind carries a payload. Requests of other kinds must not have one.
     #[must_use]
     pub const fn request_has_payload(self) -> bool {
         matches!(
@@ -189,7 +189,7 @@ impl Kind {
         )
     }
 
-    /// Whether a response of this kind carries a payload. Others must not.
+    /// Returns whether a response of this kind carries a payload. Responses of other kinds must not have one.
     #[must_use]
     pub const fn response_has_payload(self) -> bool {
         matches!(
@@ -207,13 +207,13 @@ impl Kind {
         )
     }
 
-    /// Whether it is about the cluster, so that a node without one refuses it.
+    /// Returns whether this kind concerns the cluster. A node that is not in a cluster rejects such requests.
     #[must_use]
     pub const fn is_about_cluster(self) -> bool {
         self.number() >= Self::Consensus.number()
     }
 
-    /// Whether only nodes of the cluster may ask for it, over their own port.
+    /// Returns whether only cluster nodes may send this kind, on the inter-node port.
     #[must_use]
     pub const fn is_for_nodes(self) -> bool {
         self.is_about_cluster() && self.number() < Self::DescribeCluster.number()

@@ -1,24 +1,23 @@
 //! The native protocol: frames, messages and the sans-I/O connection.
 //!
-//! A connection carries *frames*: a 32-byte header, a small rkyv body and a payload of batches. The
-//! batches have checksums of their own and are never copied into a message: a decoder hands out the
-//! slice of the receive buffer, an encoder writes header and body and leaves the payload to the
-//! shell. Nothing here reads a socket or a clock; `docs/reference/protocol.md` is the specification for
-//! people who write a client in another language.
+//! A connection carries *frames*. A frame consists of a 32-byte header, a small rkyv body and a payload of batches. The
+//! batches have their own checksums and are never copied into a message: a decoder returns a slice of the receive
+//! buffer, and an encoder writes the header and body and leaves the payload to the caller. This crate reads no socket
+//! and no clock. `docs/reference/protocol.md` is the specification for writing a client in another language.
 //!
-//! Cost of an append, server side: one CRC over about 60 bytes, one `bytecheck` over 13, no
-//! allocation; the payload is not touched here at all (the log verifies it in its one pass).
+//! On the server, decoding an append costs one CRC over about 60 bytes, one `bytecheck` over 13 bytes, and no
+//! allocation. This crate does not read the payload, which the log verifies in its single pass.
 //!
 //! - [`frame`]: the header, whole-frame and header-first decoding.
-//! - [`message`]: every request and response and how it becomes a body; [`kind`] numbers them.
-//! - [`error`]: the stable error codes, what to do about each, and the error reply.
-//! - [`server`] and [`client`]: the two ends of a connection as machines.
-//! - [`service`]: the same requests from other threads of the server, without a connection.
-//! - [`positions`]: how consumer groups keep what they have read.
-//! - [`rights`] and [`scram`]: what an account may do, and how it proves its password.
-//! - [`limits`]: every maximum, and the fingerprint compared in the handshake.
+//! - [`message`]: all requests and responses, and their encoding as bodies. [`kind`] assigns their numbers.
+//! - [`error`]: the stable error codes, their retry guidance, and the error reply.
+//! - [`server`] and [`client`]: the two sides of a connection, as state machines.
+//! - [`service`]: the same requests for other threads of the server, without a connection.
+//! - [`positions`]: the format in which consumer groups store their committed offsets.
+//! - [`rights`] and [`scram`]: authorization and password authentication.
+//! - [`limits`]: all limits, and their fingerprint, which is compared in the handshake.
 //!
-//! Both ends of a connection, with vectors for sockets:
+//! This example runs both sides of a connection, with vectors in place of sockets:
 //!
 //! ```
 //! use pyralog_formats::ids::Timestamp;

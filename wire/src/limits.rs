@@ -1,159 +1,169 @@
-//! Every maximum of the native protocol, with unit and derivation, and their fingerprint.
+//! The limits of the native protocol, each with its unit and derivation, and their fingerprint.
 //!
-//! A number read from a peer is compared with one of these before anything is sized by it.
+//! A number received from a peer is checked against one of these limits before it is used as a size.
 
 pub use pyralog_formats::limits::{BATCH_BYTES_MAX, Limit};
 use pyralog_formats::limits::{COMPARED, declare_limits};
 
-/// Oldest protocol version that this build speaks.
+/// Oldest protocol version that this build supports.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;
-/// Newest protocol version that this build speaks.
+/// Newest protocol version that this build supports.
 pub const PROTOCOL_VERSION_MAX: u16 = 2;
 
 const HEADER_LEN: u32 = 32;
 
-/// Bytes of the largest frame.
+/// Maximum size of a frame in bytes.
 pub const FRAME_BYTES_MAX: u32 = HEADER_LEN + BODY_BYTES_MAX + PAYLOAD_BYTES_MAX;
 
 declare_limits! {
-    /// Limits that a peer can run into.
+    /// Limits that a peer can reach.
     list SHARED;
 
-    /// Bytes of a frame's header.
+    /// Size of a frame header.
     pub const HEADER_BYTES: usize = HEADER_LEN as usize, "bytes";
-    /// Bytes of a frame's body at most: a listing page of 1024 logs with the longest names fits
-    /// three times.
+    /// Maximum size of a frame body. It is about three times the size of a listing page of 1024 logs with the longest
+    /// names.
     pub const BODY_BYTES_MAX: u32 = 1 << 20, "bytes";
-    /// Bytes of a frame's payload at most: two of the largest batches, so one fetch can always return
-    /// the batch asked for and a full one after it.
+    /// Maximum size of a frame payload. It holds two maximum-size batches, so a fetch can always return the requested
+    /// batch and a full batch after it.
     pub const PAYLOAD_BYTES_MAX: u32 = 16 << 20, "bytes";
-    /// Bytes of a body before the handshake: a Hello holds two short strings, a refusal one message.
-    /// A stranger who never says Hello can so hold at most this much of a server's memory.
+    /// Maximum size of a body before the handshake. A Hello holds two short strings, and a rejection holds one message.
+    /// A peer that never completes a Hello can occupy at most this much server memory.
     pub const HELLO_BODY_BYTES_MAX: u32 = 4 << 10, "bytes";
-    /// Bytes of the name of a log: 255 (a file name) less room for a suffix, as Kafka has it.
+    /// Maximum length of a log name. As in Kafka, it is the file name limit of 255 minus room for a suffix.
     pub const NAME_BYTES_MAX: usize = 249, "bytes";
-    /// Bytes of a client's name and of a version text.
+    /// Maximum length of a client name or version string.
     pub const CLIENT_TEXT_BYTES_MAX: usize = 256, "bytes";
-    /// Bytes of an error's text: longer ones are cut at a character.
+    /// Maximum length of an error message. A longer message is truncated at a character boundary.
     pub const MESSAGE_BYTES_MAX: usize = 1024, "bytes";
-    /// Names in one Metadata request: 1024 names of 249 bytes are a quarter of a body.
+    /// Maximum number of names in one Metadata request. 1024 names of 249 bytes fill a quarter of a body.
     pub const NAMES_PER_REQUEST_MAX: usize = 1024, "names";
-    /// Logs in one page of a listing, for the same reason.
+    /// Maximum number of logs in one listing page. 1024 names of 249 bytes fill a quarter of a body.
     pub const LIST_PAGE_LOGS_MAX: u32 = 1024, "logs";
-    /// Damaged ranges that the answer to a scrub names: 24 KiB of them, and more than anybody looks at one by one.
+    /// Maximum number of corrupt ranges listed in a scrub response. They take 24 KiB, and are more than an operator
+    /// would inspect individually.
     pub const SCRUB_RANGES_MAX: usize = 1024, "ranges";
-    /// Scarab ids in one request: at a thousand requests a second a billion ids, and an eighth of a second of one slot.
+    /// Maximum number of Scarab ids in one request. This allows a billion ids per second at a thousand requests per
+    /// second, and equals an eighth of a second of one slot's ids.
     pub const IDS_PER_REQUEST_MAX: u32 = 1 << 20, "ids";
-    /// Numbers of a counter in one request, for the same reason.
+    /// Maximum count of numbers taken from a counter in one request. This allows a billion numbers per second at a
+    /// thousand requests per second.
     pub const NUMBERS_PER_REQUEST_MAX: u32 = 1 << 20, "numbers";
-    /// Bytes of the name of a counter: it becomes a file name with a generation and a suffix.
+    /// Maximum length of a counter name. It becomes a file name together with a generation and a suffix.
     pub const COUNTER_NAME_BYTES_MAX: usize = 200, "bytes";
-    /// Numbers that an extension may reserve: what a crash may skip stays far below what a file can hold.
+    /// Maximum count of numbers that one extension of a counter may reserve. It keeps the range that a crash can skip
+    /// far below the capacity of a file.
     pub const COUNTER_BLOCK_MAX: u64 = 1 << 32, "numbers";
-    /// Milliseconds between extensions of an `unsafe-interval` counter at most: a minute.
+    /// Maximum interval between extensions of an `unsafe-interval` counter: one minute.
     pub const COUNTER_INTERVAL_MS_MAX: u32 = 60_000, "milliseconds";
-    /// Counters in one page of a listing: 1024 of the longest names and problems are more than a body, 512 fit.
+    /// Maximum number of counters in one listing page. With the longest names and problem texts, 512 fit into a body
+    /// and 1024 do not.
     pub const LIST_PAGE_COUNTERS_MAX: u32 = 512, "counters";
-    /// Partitions of a log: a description (43 bytes a partition) fits a body twenty times.
+    /// Maximum number of partitions in a log. Their description, at 165 bytes per partition, fills a sixth of a body.
     pub const PARTITIONS_MAX: u32 = 1024, "partitions";
-    /// Smallest segment: below it, a file per few batches costs more than it holds.
+    /// Minimum segment size. Below it, creating a file for every few batches costs more than it is worth.
     pub const SEGMENT_BYTES_MIN: u64 = 1 << 20, "bytes";
-    /// Largest segment: recovery scans one segment, 8 GiB takes some seconds.
+    /// Maximum segment size. Recovery scans one segment, which takes a few seconds for 8 GiB.
     pub const SEGMENT_BYTES_MAX: u64 = 8 << 30, "bytes";
-    /// Segments are a whole number of these: the block of direct I/O.
+    /// Block size for direct I/O. A segment size must be a multiple of it.
     pub const SEGMENT_BYTES_UNIT: u64 = 4096, "bytes";
-    /// Smallest byte budget of a partition in memory: some batches.
+    /// Minimum memory budget of an in-memory partition. It holds a few batches.
     pub const MEMORY_BYTES_MIN: u64 = 1 << 20, "bytes";
-    /// Largest byte budget of a partition in memory: 1 TiB, above any machine we know.
+    /// Maximum memory budget of an in-memory partition: 1 TiB, which is more than any host we know of has.
     pub const MEMORY_BYTES_MAX: u64 = 1 << 40, "bytes";
-    /// Longest time to live: 100 years in milliseconds, so that sums with a clock cannot overflow.
+    /// Maximum time to live: 100 years, so that adding it to a timestamp cannot overflow.
     pub const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000, "milliseconds";
-    /// Longest age in the life of a log, in milliseconds: 100 years.
+    /// Maximum value of the time settings for segment age, retention and compaction: 100 years.
     pub const LIFE_MS_MAX: u64 = TTL_MS_MAX, "milliseconds";
-    /// Age at which a segment is closed, unless the log says otherwise: seven days.
+    /// Default age at which a segment is closed: seven days.
     pub const SEGMENT_AGE_MS_DEFAULT: u64 = 7 * 24 * 3600 * 1000, "milliseconds";
-    /// Least age at which a segment is closed: more often, files cost more than their records.
+    /// Minimum age at which a segment is closed. If segments were closed more often, the files would cost more than
+    /// their records.
     pub const SEGMENT_AGE_MS_MIN: u64 = 100, "milliseconds";
-    /// Most bytes that a partition may be told to keep: 1 EiB.
+    /// Maximum value of a partition's retention size: 1 EiB.
     pub const RETENTION_BYTES_MAX: u64 = 1 << 60, "bytes";
-    /// Bytes that one fetch may ask for: what fits a payload.
+    /// Maximum size that one fetch may request. It equals the payload limit.
     pub const FETCH_BYTES_MAX: u32 = PAYLOAD_BYTES_MAX, "bytes";
-    /// Milliseconds that one fetch may wait at the tail: below the idle timeout of usual middleboxes.
+    /// Maximum time that one fetch may wait at the tail. It is below the idle timeout of common middleboxes.
     pub const WAIT_MS_MAX: u32 = 60_000, "milliseconds";
-    /// Requests in flight that a server may be set to grant: they bound the memory of a connection.
+    /// Maximum number of in-flight requests that a server can be configured to grant. It bounds the memory of a
+    /// connection.
     pub const CREDIT_REQUESTS_MAX: u32 = 4096, "requests";
 }
 
 declare_limits! {
-    /// Limits that only nodes of a cluster and their operators can run into. Clients do not compare them.
+    /// Limits that only cluster nodes and their operators can reach. Clients do not compare them.
     list CLUSTER;
 
-    /// Partitions in one request between nodes: at 20 bytes each a twelfth of a body. The answer to a seal has 60 bytes for
-    /// each if its log has one epoch, so that all of them usually fit.
+    /// Maximum number of partitions in one request between nodes. At 20 bytes each, they fill a twelfth of a body. A
+    /// seal response needs 60 bytes per partition with one epoch, so all partitions usually fit.
     pub const PARTITIONS_PER_REQUEST_MAX: usize = 4096, "partitions";
-    /// Replicas of a partition: more copies would cost more than they save.
+    /// Maximum number of replicas of a partition. More copies would cost more than they are worth.
     pub const REPLICAS_MAX: u32 = 7, "replicas";
-    /// Bytes of the name, rack and address of a node: a host name with a port.
+    /// Maximum length of a node's name, rack or address. It holds a host name with a port.
     pub const NODE_TEXT_BYTES_MAX: usize = 263, "bytes";
-    /// Cores of a node that clients can be told of.
+    /// Maximum number of cores that a node can advertise to clients.
     pub const NODE_SHARDS_MAX: usize = 256, "shards";
 }
 
 declare_limits! {
-    /// Limits of accounts. Clients do not compare them.
+    /// Limits on accounts. Clients do not compare them.
     list ACCOUNTS;
 
-    /// Users, roles and tokens together: every core has all of them in memory.
+    /// Maximum total number of users, roles and tokens. Every core keeps all of them in memory.
     pub const ACCOUNTS_MAX: usize = 10_000, "accounts";
-    /// Bytes of the name of a user or role, and of the label of a token: what a certificate's common name holds.
+    /// Maximum length of a user name, role name or token label. It equals the limit of a certificate's common name.
     pub const ACCOUNT_NAME_BYTES_MAX: usize = 64, "bytes";
-    /// Grants of one user or role: a request looks through all that its account has.
+    /// Maximum number of grants of one user or role. Each request scans all grants of its account.
     pub const ACCOUNT_GRANTS_MAX: usize = 200, "grants";
-    /// Roles of one user: the grants of all of them, with the longest patterns, fit a body.
+    /// Maximum number of roles of one user. The grants of all these roles fit into a body, even with the longest
+    /// patterns.
     pub const ACCOUNT_ROLES_MAX: usize = 16, "roles";
-    /// Bytes of a password.
+    /// Maximum length of a password.
     pub const PASSWORD_BYTES_MAX: usize = 1024, "bytes";
-    /// Bytes of a step of a login: a name twice and a password.
+    /// Maximum size of one login message. It holds a name twice and a password.
     pub const LOGIN_BYTES_MAX: usize = 2048, "bytes";
-    /// Fewest rounds of PBKDF2, as RFC 7677 has it.
+    /// Minimum number of PBKDF2 iterations, as specified in RFC 7677.
     pub const SCRAM_ITERATIONS_MIN: u32 = 4096, "rounds";
-    /// Rounds of PBKDF2 for a new password: the most that Kafka allows. Its clients do them for every connection.
+    /// Number of PBKDF2 iterations for a new password, which is the maximum that Kafka allows. Kafka clients compute
+    /// them for every connection.
     pub const SCRAM_ITERATIONS_MAX: u32 = 16_384, "rounds";
 }
 
 declare_limits! {
-    /// Limits and defaults of one end, which Welcome tells where the other has to know.
+    /// Limits and defaults that apply to one side only. Welcome announces the ones that the client needs.
     list LOCAL;
 
-    /// Segment size unless the creator says otherwise: a second at full speed.
+    /// Default segment size. It holds one second of writes at full speed.
     pub const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30, "bytes";
-    /// Numbers that an extension of a counter reserves unless its creator says otherwise: at a sync of 1 ms, half of it lasts
-    /// for 30 million numbers a second.
+    /// Default count of numbers that one extension of a counter reserves. If a sync takes 1 ms, half a block sustains
+    /// 30 million numbers per second.
     pub const COUNTER_BLOCK_DEFAULT: u64 = 65_536, "numbers";
-    /// Milliseconds between extensions of an `unsafe-interval` counter unless its creator says otherwise: what a crash may repeat.
+    /// Default interval between extensions of an `unsafe-interval` counter. A crash may repeat the numbers issued in
+    /// this interval.
     pub const COUNTER_INTERVAL_MS_DEFAULT: u32 = 100, "milliseconds";
-    /// Byte budget of a partition in memory unless the creator says otherwise: a laptop has it to spare.
+    /// Default memory budget of an in-memory partition. It is small enough for a laptop.
     pub const MEMORY_BYTES_DEFAULT: u64 = 256 << 20, "bytes";
-    /// Milliseconds from accept to a complete Hello: enough for a slow link.
+    /// Maximum time from accepting a connection to receiving a complete Hello. It is long enough for a slow link.
     pub const HANDSHAKE_TIMEOUT_MS: u32 = 10_000, "milliseconds";
-    /// Milliseconds without any byte from the client and without a request in work, after which the
-    /// server closes. A client that has nothing to say pings three times within it.
+    /// Time after which the server closes a connection that has sent no bytes and has no request in progress. An idle
+    /// client pings three times within it.
     pub const IDLE_TIMEOUT_MS: u32 = 300_000, "milliseconds";
-    /// Milliseconds that a started frame may take to arrive whole: 17 MiB at 300 KB/s.
+    /// Maximum time for a started frame to arrive completely. It allows 17 MiB at 300 KB/s.
     pub const FRAME_TIMEOUT_MS: u32 = 60_000, "milliseconds";
-    /// Milliseconds that a member of a group may take for the records that it got, while it says that it lives: the default of
-    /// Kafka's `max.poll.interval.ms`.
+    /// Maximum time that a consumer group member may spend processing its records while it keeps sending heartbeats. It
+    /// equals Kafka's default `max.poll.interval.ms`.
     pub const MEMBER_BUSY_MS_MAX: u32 = 300_000, "milliseconds";
-    /// Requests in flight that a server grants to a connection unless set otherwise: 8 partitions with
-    /// 8 batches each in flight, four times over.
+    /// Default number of in-flight requests that a server grants to a connection. It is four times the need of 8
+    /// partitions with 8 batches in flight each.
     pub const CREDIT_REQUESTS: u32 = 256, "requests";
-    /// Frame bytes in flight that a server grants: at 2 GB/s and 5 ms to an acknowledgement, 10 MB are
-    /// in flight; three times that.
+    /// Total size of in-flight frames that a server grants to a connection. It is three times the 10 MB that are in
+    /// flight at 2 GB/s with a 5 ms acknowledgement latency.
     pub const CREDIT_BYTES: u64 = 32 << 20, "bytes";
-    /// Reply bytes that may wait for one slow reader: two of the largest replies, so that one is
-    /// prepared while one is sent.
+    /// Maximum size of the replies buffered for one slow reader. It holds two maximum-size replies, so that one can be
+    /// prepared while the other is sent.
     pub const OUTBOX_BYTES_MAX: u64 = 2 * (FRAME_BYTES_MAX as u64), "bytes";
-    /// Bytes that an answer without lists takes at most: a header and an error with its longest text.
+    /// Maximum size of a reply that contains no lists. It holds a header and an error with the longest message.
     pub const SMALL_REPLY_BYTES_MAX: u32 = 2048, "bytes";
 }
 
@@ -172,29 +182,29 @@ const _: () = assert!(COUNTER_NAME_BYTES_MAX <= NAME_BYTES_MAX);
 const _: () = assert!(NAMES_PER_REQUEST_MAX * (NAME_BYTES_MAX + 8) <= BODY_BYTES_MAX as usize);
 const _: () = assert!(SEGMENT_BYTES_DEFAULT.is_multiple_of(SEGMENT_BYTES_UNIT));
 const _: () = assert!(SEGMENT_BYTES_MAX.is_multiple_of(SEGMENT_BYTES_UNIT));
-const _: () = assert!(IDLE_TIMEOUT_MS >= 5 * WAIT_MS_MAX, "a waiting fetch is not idleness");
-const _: () = assert!(OUTBOX_BYTES_MAX >= FRAME_BYTES_MAX as u64, "any one reply fits");
-const _: () = assert!(CREDIT_BYTES >= FRAME_BYTES_MAX as u64, "any one request fits");
+const _: () = assert!(IDLE_TIMEOUT_MS >= 5 * WAIT_MS_MAX, "a waiting fetch must not trigger the idle timeout");
+const _: () = assert!(OUTBOX_BYTES_MAX >= FRAME_BYTES_MAX as u64, "any single reply fits into the outbox");
+const _: () = assert!(CREDIT_BYTES >= FRAME_BYTES_MAX as u64, "any single request fits within the credit");
 
-/// All limits of this crate, in the order in which they are printed: first those that peers share.
+/// Returns all limits of this crate in display order, starting with the limits that peers share.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     SHARED.iter().chain(CLUSTER).chain(ACCOUNTS).chain(LOCAL).copied().collect()
 }
 
-/// Fingerprint of the limits that two peers must mean the same by: CRC32C over lines
-/// `name=value unit\n`, of the batch format's limits and then of the protocol's shared ones, in the
-/// order of [`COMPARED`] and `SHARED`.
+/// Returns the fingerprint of the limits that two peers must interpret identically. It is the CRC32C of one line
+/// `name=value unit\n` per limit: first the batch format's limits in [`COMPARED`], then the protocol's limits in
+/// `SHARED`.
 ///
-/// Compared in the handshake, where a difference is *reported*, not refused: every number that a
-/// client must heed is spelled out in the Welcome, so a refusal would only forbid upgrading servers
-/// and clients one by one. Nodes of a cluster tell each other what they take when they join.
+/// The handshake compares fingerprints. A mismatch is *reported* but not rejected, because Welcome contains every limit
+/// that a client must respect. A rejection would only prevent rolling upgrades of servers and clients. Cluster nodes
+/// exchange their limits when they join.
 #[must_use]
 pub fn fingerprint() -> u32 {
     crc32c::crc32c(shared_text().as_bytes())
 }
 
-/// The text that [`fingerprint`] is taken of, to print where two differ.
+/// Returns the text from which [`fingerprint`] is computed, for printing when two fingerprints differ.
 #[must_use]
 pub fn shared_text() -> String {
     let line = |limit: &Limit| format!("{}={} {}\n", limit.name, limit.value, limit.unit);

@@ -1,9 +1,8 @@
-//! Every request and response, and how one becomes the body of a frame.
+//! All requests and responses, and their encoding as frame bodies.
 //!
-//! The kind in the header picks the struct, so a body carries no tag. Layouts are frozen per
-//! protocol version (golden files): a new field is a new kind or a new version, because an archive
-//! is read from its end and a longer struct would be misread. Messages of appends and fetches have
-//! a fixed size and no pointers.
+//! The kind in the header determines the struct, so a body has no tag. Layouts are frozen per protocol version and
+//! checked by golden files. A new field requires a new kind or a new version, because an archive is read from its end
+//! and a longer struct would be misread. Append and fetch messages have a fixed size and no pointers.
 
 pub mod accounts;
 mod added;
@@ -87,43 +86,44 @@ pub(crate) use added::Added;
 
 macro_rules! messages {
     ($($kind:ident => $request:ident, $response:ident;)+) => {
-        /// What a client sends. Cheap to build; strings and lists only outside the hot path.
+        /// A request from a client. It is cheap to build, because only requests outside the hot path contain strings or
+        /// lists.
         #[derive(Clone, Debug, PartialEq)]
         #[expect(missing_docs, reason = "each variant is the message of the same name")]
         pub enum Request { $($kind($request),)+ }
 
-        /// What a server answers when it did not refuse; named by the kind of the request.
+        /// A successful response from a server. Each variant is named after the kind of its request.
         #[derive(Clone, Debug, PartialEq)]
-        #[expect(missing_docs, reason = "each variant is the answer to the kind of the same name")]
+        #[expect(missing_docs, reason = "each variant is the response to the request kind of the same name")]
         pub enum Response { $($kind($response),)+ }
 
         impl Request {
-            /// The kind of this request.
+            /// Returns the kind of this request.
             #[must_use]
             pub const fn kind(&self) -> Kind {
                 match self { $(Self::$kind(_) => Kind::$kind,)+ }
             }
 
-            /// Reads the body of a request as version 1 has it.
+            /// Deserializes a request body in the format of protocol version 1.
             ///
             /// # Errors
-            /// If the body is no message of this kind.
+            /// Fails if the body is not a valid message of this kind.
             pub fn read(kind: Kind, body: &[u8]) -> Result<Self, MalformedBody> {
                 match kind { $(Kind::$kind => read(kind.number(), body).map(Self::$kind),)+ }
             }
         }
 
         impl Response {
-            /// The kind of the request that this answers.
+            /// Returns the kind of the request that this response belongs to.
             #[must_use]
             pub const fn kind(&self) -> Kind {
                 match self { $(Self::$kind(_) => Kind::$kind,)+ }
             }
 
-            /// Reads the body of a response that is no error.
+            /// Deserializes the body of a successful response.
             ///
             /// # Errors
-            /// If the body is no answer to this kind.
+            /// Fails if the body is not a valid response of this kind.
             pub fn read(kind: Kind, body: &[u8]) -> Result<Self, MalformedBody> {
                 match kind { $(Kind::$kind => read(kind.number(), body).map(Self::$kind),)+ }
             }
@@ -131,10 +131,10 @@ macro_rules! messages {
 
         /// Appends the frame of a request, without its payload, to `out`.
         ///
-        /// The shell sends `payload_len` bytes after it.
+        /// The caller must send `payload_len` bytes of payload after it.
         ///
         /// # Errors
-        /// If the body or the payload is over its limit; `out` is as before.
+        /// Fails if the body or the payload exceeds its limit. `out` is then unchanged.
         pub fn encode_request(
             out: &mut Vec<u8>,
             correlation: Correlation,
@@ -148,10 +148,10 @@ macro_rules! messages {
 
         /// Appends the frame of a response, without its payload, to `out`.
         ///
-        /// The shell sends `payload_len` bytes after it.
+        /// The caller must send `payload_len` bytes of payload after it.
         ///
         /// # Errors
-        /// If the body or the payload is over its limit; `out` is as before.
+        /// Fails if the body or the payload exceeds its limit. `out` is then unchanged.
         pub fn encode_response(
             out: &mut Vec<u8>,
             correlation: Correlation,
@@ -240,11 +240,10 @@ messages! {
     DescribeHealth => DescribeHealth, ClusterHealth;
 }
 
-/// Appends an error reply to `out`. `kind` is the number of the request's kind, 0 for an error of
-/// the connection itself.
+/// Appends an error reply to `out`. `kind` is the number of the request's kind, or 0 for a connection error.
 ///
 /// # Errors
-/// Never for replies made with [`ErrorReply::new`], whose text has a limit.
+/// Never fails for a reply created with [`ErrorReply::new`], which limits the message length.
 pub fn encode_error(
     out: &mut Vec<u8>,
     kind: u16,
@@ -254,30 +253,30 @@ pub fn encode_error(
     encode(out, FrameSpec::error(kind, correlation), &ErrorBody::from(error))
 }
 
-/// What a response frame holds.
+/// The content of a response frame.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// The request was carried out.
+    /// The request was executed.
     Done(Response),
-    /// It was refused, or its outcome is unknown: see [`ErrorReply::retry`].
+    /// The request was rejected, or its outcome is unknown. See [`ErrorReply::retry`].
     Refused(ErrorReply),
 }
 
 impl Head<'_> {
-    /// The request in this frame, its body checked once.
+    /// Validates the body once and returns the request in this frame.
     ///
     /// # Errors
-    /// If the kind is unknown or the body is no message of that kind.
+    /// Fails if the kind is unknown or the body is not a valid message of that kind.
     pub fn request(&self) -> Result<Request, ReadError> {
         let kind = self.kind()?;
         let version = self.header.version;
         Request::read_version(version, kind, self.body).map_err(ReadError::Malformed)
     }
 
-    /// The reply in this frame, its body checked once.
+    /// Validates the body once and returns the reply in this frame.
     ///
     /// # Errors
-    /// If the kind is unknown or the body is no answer to it.
+    /// Fails if the kind is unknown or the body is not a valid response of that kind.
     pub fn reply(&self) -> Result<Reply, ReadError> {
         if self.header.is_error() {
             let body = read::<ErrorBody>(self.header.kind, self.body);
@@ -293,16 +292,16 @@ impl Head<'_> {
     }
 }
 
-/// Why a sound frame holds no message that we can read. The connection stays usable.
+/// The reason why a valid frame does not contain a readable message. The connection remains usable.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The number names no kind that this build knows.
+    /// This build does not define the frame's kind.
     UnknownKind {
         /// The number in the header.
         kind: u16,
     },
-    /// The body is not what the kind calls for.
+    /// The body is not a valid message of the frame's kind.
     Malformed(MalformedBody),
 }
 

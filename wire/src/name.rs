@@ -1,58 +1,58 @@
-//! What a log may be called.
+//! The naming rules for logs.
 //!
-//! 1 to 249 of `A-Z a-z 0-9 . _ -`, not beginning with `.` (hidden files, `..`). The same set as Kafka's topics, so that
-//! names pass the gateway.
+//! A name has 1 to 249 characters from `A-Z a-z 0-9 . _ -`. It must not start with `.`, which excludes hidden files and
+//! `..`. Kafka topics use the same character set, so names pass through the Kafka gateway.
 //!
-//! A few names are those of internal logs, which belong to the server: nobody may alter, truncate or delete them. Clients
-//! create them when they first need them, except that of the catalog and the audit log.
+//! A few names are reserved for internal logs. These logs belong to the server, and clients may not alter, truncate or
+//! delete them. Clients create them on first use, except for the catalog log and the audit log.
 
 use core::fmt;
 
 use crate::limits::{ACCOUNT_NAME_BYTES_MAX, NAME_BYTES_MAX};
 
-/// The internal log with the positions of consumer groups. Whoever needs it first creates it; the server knows its
-/// configuration.
+/// The internal log that stores the committed offsets of consumer groups. The first client that needs it creates it,
+/// and the server supplies its configuration.
 pub const POSITIONS_LOG: &str = "_positions";
 
-/// The internal log with the definitions of materialized views, which is created in the same way.
+/// The internal log that stores the definitions of materialized views. The first client that needs it creates it.
 pub const VIEWS_LOG: &str = "_views";
 
-/// The internal log with the schemas of the schema registry, which is created in the same way.
+/// The internal log that stores the schemas of the schema registry. The first client that needs it creates it.
 pub const SCHEMAS_LOG: &str = "_schemas";
 
-/// The internal log that says who did what. Only the server writes to it.
+/// The internal log that records which account performed which action. Only the server writes to it.
 pub const AUDIT_LOG: &str = "_audit";
 
-/// The name that a [`MachineLogin`](crate::scram::MachineLogin) is for. No account can have it.
+/// The account name used by a [`MachineLogin`](crate::scram::MachineLogin). No real account can have this name.
 pub const MACHINE_ACCOUNT: &str = "+machine";
 
-/// Its file in the data directory.
+/// The name of the file in the data directory that holds the `MachineLogin`.
 pub const MACHINE_FILE: &str = "machine-login";
 
-/// The name of the log that the catalog is kept in. Nobody can create it.
+/// The name of the log that stores the catalog. Clients cannot create it.
 const CATALOG_LOG: &str = "_catalog";
 
-/// Why a name cannot be a log's.
+/// The reason why a name is not a valid log name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NameError {
-    /// No character at all.
+    /// The name is empty.
     Empty,
-    /// Over [`NAME_BYTES_MAX`].
+    /// The name is longer than [`NAME_BYTES_MAX`].
     TooLong {
-        /// Its length in bytes.
+        /// The length of the name in bytes.
         bytes: usize,
     },
-    /// Begins with `.`; for others than logs, also with `_`.
+    /// The name starts with `.`, or it starts with `_` and is not the name of a log.
     ReservedStart {
         /// The first character.
         start: char,
     },
-    /// Holds a character outside the set.
+    /// The name contains a character that is not allowed.
     Character {
-        /// The first such character.
+        /// The first invalid character.
         character: char,
-        /// Where it begins, in bytes.
+        /// The byte offset of the character.
         at: usize,
     },
     /// The log is internal, and only the server changes it.
@@ -74,7 +74,7 @@ impl fmt::Display for NameError {
                 "the name holds {character:?} at byte {at}: use A-Z, a-z, 0-9, '.', '_' and '-'"
             ),
             Self::Internal => f.write_str(
-                "it is an internal log: the server needs it as it is, and only the server changes it",
+                "it is an internal log, which only the server may change",
             ),
         }
     }
@@ -82,10 +82,11 @@ impl fmt::Display for NameError {
 
 impl core::error::Error for NameError {}
 
-/// Whether a counter or a group of consumers may be called so: as a log, but `_` is not the first character.
+/// Validates the name of a counter or consumer group. The rules for log names apply, and the name must not start with
+/// `_`.
 ///
 /// # Errors
-/// The first rule that the name breaks.
+/// Returns the first rule that the name violates.
 pub fn check(name: &str) -> Result<(), NameError> {
     match name.chars().next() {
         None => Err(NameError::Empty),
@@ -94,33 +95,33 @@ pub fn check(name: &str) -> Result<(), NameError> {
     }
 }
 
-/// Whether a name is that of an internal log.
+/// Returns whether `name` is the name of an internal log.
 #[must_use]
 pub fn is_internal(name: &str) -> bool {
     matches!(name, AUDIT_LOG | CATALOG_LOG | POSITIONS_LOG | SCHEMAS_LOG | VIEWS_LOG)
 }
 
-/// Whether a log may be created under a name.
+/// Checks that a log may be created with this name.
 ///
 /// # Errors
-/// The first rule that the name breaks; [`NameError::Internal`] if it is that of the catalog.
+/// Returns the first rule that the name violates, or [`NameError::Internal`] for the name of the catalog log.
 pub fn check_new(name: &str) -> Result<(), NameError> {
     if name == CATALOG_LOG { Err(NameError::Internal) } else { check_existing(name) }
 }
 
-/// Whether the log of this name may be altered, truncated or deleted.
+/// Checks that the log with this name may be altered, truncated or deleted.
 ///
 /// # Errors
-/// The first rule that the name breaks; [`NameError::Internal`] if it is that of an internal log.
+/// Returns the first rule that the name violates, or [`NameError::Internal`] for the name of an internal log.
 pub fn check_changeable(name: &str) -> Result<(), NameError> {
     check_existing(name)?;
     if is_internal(name) { Err(NameError::Internal) } else { Ok(()) }
 }
 
-/// Whether a name may be asked about: any that a log can have.
+/// Validates a name that refers to an existing log. Any name that a log can have is accepted.
 ///
 /// # Errors
-/// The first rule that the name breaks.
+/// Returns the first rule that the name violates.
 pub fn check_existing(name: &str) -> Result<(), NameError> {
     match name.chars().next() {
         None => Err(NameError::Empty),
@@ -129,10 +130,10 @@ pub fn check_existing(name: &str) -> Result<(), NameError> {
     }
 }
 
-/// Whether a text may be a part of a name: its length and characters. Empty is allowed.
+/// Validates the length and characters of a part of a name. An empty part is allowed.
 ///
 /// # Errors
-/// The first rule that the text breaks.
+/// Returns the first rule that the text violates.
 pub fn check_part(part: &str) -> Result<(), NameError> {
     if part.len() > NAME_BYTES_MAX {
         return Err(NameError::TooLong { bytes: part.len() });
@@ -144,10 +145,11 @@ pub fn check_part(part: &str) -> Result<(), NameError> {
     }
 }
 
-/// Whether an account may be called so: `A-Z a-z 0-9 . _ - @`, and for a token `+` and a label of the same.
+/// Validates an account name, which consists of `A-Z a-z 0-9 . _ - @`. A token name adds `+` and a label made of the
+/// same characters.
 ///
 /// # Errors
-/// The rule, for people.
+/// Returns a human-readable description of the naming rule.
 pub fn check_account(name: &str) -> Result<(), String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '@');
     let fits = |part: &str| {
@@ -157,28 +159,29 @@ pub fn check_account(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "the name of an account has 1 to {ACCOUNT_NAME_BYTES_MAX} of A-Z, a-z, 0-9, '.', '_', '-' and '@'"
+        "an account name must have 1 to {ACCOUNT_NAME_BYTES_MAX} characters from A-Z, a-z, 0-9, \
+         '.', '_', '-' and '@'"
     ))
 }
 
-/// Whether a master key may be called so: as a log, but with a letter or a digit first.
+/// Validates the name of a master key. The rules for log names apply, and the name must start with a letter or a digit.
 ///
 /// # Errors
-/// The rule, for people.
+/// Returns a human-readable description of the naming rule.
 pub fn check_master(name: &str) -> Result<(), String> {
     if check(name).is_ok() && !name.starts_with('-') {
         return Ok(());
     }
-    Err("the name of a master key begins with a letter or a digit, followed by these, '.', '_' and '-'".to_owned())
+    Err("the name of a master key begins with a letter or a digit, followed by letters, digits, '.', '_' and '-'".to_owned())
 }
 
-/// The user that an account belongs to: `bob` for the token `bob+ci`, and for `bob`.
+/// Returns the user that an account belongs to: `bob` for both the token `bob+ci` and the user `bob`.
 #[must_use]
 pub fn user_of(account: &str) -> &str {
     account.split_once('+').map_or(account, |(user, _label)| user)
 }
 
-/// The name and the password in the text of a token, `bob+ci~SECRET`.
+/// Splits the text of a token, such as `bob+ci~SECRET`, into the account name and the password.
 #[must_use]
 pub fn split_token(token: &str) -> Option<(&str, &str)> {
     token.trim().split_once('~').filter(|(name, _secret)| name.contains('+'))

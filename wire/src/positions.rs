@@ -1,9 +1,11 @@
-//! What consumer groups have read: the records of the log [`POSITIONS_LOG`](crate::name::POSITIONS_LOG).
+//! The format of the records in [`POSITIONS_LOG`](crate::name::POSITIONS_LOG), which stores the committed offsets of
+//! consumer groups.
 //!
-//! The log is compacted: the newest record with a key counts, and one without a value deletes the key. There are two kinds. A
-//! *reader* says which consumer reads a log for a group now, a *position* up to where the group has read a partition. Positions
-//! belong to the id of a log, so that a log that was deleted and created again is read from its beginning. When a position was
-//! committed is the create time of its record. Integers are little-endian; what is of another version is not of this module.
+//! The log is compacted: the newest record with a key is current, and a record without a value deletes the key. There
+//! are two kinds of records. A *reader* record names the consumer that currently reads a log for a group. A *position*
+//! record holds the group's committed offset for a partition. Positions are keyed by log id, so a log that was deleted
+//! and recreated is read from its start. The create time of a position record is the time of the commit. Integers are
+//! little-endian. This module does not decode records of other versions.
 //!
 //! ```text
 //! key       0 version u8 = 1 | 1 kind u8 | 2 length of the group's name u16 | 4 group | then
@@ -13,61 +15,61 @@
 //!             position:  0 version u8 = 1 | 1 offset of the next record to read u64
 //! ```
 //!
-//! Clients of Kafka may add some words to a position: they are in the header [`METADATA`] of its record.
+//! Kafka clients may attach a metadata string to a committed offset. It is stored in the record's [`METADATA`] header.
 //!
-//! All of it is UTF-8 where it is text. Rejected: one record for all partitions of a log. Members of a group that share the
-//! partitions would overwrite each other's positions.
+//! All text is UTF-8. Each partition has its own record, because with one record per log, group members that share the
+//! partitions would overwrite each other's offsets.
 
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 
-/// The name of the header with what a client of Kafka says about a position.
+/// The name of the record header that holds a Kafka client's metadata for a committed offset.
 pub const METADATA: &str = "metadata";
 
 const VERSION: u8 = 1;
 const READER: u8 = 1;
 const POSITION: u8 = 2;
 
-/// What a record is about. Ordered by group.
+/// The key of a record in the positions log. Keys are ordered by consumer group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PositionKey {
-    /// Name of the group; a name that a log could have.
+    /// The name of the consumer group, which must also be valid as a log name.
     pub group: String,
-    /// What of the group.
+    /// The part of the group's state that the record holds.
     pub subject: Subject,
 }
 
-/// See [`PositionKey`].
+/// The part of a consumer group's state that a [`PositionKey`] refers to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
-    /// The consumer of the log of this name: the value is a [`Reader`].
+    /// The current consumer of the log with this name. The record's value is a [`Reader`].
     Reader(String),
-    /// Up to where a partition was read: the value is an [`Offset`].
+    /// The committed offset for a partition. The record's value is an [`Offset`].
     Position(LogId, PartitionId),
 }
 
-/// The consumer that reads a log for a group.
+/// The consumer that reads a log for a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reader {
-    /// The log that it reads: the positions of this id count.
+    /// The log that the consumer reads. The committed offsets for this id apply.
     pub log: LogId,
-    /// A number that no other consumer has; 0 if it has left.
+    /// A number that uniquely identifies the consumer, or 0 if the consumer has left.
     pub member: u64,
-    /// Its name, for people.
+    /// The node's human-readable name.
     pub name: String,
 }
 
 impl PositionKey {
-    /// The key of the record.
+    /// Encodes the record key.
     ///
     /// # Panics
-    /// If the name of the group is longer than 65,535 bytes: names are checked before.
+    /// Panics if the group name is longer than 65,535 bytes. Callers validate names beforehand.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let kind = match self.subject {
             Subject::Reader(_) => READER,
             Subject::Position(..) => POSITION,
         };
-        let length = u16::try_from(self.group.len()).expect("names of groups are short");
+        let length = u16::try_from(self.group.len()).expect("group names are short");
         let mut key = vec![VERSION, kind];
         key.extend(length.to_le_bytes());
         key.extend(self.group.as_bytes());
@@ -81,7 +83,7 @@ impl PositionKey {
         key
     }
 
-    /// What a key says, or `None` if it is not one of this version.
+    /// Decodes a record key. Returns `None` if it is not a valid key of this version.
     #[must_use]
     pub fn decode(key: &[u8]) -> Option<Self> {
         let ([VERSION, kind, short, long], rest) = key.split_first_chunk()? else { return None };
@@ -101,7 +103,7 @@ impl PositionKey {
 }
 
 impl Reader {
-    /// The value of its record.
+    /// Encodes the value of a reader record.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut value = vec![VERSION];
@@ -111,7 +113,7 @@ impl Reader {
         value
     }
 
-    /// What a value says, or `None` if it is not one of this version.
+    /// Decodes the value of a reader record. Returns `None` if it is not a valid value of this version.
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         let (&VERSION, rest) = value.split_first()? else { return None };
@@ -122,7 +124,7 @@ impl Reader {
     }
 }
 
-/// The value of a position.
+/// Encodes the value of a position record.
 #[must_use]
 pub fn encode_position(next: Offset) -> [u8; 9] {
     let mut value = [VERSION; 9];
@@ -130,7 +132,7 @@ pub fn encode_position(next: Offset) -> [u8; 9] {
     value
 }
 
-/// The position that a value says, or `None` if it is not one of this version.
+/// Decodes the offset in a position record. Returns `None` if it is not a valid value of this version.
 #[must_use]
 pub fn decode_position(value: &[u8]) -> Option<Offset> {
     let (&VERSION, next) = value.split_first()? else { return None };

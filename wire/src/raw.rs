@@ -1,4 +1,4 @@
-//! How a durability lies on the wire: as its number.
+//! Encodes a durability on the wire as its number.
 
 use core::fmt;
 
@@ -10,13 +10,13 @@ use rkyv::with::{ArchiveWith, DeserializeWith, SerializeWith};
 /// Archives a durability as its number, 0 to 2.
 pub(crate) struct Level;
 
-/// Archives an optional durability as its number; [`NO_LEVEL`] is `None`.
+/// Archives an optional durability as its number. [`NO_LEVEL`] represents `None`.
 pub(crate) struct OptionalLevel;
 
-/// The number of "as the log is configured".
+/// The number that means "use the log's configured durability".
 pub(crate) const NO_LEVEL: u8 = 255;
 
-/// A number that names no durability.
+/// The error for a number that is not a valid durability.
 #[derive(Debug)]
 pub(crate) struct UnknownLevel {
     number: u8,
@@ -25,13 +25,14 @@ pub(crate) struct UnknownLevel {
 impl fmt::Display for UnknownLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let number = self.number;
-        write!(f, "durability {number} is unknown: 0 memory, 1 written, 2 synced")
+        write!(f, "durability {number} is unknown: valid values are 0 (memory), 1 (written) and 2 \
+             (synced)")
     }
 }
 
 impl core::error::Error for UnknownLevel {}
 
-/// The durability that a number stands for.
+/// Converts a number to a durability.
 fn level(number: u8) -> Result<Durability, UnknownLevel> {
     Durability::from_code(number).ok_or(UnknownLevel { number })
 }

@@ -1,45 +1,48 @@
-//! Commands and replies of key-value spaces, as Redis' protocol has them. They are also the payloads of
+//! The commands and replies of key-value spaces, encoded in the Redis protocol (RESP). They are also the payloads of
 //! [`AskSpace`](crate::message::AskSpace).
 
 use std::borrow::Cow;
 
-/// The key of the record which says that all keys of a partition are gone.
+/// The key of the record that marks the deletion of all keys in a partition.
 pub const FLUSH_KEY: &[u8] = b"\xFFf";
 
-/// What the keys of records begin with that are elements of collections.
+/// The key prefix of records that hold collection elements.
 pub const ELEMENT: &[u8] = b"\xFFe";
 
-/// In front of a key that begins as those do.
+/// The prefix that escapes a key which starts with the byte `FF`, as the reserved record keys do.
 const ESCAPE: &[u8] = b"\xFFk";
 
-/// Keys are spread over so many slots, and each partition of a space has a run of them.
+/// The number of hash slots over which keys are distributed. Each partition of a space owns a contiguous range of
+/// slots.
 pub const SLOTS: u32 = 16_384;
 
-/// The cursor of a scan has the number of a partition above so many bits, which say where in it the scan is.
+/// The number of low bits in a scan cursor that hold the position within a partition. The bits above them hold the
+/// partition number.
 pub const CURSOR_BITS: u32 = 41;
 
-/// Lists within lists that a reply may have.
+/// The maximum nesting depth of lists in a reply.
 pub const DEPTH_MAX: usize = 64;
 
-/// A reply in version 2 of the protocol.
+/// A RESP2 reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// No value.
+    /// A null value.
     Null,
-    /// A word such as `OK`.
+    /// A simple string, such as `OK`.
     Status(String),
-    /// A code in capitals, and a sentence.
+    /// An error, which consists of an uppercase code and a message.
     Error(String),
-    /// A number.
+    /// An integer.
     Integer(i64),
-    /// Any bytes.
+    /// A bulk string, which may contain any bytes.
     Bytes(Vec<u8>),
-    /// Other replies.
+    /// An array of replies.
     List(Vec<Reply>),
 }
 
 impl Reply {
-    /// Takes the first reply off `bytes`; `None` if they do not begin with a whole one.
+    /// Removes the first reply from `bytes` and parses it. Returns `None` if `bytes` does not start with a complete
+    /// reply.
     pub fn read(bytes: &mut &[u8]) -> Option<Self> {
         Self::read_within(bytes, DEPTH_MAX)
     }
@@ -68,14 +71,14 @@ impl Reply {
     }
 }
 
-/// Takes a line off `bytes`: its first byte, and what follows up to its end.
+/// Removes one line from `bytes`. Returns its type byte and the rest of the line without the line ending.
 pub fn read_line<'b>(bytes: &mut &'b [u8]) -> Option<(u8, &'b [u8])> {
     let end = bytes.iter().position(|byte| *byte == b'\r')?;
     let (kind, line) = bytes.split_off(..end + 2)?[..end].split_first()?;
     Some((*kind, line))
 }
 
-/// The number that a text is, if it is written in the one usual way: no `+`, no leading zero, no space.
+/// Parses an integer in canonical form, which has no `+`, no leading zero and no whitespace.
 #[must_use]
 #[inline]
 pub fn integer(text: &[u8]) -> Option<i64> {
@@ -89,7 +92,7 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     })
 }
 
-/// Appends a line with a kind and a length, such as `*3`.
+/// Appends a line with a type byte and a length, such as `*3`.
 #[inline]
 pub fn write_length(out: &mut Vec<u8>, kind: u8, len: usize) {
     let (mut line, mut at, mut rest) = (*b"                     \r\n", 21, len);
@@ -105,7 +108,7 @@ pub fn write_length(out: &mut Vec<u8>, kind: u8, len: usize) {
     out.extend_from_slice(&line[at - 1..]);
 }
 
-/// Appends bytes with their length.
+/// Appends `bytes` as a bulk string.
 #[inline]
 pub fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() + 16);
@@ -122,7 +125,8 @@ pub fn write_command(out: &mut Vec<u8>, words: &[impl AsRef<[u8]>]) {
     }
 }
 
-/// The slot of a key: CRC-16/XMODEM of the key, or of what stands between its first `{` and the next `}`.
+/// Returns the hash slot of a key. It is derived from the CRC-16/XMODEM of the key, or of the hash tag between its
+/// first `{` and the next `}`.
 #[must_use]
 pub fn slot(key: &[u8]) -> u32 {
     let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
@@ -137,27 +141,27 @@ pub fn slot(key: &[u8]) -> u32 {
     u32::from(crc) % SLOTS
 }
 
-/// Which of so many partitions has a key.
+/// Returns the partition that owns `key` in a space with `partitions` partitions.
 #[must_use]
 #[inline]
 pub fn partition_of(key: &[u8], partitions: u32) -> u32 {
     if partitions == 1 { 0 } else { slot(key) * partitions / SLOTS }
 }
 
-/// The partition that a scan goes on in.
+/// Returns the partition in which a scan continues at `cursor`.
 #[must_use]
 pub fn partition_of_cursor(cursor: u64) -> u32 {
     u32::try_from(cursor >> CURSOR_BITS).unwrap_or(u32::MAX)
 }
 
-/// The key that the records of a key have in the log of its space: the same, if it is text.
+/// Returns the record key under which `key` is stored in the log of its space. A UTF-8 key is unchanged.
 #[must_use]
 #[inline]
 pub fn record_key(key: &[u8]) -> Cow<'_, [u8]> {
     if key.starts_with(&ESCAPE[..1]) { [ESCAPE, key].concat().into() } else { key.into() }
 }
 
-/// The key that a record is about; `None` for an element, and for [`FLUSH_KEY`].
+/// Returns the key that a record key refers to, or `None` for a collection element and for [`FLUSH_KEY`].
 #[must_use]
 pub fn key_of_record(key: &[u8]) -> Option<&[u8]> {
     if key.starts_with(&ESCAPE[..1]) { key.strip_prefix(ESCAPE) } else { Some(key) }

@@ -1,7 +1,7 @@
-//! What an account may do: grants, and the one function that judges by them.
+//! Authorization: the grants of an account, and the single function that checks them.
 //!
-//! A grant is written `permission:scope:pattern`, such as `read:log:orders` or `write:log:metrics-*`. The scopes `query` and
-//! `server` have no pattern. What no grant allows is refused, and no grant forbids anything.
+//! A grant is written as `permission:scope:pattern`, such as `read:log:orders` or `write:log:metrics-*`. The scopes
+//! `query` and `server` have no pattern. Anything that no grant allows is denied, and there are no deny grants.
 
 use core::fmt;
 use core::str::FromStr;
@@ -20,10 +20,10 @@ macro_rules! words {
         pub enum $type { $($(#[doc = $doc])+ $name,)+ }
 
         impl $type {
-            /// Every one, in the order of their numbers on the wire.
+            /// All variants, in the order of their wire numbers.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
-            /// The word for it in a grant.
+            /// Returns the name of the variant in the text of a grant.
             #[must_use]
             pub const fn word(self) -> &'static str {
                 match self { $(Self::$name => $word,)+ }
@@ -31,28 +31,28 @@ macro_rules! words {
 
             fn parse(word: &str) -> Result<Self, String> {
                 let found = Self::ALL.iter().find(|it| it.word() == word);
-                found.copied().ok_or_else(|| format!("{word:?} is none of {}", [$($word),+].join(", ")))
+                found.copied().ok_or_else(|| format!("{word:?} is not one of {}", [$($word),+].join(", ")))
             }
         }
     };
 }
 
 words! {
-    /// How much may be done. `manage` includes `read` and `write`, and `admin` includes all.
+    /// A level of access. `manage` includes `read` and `write`, and `admin` includes all others.
     Permission {
-        /// Read records; read as a member of a group.
+        /// Read records, or read as a member of a consumer group.
         Read = "read",
-        /// Append records; take numbers.
+        /// Append records, or allocate numbers from a counter.
         Write = "write",
         /// Create, alter, truncate and delete.
         Manage = "manage",
-        /// Grant and revoke. On the server: everything.
+        /// Grant and revoke permissions. On the `server` scope, it allows everything.
         Admin = "admin",
     }
 }
 
 words! {
-    /// What a permission is about.
+    /// The type of resource that a permission applies to.
     Scope {
         /// Logs, by name.
         Log = "log",
@@ -60,7 +60,7 @@ words! {
         Group = "group",
         /// Counters, by name.
         Counter = "counter",
-        /// Transactional ids of Kafka's clients.
+        /// Transactional ids of Kafka clients.
         Transaction = "transaction",
         /// Subjects of the schema registry.
         Schema = "schema",
@@ -71,25 +71,25 @@ words! {
     }
 }
 
-/// A permission on all things of a scope whose names fit a pattern.
+/// A permission on all resources of a scope whose names match a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 pub struct Grant {
-    /// What may be done.
+    /// The level of access.
     pub permission: Permission,
-    /// With what kind of thing.
+    /// The type of resource.
     pub scope: Scope,
-    /// A name, or a prefix and `*`. Empty if the scope has no names.
+    /// A name, or a prefix followed by `*`. It is empty if the scope has no names.
     pub pattern: String,
 }
 
-/// Everything that an account may do, its roles included.
+/// All permissions of an account, including those from its roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Rights {
-    /// The name that has logged in. Empty if the server has no accounts.
+    /// The name of the authenticated account. It is empty if the server has no accounts.
     pub account: String,
-    /// Its roles.
+    /// The roles of the account.
     pub roles: Vec<String>,
-    /// Its own grants and those of its roles, in order.
+    /// The account's own grants and the grants of its roles, in order.
     pub grants: Vec<Grant>,
 }
 
@@ -100,7 +100,7 @@ impl Permission {
 }
 
 impl Scope {
-    /// Whether the things of this scope have names.
+    /// Returns whether the resources of this scope have names.
     #[must_use]
     pub const fn has_names(self) -> bool {
         !matches!(self, Self::Query | Self::Server)
@@ -108,48 +108,49 @@ impl Scope {
 }
 
 impl Grant {
-    /// A permission on a name or pattern; that is empty if the scope has no names.
+    /// Creates a grant on a name or pattern. `pattern` is empty if the scope has no names.
     #[must_use]
     pub fn new(permission: Permission, scope: Scope, pattern: &str) -> Self {
         Self { permission, scope, pattern: pattern.to_owned() }
     }
 
-    /// `admin:server`, which allows everything.
+    /// Returns `admin:server`, which allows everything.
     #[must_use]
     pub fn everything() -> Self {
         Self::new(Permission::Admin, Scope::Server, "")
     }
 
-    /// Whether this is `admin:server`.
+    /// Returns whether this grant is `admin:server`.
     #[must_use]
     pub fn is_everything(&self) -> bool {
         (self.permission, self.scope) == (Permission::Admin, Scope::Server)
     }
 
-    /// Whether the pattern suits the scope.
+    /// Checks that the pattern is valid for the scope.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a description of why the pattern is invalid.
     pub fn check(&self) -> Result<(), String> {
         let (scope, pattern) = (self.scope.word(), &self.pattern);
         let prefix = pattern.strip_suffix('*').unwrap_or(pattern);
         match self.scope {
             _ if pattern.is_empty() && self.scope.has_names() => {
-                Err(format!("say which {scope}: a name, a prefix with *, or * for all"))
+                Err(format!("specify which {scope}: a name, a prefix followed by *, or * for all"))
             }
             Scope::Query | Scope::Server if !pattern.is_empty() => {
                 Err(format!("the scope {scope} has no names"))
             }
-            _ if prefix.contains('*') => Err("* may stand only at the end".to_owned()),
+            _ if prefix.contains('*') => Err("* is allowed only at the end".to_owned()),
             Scope::Log | Scope::Counter => name::check_part(prefix).map_err(|it| it.to_string()),
             _ if prefix.len() > NAME_BYTES_MAX || prefix.contains(char::is_control) => {
-                Err(format!("a name has at most {NAME_BYTES_MAX} bytes, and no control characters"))
+                Err(format!("a name must have at most {NAME_BYTES_MAX} bytes and no control characters"))
             }
             _ => Ok(()),
         }
     }
 
-    /// Whether it is about this name, or about all that this pattern stands for. No prefix stands for an internal log.
+    /// Returns whether the grant applies to `name`, or to all names that match it if it is a pattern. A prefix pattern
+    /// never matches an internal log.
     fn covers(&self, scope: Scope, name: &str) -> bool {
         let fits = || match self.pattern.strip_suffix('*') {
             Some(prefix) => {
@@ -157,7 +158,7 @@ impl Grant {
             }
             None => self.pattern == name,
         };
-        // The definitions of shared views are the records of this log.
+        // Managing queries includes access to the views log, whose records are the definitions of shared views.
         let manages_views = (self.scope, scope, name)
             == (Scope::Query, Scope::Log, name::VIEWS_LOG)
             && self.permission >= Permission::Manage;
@@ -187,34 +188,34 @@ impl FromStr for Grant {
 }
 
 impl Rights {
-    /// Those of everybody on a server without accounts.
+    /// Returns the permissions that every client has on a server without accounts.
     #[must_use]
     pub fn of_everybody() -> Self {
         Self { grants: vec![Grant::everything()], ..Self::default() }
     }
 
-    /// Whether nothing is refused.
+    /// Returns whether these permissions allow everything.
     #[must_use]
     pub fn are_unlimited(&self) -> bool {
         self.grants.iter().any(Grant::is_everything)
     }
 
-    /// Whether the account has this permission on a name, or on all that a pattern stands for.
+    /// Returns whether the account has `permission` on `name`, or on all names that match it if it is a pattern.
     #[must_use]
     pub fn allow(&self, permission: Permission, scope: Scope, name: &str) -> bool {
         self.grants.iter().any(|it| it.permission.includes(permission) && it.covers(scope, name))
     }
 
-    /// Whether the account may know that this exists: it has any permission on it.
+    /// Returns whether the account may see that a resource exists, which requires any permission on it.
     #[must_use]
     pub fn show(&self, scope: Scope, name: &str) -> bool {
         self.grants.iter().any(|grant| grant.covers(scope, name))
     }
 
-    /// As [`Rights::allow`].
+    /// Checks a permission like [`Rights::allow`], but returns an error if it is missing.
     ///
     /// # Errors
-    /// [`ErrorCode::Denied`], with the grant that is missing. It is the same whether or not the thing exists.
+    /// Returns [`ErrorCode::Denied`] with the missing grant. The error is the same whether or not the resource exists.
     pub fn require(
         &self,
         permission: Permission,
@@ -227,10 +228,10 @@ impl Rights {
         Err(self.lack(&Grant::new(permission, scope, name), ""))
     }
 
-    /// As [`Rights::show`].
+    /// Checks for any permission like [`Rights::show`], but returns an error if there is none.
     ///
     /// # Errors
-    /// As [`Rights::require`].
+    /// Returns the same error as [`Rights::require`].
     pub fn require_any(&self, scope: Scope, name: &str) -> Result<(), ErrorReply> {
         if self.show(scope, name) {
             return Ok(());
@@ -248,7 +249,7 @@ impl Rights {
         };
         let user = name::user_of(account);
         let text = format!(
-            "{account} lacks {missing}{more}{roles}: an admin gives it with `pyralog grant {user} '{missing}'`"
+            "{account} lacks {missing}{more}{roles}: an admin can grant it with `pyralog grant {user} '{missing}'`"
         );
         ErrorReply::new(ErrorCode::Denied, text)
     }

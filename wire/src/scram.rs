@@ -1,4 +1,5 @@
-//! Proving a password without sending or storing it: SCRAM (RFC 5802 and 7677), without channel binding.
+//! SCRAM authentication (RFC 5802 and 7677) without channel binding. It verifies a password without sending or storing
+//! it.
 //!
 //! ```text
 //! client  n,,n=NAME,r=NONCE
@@ -7,7 +8,7 @@
 //! server  v=SIGNATURE
 //! ```
 //!
-//! A password is its bytes in UTF-8, as Kafka's clients have it. The caller brings the random numbers.
+//! A password is used as its raw UTF-8 bytes, as in Kafka clients. The caller supplies the random numbers.
 
 use core::fmt;
 use core::num::NonZeroU32;
@@ -20,7 +21,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::limits::{SCRAM_ITERATIONS_MAX, SCRAM_ITERATIONS_MIN};
 
-/// Random bytes that nobody can guess: a salt, or one side's part of a nonce.
+/// Unpredictable random bytes for a salt, or for one side's part of a nonce.
 pub type Random = [u8; 16];
 
 /// The hash function of an exchange.
@@ -32,29 +33,31 @@ pub enum Hash {
     Sha512,
 }
 
-/// What a server keeps of a password. It lets nobody log in.
+/// The values that a server stores to verify a password. They are not sufficient to log in.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Verifier {
-    /// Differs for every password that is set.
+    /// The salt, which is new for every password that is set.
     pub salt: Random,
-    /// Rounds of PBKDF2.
+    /// The number of PBKDF2 iterations.
     pub iterations: u32,
     /// `StoredKey` and `ServerKey` for SHA-256.
     pub sha256: [[u8; 32]; 2],
-    /// The same for SHA-512.
+    /// `StoredKey` and `ServerKey` for SHA-512.
     pub sha512: [[u8; 64]; 2],
 }
 
-/// A password for one minute, in a file of the data directory: who can write there logs in as an admin with it.
+/// A password that is valid for one minute. Its verifier is stored in a file in the data directory, so anyone who can
+/// write there can log in as an admin.
 #[derive(Clone, Debug, Archive, Serialize, Deserialize)]
 pub struct MachineLogin {
-    /// Of the password.
+    /// The verifier of the password.
     pub verifier: Verifier,
-    /// From then on it counts for nothing.
+    /// The time at which the password expires.
     pub expires: Timestamp,
 }
 
-/// A password after PBKDF2. A client keeps it, so that only its first connection takes milliseconds.
+/// A password after PBKDF2. A client caches it, so that only its first connection spends milliseconds on the
+/// derivation.
 #[derive(Clone)]
 pub struct Salted {
     hash: Hash,
@@ -63,19 +66,19 @@ pub struct Salted {
     key: hmac::Key,
 }
 
-/// The server's end, once the client has said who it is.
+/// The server side of a SCRAM exchange, after the client has sent its name.
 #[derive(Debug)]
 pub struct ServerExchange {
     hash: Hash,
     name: String,
-    /// What the client's last message must begin with.
+    /// The channel binding attribute with which the client's final message must start.
     binding: String,
     nonce: String,
-    /// The messages so far, as they are signed.
+    /// The messages exchanged so far, in the form in which they are signed.
     said: String,
 }
 
-/// The client's end.
+/// The client side of a SCRAM exchange.
 #[derive(Debug)]
 pub struct ClientExchange {
     nonce: String,
@@ -118,12 +121,12 @@ impl Salted {
 
     fn keys<const LEN: usize>(&self) -> [[u8; LEN]; 2] {
         let (stored, server) = (self.hash.of(self.client_key().as_ref()), self.server_key());
-        [stored.as_ref(), server.as_ref()].map(|key| key.try_into().expect("as long as the hash"))
+        [stored.as_ref(), server.as_ref()].map(|key| key.try_into().expect("the key has the length of the hash"))
     }
 }
 
 impl Verifier {
-    /// That of a password. Takes some milliseconds.
+    /// Computes the verifier of a password. This takes a few milliseconds.
     #[must_use]
     pub fn new(password: &str, salt: Random) -> Self {
         let iterations = SCRAM_ITERATIONS_MAX;
@@ -132,8 +135,8 @@ impl Verifier {
         Self { salt, iterations, sha256, sha512 }
     }
 
-    /// One that no password fits, for a name that has no account. Its salt is always the same, and only who has `self` can tell it from a
-    /// real one.
+    /// Returns a verifier that matches no password, for a name without an account. A given name always gets the same
+    /// salt, which cannot be distinguished from a real salt without `self`.
     #[must_use]
     pub fn decoy(&self, name: &str) -> Self {
         let drawn = hmac::sign(&Hash::Sha256.key(&self.sha256[1]), name.as_bytes());
@@ -141,7 +144,8 @@ impl Verifier {
         Self { salt, iterations: SCRAM_ITERATIONS_MAX, sha256: [[0; 32]; 2], sha512: [[0; 64]; 2] }
     }
 
-    /// Whether it was made of this password. Takes some milliseconds, as many for a right one as for a wrong one.
+    /// Returns whether `password` matches the verifier. This takes a few milliseconds, equally for correct and
+    /// incorrect passwords.
     #[must_use]
     pub fn fits(&self, password: &[u8]) -> bool {
         let salted = Salted::new(Hash::Sha256, password, &self.salt, self.iterations);
@@ -157,13 +161,13 @@ impl Verifier {
 }
 
 impl MachineLogin {
-    /// The bytes of its file.
+    /// Encodes the contents of the login file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         rkyv::to_bytes::<rancor::Error>(self).map(|bytes| bytes.to_vec()).unwrap_or_default()
     }
 
-    /// What these bytes say, if they are such a file.
+    /// Decodes the contents of a login file. Returns `None` if they are invalid.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         rkyv::from_bytes::<Self, rancor::Error>(bytes).ok()
@@ -171,7 +175,8 @@ impl MachineLogin {
 }
 
 impl ServerExchange {
-    /// Reads the client's first message; `None` if it is none, or wants channel binding or to act for another name.
+    /// Parses the client's first message. Returns `None` if it is malformed, requires channel binding, or requests to
+    /// act as a different account.
     #[must_use]
     pub fn begin(hash: Hash, message: &[u8]) -> Option<Self> {
         let message = str::from_utf8(message).ok()?;
@@ -187,13 +192,13 @@ impl ServerExchange {
         Some(Self { hash, name: name.to_owned(), binding, nonce, said: bare.to_owned() })
     }
 
-    /// Who the client says it is.
+    /// Returns the account name that the client claims.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The server's first message.
+    /// Returns the server's first message.
     pub fn challenge(&mut self, verifier: &Verifier, random: Random) -> Vec<u8> {
         self.nonce += &STANDARD.encode(random);
         let (salt, iterations) = (STANDARD.encode(verifier.salt), verifier.iterations);
@@ -202,12 +207,12 @@ impl ServerExchange {
         challenge.into_bytes()
     }
 
-    /// The server's last message, if that of the client proves the password.
+    /// Returns the server's final message, or `None` if the client's final message does not prove the password.
     #[must_use]
     pub fn finish(&self, verifier: &Verifier, message: &[u8]) -> Option<Vec<u8>> {
         let (signed, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;
         let mut fields = signed.split(',');
-        // librdkafka before 2.6.1 says its own part of the nonce twice.
+        // librdkafka before 2.6.1 sends its own part of the nonce twice.
         if fields.next()? != self.binding || !fields.next()?.ends_with(&self.nonce) {
             return None;
         }
@@ -222,7 +227,7 @@ impl ServerExchange {
 }
 
 impl ClientExchange {
-    /// Begins with SHA-256. Returns the first message too.
+    /// Starts an exchange with SHA-256. Returns the exchange and the client's first message.
     #[must_use]
     pub fn begin(name: &str, random: Random) -> (Self, Vec<u8>) {
         Self::with_nonce(name, STANDARD.encode(random))
@@ -234,8 +239,9 @@ impl ClientExchange {
         (Self { nonce, said }, first)
     }
 
-    /// The answer to the server's challenge, and what the server must reply. `None` if it is no challenge, or asks for too little or
-    /// too much work. `salted` is used if it fits, and otherwise made anew.
+    /// Returns the response to the server's challenge, and the final message expected from the server. Returns `None`
+    /// if the challenge is malformed or its iteration count is out of range. `salted` is reused if its salt and
+    /// iteration count match, and is recomputed otherwise.
     #[must_use]
     pub fn answer(
         &self,
@@ -280,7 +286,7 @@ fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
     one.iter().zip(other).map(|(one, other)| one ^ other).collect()
 }
 
-/// Compares in a time that does not depend on where the two differ, as hashes of BLAKE3 do.
+/// Compares in a time that does not depend on where the inputs differ, by comparing their BLAKE3 hashes.
 fn are_equal(one: &[u8], other: &[u8]) -> bool {
     blake3::hash(one) == blake3::hash(other)
 }
@@ -289,7 +295,7 @@ fn are_equal(one: &[u8], other: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// Runs both ends; the server gets the client's last message as `change` leaves it.
+    /// Runs both sides of an exchange. `change` modifies the client's final message before the server receives it.
     fn logs_in(verifier: &Verifier, password: &str, change: impl Fn(&mut Vec<u8>)) -> bool {
         let (client, first) = ClientExchange::begin("bob", [1; 16]);
         let mut server = ServerExchange::begin(Hash::Sha256, &first).unwrap();

@@ -1,17 +1,18 @@
-//! The server's end of a connection as a machine: handshake, admission, replies, no I/O.
+//! The server side of a connection, as a state machine without I/O. It handles the handshake, request admission and
+//! replies.
 //!
-//! The shell owns the receive buffer and the outbox. It feeds received bytes to
-//! [`ServerConnection::receive`] (or, to receive large payloads where it likes, to
-//! [`ServerConnection::receive_head`]), carries out the [`ServerStep`], and reports what it wrote
-//! to the socket with [`ServerConnection::flushed`].
+//! The caller does the I/O, and owns the receive buffer and the outbox (the output buffer). It passes received bytes to
+//! [`ServerConnection::receive`], or to [`ServerConnection::receive_head`] to receive large payloads into a separate
+//! buffer. It then executes the returned [`ServerStep`], and reports the bytes written to the socket with
+//! [`ServerConnection::flushed`].
 //!
-//! What bounds a connection: a request is taken only if the credit admits it *and* the outbox has
-//! room for its reply (`outbox_bytes + reserved_bytes <= outbox_bytes_max`). Otherwise the step is
-//! [`ServerStep::Pause`], the shell stops reading, and TCP tells the client. A slow reader so holds
-//! one outbox and nothing of anybody else. A fetch reserves the room for its payload only when data
-//! is there ([`ServerConnection::reserve_reply`]), so readers waiting at the tail hold none.
+//! A request is admitted only if the credit allows it *and* the outbox has room for its reply
+//! (`outbox_bytes + reserved_bytes <= outbox_bytes_max`). Otherwise the step is [`ServerStep::Pause`], the caller stops
+//! reading, and TCP applies backpressure to the client. A slow reader therefore occupies only its own outbox. A fetch
+//! reserves room for its payload only when data is available ([`ServerConnection::reserve_reply`]), so readers that
+//! wait at the tail reserve none.
 //!
-//! A client that sends beyond its credit is not punished, only not read.
+//! A client that exceeds its credit gets no error. The server only stops reading from it.
 
 mod config;
 
@@ -28,148 +29,148 @@ use crate::limits::{
 };
 use crate::message::{Hello, ReadError, Request, Response, Welcome, encode_error, encode_response};
 
-/// Names a request that the shell has to answer, on its connection.
+/// Identifies an admitted request within its connection, until the caller replies to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RequestToken(Key);
 
 impl RequestToken {
-    /// The token with this number, as [`RequestToken::get`] gave it.
+    /// Recreates a token from the number that [`RequestToken::get`] returned.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         Self(Key::new(number))
     }
 
-    /// Its number, for tickets and messages between cores.
+    /// Returns the token's number, for use in tickets and in messages between cores.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0.get()
     }
 }
 
-/// A request that was taken: its fields are in range, and it holds credit until it is answered.
+/// An admitted request. Its fields are in range, and it holds credit until it gets a reply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Admitted {
-    /// Names it to [`ServerConnection::reply`].
+    /// The token to pass to [`ServerConnection::reply`].
     pub token: RequestToken,
-    /// How the client names it, for traces.
+    /// The client's correlation id, for tracing.
     pub correlation: Correlation,
-    /// What is asked for.
+    /// The decoded request.
     pub request: Request,
-    /// Bytes of its payload.
+    /// The length of the payload in bytes.
     pub payload_len: u32,
 }
 
-/// What the shell has to do next.
+/// The action that the caller must take after passing in received bytes.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "most steps are requests, and a box would be an allocation for each"
+    reason = "most steps are requests, and boxing would allocate for each one"
 )]
 pub enum ServerStep<'b> {
-    /// Read more: until the buffer holds at least this many bytes there is nothing to tell.
+    /// More input is needed. Call again when the buffer holds at least `at_least` bytes.
     NeedMore {
-        /// Length that the buffer must reach.
+        /// The length that the buffer must reach.
         at_least: usize,
     },
-    /// Stop reading and keep the buffer. Try again once [`ServerConnection::may_read`] says so,
+    /// Stop reading and keep the buffer. Try again when [`ServerConnection::may_read`] returns `true`, which can happen
     /// after a reply, a flush or the welcome.
     Pause,
-    /// Nothing to do but drop so many bytes; the outbox may have got an error reply.
+    /// Remove this many bytes from the buffer. An error reply may have been appended to the outbox.
     Consumed(usize),
-    /// A client introduced itself: drop the bytes and call [`ServerConnection::welcome`].
+    /// The client sent a Hello. Remove the consumed bytes and call [`ServerConnection::welcome`].
     Hello {
-        /// What it said.
+        /// The client's Hello message.
         hello: Hello,
-        /// Bytes to drop.
+        /// The number of bytes to remove from the buffer.
         consumed: usize,
     },
-    /// A request to carry out and answer with its token.
+    /// Execute the request, and reply to it with its token.
     Request {
         /// The request.
         admitted: Admitted,
-        /// Its payload if the whole frame was received; empty after
-        /// [`ServerConnection::receive_head`], when `admitted.payload_len` bytes follow.
+        /// The payload, if the whole frame was received. It is empty after [`ServerConnection::receive_head`], in which
+        /// case `admitted.payload_len` bytes follow.
         payload: &'b [u8],
-        /// Bytes to drop once the payload is no longer needed.
+        /// The number of bytes to remove from the buffer once the payload is no longer needed.
         consumed: usize,
     },
-    /// Write the outbox, then close. Nothing more is taken.
+    /// Write the outbox, then close the connection. No more input is accepted.
     Close,
 }
 
-/// A reply to a request that is not in flight: it was answered, or the connection is closed. The
-/// shell drops the reply.
+/// The error for a reply to a request that is not in flight, because it already got a reply or the connection is
+/// closed. The caller must drop the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotInFlight;
 
 impl fmt::Display for NotInFlight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the request is not in flight: it was answered or its connection is closed")
+        f.write_str("the request is not in flight: it already got a reply, or its connection is closed")
     }
 }
 
 impl core::error::Error for NotInFlight {}
 
-/// What a request in flight holds.
+/// The state of a request in flight.
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     kind: Kind,
     correlation: Correlation,
-    /// Room in the outbox kept for the reply.
+    /// The outbox bytes reserved for the reply.
     reserved: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Nothing but Hello is taken.
+    /// Only a Hello is accepted.
     Connected,
-    /// The shell owes a welcome.
+    /// A Hello was received, and the caller has yet to send the welcome.
     Greeted {
         correlation: Correlation,
     },
     Open,
-    /// An error was sent, after which nothing is.
+    /// A fatal error was sent, and nothing more will be sent.
     Failed,
 }
 
-/// What a paused frame waits for.
+/// The credit and outbox room that a paused frame is waiting for.
 #[derive(Clone, Copy, Debug)]
 struct Need {
     frame_bytes: u64,
     reply_bytes: u64,
 }
 
-/// The server's end of a connection; lives on the core that accepted it.
+/// The server side of a connection. It stays on the core that accepted the connection.
 ///
-/// Invariant: `outbox_bytes + reserved_bytes <= config.outbox_bytes_max`, as long as the shell
-/// reserves before it fetches; and what [`RequestsInFlight`] promises about the credit.
+/// Invariant: `outbox_bytes + reserved_bytes <= config.outbox_bytes_max`, provided that the caller reserves room before
+/// it fetches. The credit invariant of [`RequestsInFlight`] also holds.
 #[derive(Debug)]
 pub struct ServerConnection {
     config: ServerConfig,
     state: State,
-    /// Newest version of frames that were agreed on.
+    /// The negotiated protocol version, which is the newest that frames may use.
     protocol: u16,
     flight: RequestsInFlight<InFlight>,
-    /// Encoded and not reported as flushed.
+    /// The bytes that were encoded and not yet reported as flushed.
     outbox_bytes: u64,
-    /// Sum of the room kept for requests in flight.
+    /// The total outbox bytes reserved for requests in flight.
     reserved_bytes: u64,
-    /// Payload of a refused frame that has not been dropped yet.
+    /// The remaining payload bytes of a rejected frame, which must be skipped.
     skip_bytes: usize,
     paused: Option<Need>,
-    /// New requests are refused, those in flight are answered.
+    /// Whether new requests are rejected. Requests in flight still get replies.
     draining: bool,
 }
 
 impl ServerConnection {
-    /// A connection that was just accepted.
+    /// Creates the state of a newly accepted connection.
     ///
     /// # Panics
-    /// If the configuration does not pass [`ServerConfig::check`].
+    /// Panics if the configuration does not pass [`ServerConfig::check`].
     #[must_use]
     pub fn new(config: ServerConfig) -> Self {
         let checked = config.check();
-        assert!(checked.is_ok(), "checked before: {checked:?}");
+        assert!(checked.is_ok(), "the configuration was validated earlier: {checked:?}");
         let limits = &config.limits;
         let credit = Credit { requests: limits.credit_requests, bytes: limits.credit_bytes };
         Self {
@@ -185,7 +186,7 @@ impl ServerConnection {
         }
     }
 
-    /// Looks for a whole frame at the start of `bytes`. Error replies are appended to `out`.
+    /// Processes the frame at the start of `bytes`, if it is complete. Error replies are appended to `out`.
     pub fn receive<'b>(&mut self, bytes: &'b [u8], out: &mut Vec<u8>) -> ServerStep<'b> {
         if let Some(step) = self.before_frame(bytes) {
             return step;
@@ -197,8 +198,8 @@ impl ServerConnection {
         }
     }
 
-    /// Looks for header and body at the start of `bytes`. After a [`ServerStep::Request`] the shell
-    /// itself takes the `payload_len` bytes that follow, before it calls again.
+    /// Processes the header and body at the start of `bytes`. After a [`ServerStep::Request`], the caller must consume
+    /// the following `payload_len` bytes before it calls again.
     pub fn receive_head<'b>(&mut self, bytes: &'b [u8], out: &mut Vec<u8>) -> ServerStep<'b> {
         if let Some(step) = self.before_frame(bytes) {
             return step;
@@ -212,13 +213,13 @@ impl ServerConnection {
         }
     }
 
-    /// Answers the Hello. Protocol, limits and fingerprint are filled in here.
+    /// Responds to the Hello. This method fills in the protocol version, the limits and the fingerprint.
     ///
     /// # Panics
-    /// If no Hello waits for its answer.
+    /// Panics if no Hello is awaiting a response.
     pub fn welcome(&mut self, welcome: Welcome, out: &mut Vec<u8>) {
         let State::Greeted { correlation } = self.state else {
-            panic!("no Hello waits for its answer in state {:?}", self.state);
+            panic!("no Hello is awaiting a response in state {:?}", self.state);
         };
         let limits_fingerprint = crate::limits::fingerprint();
         let (limits, protocol) = (self.config.limits, self.protocol);
@@ -228,22 +229,23 @@ impl ServerConnection {
         match encode_response(out, correlation, &Response::Hello(welcome), 0) {
             Ok(()) => self.queued(out.len() - start),
             Err(error) => {
-                // Thousands of shards with long host names: an operator's mistake to hear about.
+                // The Welcome is too large only with thousands of shards that have long host names. The operator must
+                // see this configuration mistake.
                 let reply = ErrorReply::new(ErrorCode::Internal, error.to_string());
                 self.fail_with(Kind::Hello.number(), correlation, &reply, out);
             }
         }
     }
 
-    /// Answers a request; the shell sends `payload_len` bytes after what is appended to `out`. An
-    /// answer that does not fit a frame becomes an error reply that says so, without payload:
-    /// then, and only then, the outcome is `Ok(false)`.
+    /// Appends the response to a request to `out`. The caller must send `payload_len` bytes of payload after it. If the
+    /// response does not fit into a frame, an error reply without a payload is appended instead. Only in that case is
+    /// the result `Ok(false)`.
     ///
     /// # Errors
-    /// If the request is not in flight; nothing was appended, drop the reply and its payload.
+    /// Fails if the request is not in flight. Nothing is appended, and the caller must drop the reply and its payload.
     ///
     /// # Panics
-    /// If the response is of another kind than the request.
+    /// Panics if the kind of the response differs from the kind of the request.
     pub fn reply(
         &mut self,
         token: RequestToken,
@@ -269,10 +271,10 @@ impl ServerConnection {
         }
     }
 
-    /// Answers a request with an error.
+    /// Replies to a request with an error.
     ///
     /// # Errors
-    /// If the request is not in flight; nothing was appended.
+    /// Fails if the request is not in flight. Nothing is appended.
     pub fn refuse(
         &mut self,
         token: RequestToken,
@@ -284,12 +286,12 @@ impl ServerConnection {
         Ok(())
     }
 
-    /// Keeps room in the outbox for a reply with so many payload bytes. If it says no, wait for a
-    /// flush and ask again; with an empty outbox and nothing else reserved the answer is yes.
-    /// Calling it again changes the reservation.
+    /// Reserves outbox room for a reply with `payload_bytes` bytes of payload. If it returns `false`, wait for a flush
+    /// and try again. It always succeeds if the outbox is empty and nothing else is reserved. A repeated call replaces
+    /// the reservation.
     ///
     /// # Errors
-    /// If the request is not in flight.
+    /// Fails if the request is not in flight.
     pub fn reserve_reply(
         &mut self,
         token: RequestToken,
@@ -307,17 +309,17 @@ impl ServerConnection {
         Ok(fits)
     }
 
-    /// Reports that so many bytes of the outbox were written to the socket.
+    /// Reports that `bytes` bytes of the outbox were written to the socket.
     ///
     /// # Panics
-    /// If that is more than was in the outbox.
+    /// Panics if `bytes` exceeds the number of bytes in the outbox.
     pub fn flushed(&mut self, bytes: u64) {
-        assert!(bytes <= self.outbox_bytes, "flushed {bytes} of {}", self.outbox_bytes);
+        assert!(bytes <= self.outbox_bytes, "flushed {bytes} bytes, but the outbox has only {}", self.outbox_bytes);
         self.outbox_bytes -= bytes;
     }
 
-    /// Whether to look at the buffer and read from the socket: false while paused, and after an
-    /// error.
+    /// Returns whether the caller should process the buffer and read from the socket. It returns `false` while paused
+    /// and after an error.
     #[must_use]
     pub fn may_read(&self) -> bool {
         match self.state {
@@ -327,52 +329,51 @@ impl ServerConnection {
         }
     }
 
-    /// From now on refuses new requests as [`ErrorCode::ShuttingDown`] and only answers those in
-    /// flight.
+    /// Starts draining the connection. New requests are rejected with [`ErrorCode::ShuttingDown`], and requests in
+    /// flight still get replies.
     pub fn drain(&mut self) {
         self.draining = true;
     }
 
-    /// Whether nothing is owed to the client: no request in flight, outbox written. When the client
-    /// has closed its direction and the buffer holds no whole frame, or after
-    /// [`ServerConnection::drain`], the shell waits for this and closes.
+    /// Returns whether no request is in flight and the outbox has been written. The caller waits for this and then
+    /// closes the connection in two cases: after [`ServerConnection::drain`], and when the client has closed its side
+    /// and the buffer holds no complete frame.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         let answers_due = self.flight.requests() > 0 && self.state != State::Failed;
         !answers_due && self.outbox_bytes == 0
     }
 
-    /// Ends the connection with an error, for example [`ErrorCode::TimedOut`]. Requests in flight
-    /// will not be answered.
+    /// Ends the connection with an error, for example [`ErrorCode::TimedOut`]. Requests in flight get no reply.
     pub fn fail(&mut self, error: &ErrorReply, out: &mut Vec<u8>) -> ServerStep<'static> {
         self.fail_with(0, Correlation::CONNECTION, error, out)
     }
 
-    /// Whether the handshake is done.
+    /// Returns whether the handshake is complete and the connection has not failed.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.state == State::Open
     }
 
-    /// Requests in flight.
+    /// Returns the number of requests in flight.
     #[must_use]
     pub fn requests_in_flight(&self) -> u32 {
         self.flight.requests()
     }
 
-    /// Bytes of the frames of requests in flight.
+    /// Returns the total frame size of the requests in flight, in bytes.
     #[must_use]
     pub fn bytes_in_flight(&self) -> u64 {
         self.flight.bytes()
     }
 
-    /// Bytes encoded (payloads included) and not yet reported as flushed.
+    /// Returns the bytes that were encoded and not yet reported as flushed, including payloads.
     #[must_use]
     pub fn outbox_bytes(&self) -> u64 {
         self.outbox_bytes
     }
 
-    /// Bytes of the outbox kept for replies to requests in flight.
+    /// Returns the outbox bytes reserved for replies to requests in flight.
     #[must_use]
     pub fn reserved_bytes(&self) -> u64 {
         self.reserved_bytes
@@ -391,7 +392,7 @@ impl ServerConnection {
         })
     }
 
-    /// What there is to do before looking for a frame.
+    /// Returns the step that must be taken before the next frame can be decoded, if any.
     fn before_frame<'b>(&mut self, bytes: &'b [u8]) -> Option<ServerStep<'b>> {
         match self.state {
             State::Failed => return Some(ServerStep::Close),
@@ -409,7 +410,7 @@ impl ServerConnection {
     fn take<'b>(&mut self, frame: Frame<'b>, consumed: usize, out: &mut Vec<u8>) -> ServerStep<'b> {
         let header = frame.head.header;
         if header.is_response() {
-            let error = ErrorReply::new(ErrorCode::BadFlags, "a client sends no responses");
+            let error = ErrorReply::new(ErrorCode::BadFlags, "a client must not send response frames");
             return self.fail(&error, out);
         }
         if header.correlation == Correlation::CONNECTION {
@@ -440,7 +441,7 @@ impl ServerConnection {
         }
     }
 
-    /// Reads a Hello and agrees on a version.
+    /// Decodes a Hello and negotiates the protocol version.
     fn greet<'b>(&mut self, head: Head<'_>, consumed: usize, out: &mut Vec<u8>) -> ServerStep<'b> {
         let (kind, correlation) = (head.header.kind, head.header.correlation);
         if kind != Kind::Hello.number() {
@@ -448,14 +449,14 @@ impl ServerConnection {
         }
         let hello = match self.check(head) {
             Ok(Request::Hello(hello)) => hello,
-            Ok(other) => unreachable!("kind {kind} was read as {}", other.kind()),
+            Ok(other) => unreachable!("kind {kind} was decoded as {}", other.kind()),
             Err(error) => return self.fail_with(kind, correlation, &error, out),
         };
         let Some(protocol) = agree(&hello) else {
             let (min, max) = (PROTOCOL_VERSION_MIN, PROTOCOL_VERSION_MAX);
             let text = format!(
-                "the client speaks protocol versions {} to {}, the server {min} to {max}: use a \
-                 client of the server's age",
+                "the client supports protocol versions {} to {}, but the server supports {min} to \
+                 {max}: use a client release that matches the server",
                 hello.protocol_min, hello.protocol_max
             );
             let error = ErrorReply::new(ErrorCode::UnsupportedVersion, text)
@@ -466,7 +467,7 @@ impl ServerConnection {
         ServerStep::Hello { hello, consumed }
     }
 
-    /// Reads a request and compares its fields with their ranges.
+    /// Decodes a request and validates its fields.
     fn check(&self, head: Head<'_>) -> Result<Request, ErrorReply> {
         if self.draining {
             return Err(ErrorCode::ShuttingDown.into());
@@ -498,7 +499,7 @@ impl ServerConnection {
                 let admitted = Admitted { token, correlation, request, payload_len };
                 ServerStep::Request { admitted, payload: frame.payload, consumed }
             }
-            Err(_) => unreachable!("the credit was asked for {need:?} before"),
+            Err(_) => unreachable!("the credit for {need:?} was checked earlier"),
         }
     }
 
@@ -507,7 +508,7 @@ impl ServerConnection {
         self.flight.admits(need.frame_bytes) && outbox <= self.config.outbox_bytes_max
     }
 
-    /// Takes a request out of flight, with its credit and its room in the outbox.
+    /// Removes a request in flight, and releases its credit and its outbox reservation.
     fn release(&mut self, token: RequestToken) -> Result<InFlight, NotInFlight> {
         let request = self.flight.remove(token.0).ok_or(NotInFlight)?;
         self.reserved_bytes -= request.reserved;
@@ -540,7 +541,7 @@ impl ServerConnection {
     ) {
         let start = out.len();
         let encoded = encode_error(out, kind, correlation, error);
-        assert!(encoded.is_ok(), "an error reply fits a frame: {encoded:?}");
+        assert!(encoded.is_ok(), "an error reply fits into a frame: {encoded:?}");
         self.queued(out.len() - start);
     }
 
@@ -549,13 +550,13 @@ impl ServerConnection {
     }
 }
 
-/// The newest version that both speak.
+/// Returns the newest protocol version that both sides support.
 fn agree(hello: &Hello) -> Option<u16> {
     let version = hello.protocol_max.min(PROTOCOL_VERSION_MAX);
     (version >= hello.protocol_min.max(PROTOCOL_VERSION_MIN)).then_some(version)
 }
 
-/// Bytes kept in the outbox for the reply to a request, payload excluded.
+/// Returns the outbox bytes to reserve for the reply to a request, excluding the payload.
 const fn reply_bytes_max(kind: u16) -> u64 {
     let small = match Kind::from_number(kind) {
         None => true,

@@ -1,8 +1,9 @@
-//! The way into a node for programs on threads of their own: other protocols, gateways, tests.
+//! The in-process interface to a node, for code that runs on its own threads, such as other protocols, gateways and
+//! tests.
 //!
-//! A caller hands over a [`Request`] and gets what a client would get over a connection, without one: no frames, no handshake,
-//! no question which core owns a partition. The server implements [`Service`] by sending messages to its cores, so that a call
-//! never blocks the calling thread and any runtime can wait for the answer.
+//! A caller submits a [`Request`] and gets the same result as a client would over a connection. It needs no frames and
+//! no handshake, and does not need to know which core owns a partition. The server implements [`Service`] by sending
+//! messages to its cores, so a call never blocks the calling thread and any async runtime can await the result.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -14,44 +15,46 @@ use bytes::Bytes;
 use crate::error::ErrorReply;
 use crate::message::{Login, Request, Response};
 
-/// Everything that a client can ask of a node. Used as `Arc<dyn Service>`; calls may overlap.
+/// Executes any request that a client can send to a node. It is used as `Arc<dyn Service>`, and calls may run
+/// concurrently.
 pub trait Service: Send + Sync + 'static {
-    /// Carries out `request`; `payload` holds the batches of an append and is empty otherwise.
+    /// Executes `request`. `payload` holds the batches of an append, and is empty otherwise.
     ///
-    /// The future resolves to what a client would read from its connection: an append is acknowledged with the durability that
-    /// it asks for, and a fetch waits for new records as long as it says. It fails with
-    /// [`ErrorCode::Busy`](crate::ErrorCode::Busy) if as many calls or bytes are under way as the node takes from outside.
+    /// The future resolves to the reply that a client would read from its connection. An append is acknowledged with
+    /// its requested durability, and a fetch waits for new records for its requested time. The call fails with
+    /// [`ErrorCode::Busy`](crate::ErrorCode::Busy) if the node has reached its limit of external calls or bytes in
+    /// flight.
     ///
-    /// Dropping the future gives up the answer: a fetch ends and frees what it held, whereas an append or another change may
-    /// still be carried out.
+    /// Dropping the future discards the reply. A fetch is cancelled and releases its resources, whereas an append or
+    /// another change may still be executed.
     fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply;
 
-    /// The same service for somebody else: each call is judged by the guest's account. Calls of the service that a server hands out
-    /// are the server's own, and may do everything.
+    /// Returns a service whose calls are authorized with the guest's account. In contrast, the service that a server
+    /// provides acts as the server itself and may do everything.
     fn for_guest(&self, guest: Guest) -> Arc<dyn Service>;
 }
 
-/// Somebody for whom a thread asks.
+/// A client on whose behalf a thread makes calls.
 #[derive(Clone, Debug)]
 pub struct Guest {
-    /// The protocol, for the audit log.
+    /// The client's protocol, for the audit log.
     pub protocol: &'static str,
-    /// Where the guest is.
+    /// The client's network address.
     pub peer: Option<SocketAddr>,
-    /// The name in a certificate that the thread has verified.
+    /// The name in the client's certificate, which the calling thread has verified.
     pub certified: Option<String>,
-    /// A name and a password, which count before the certificate.
+    /// A name and a password, which take precedence over the certificate.
     pub login: Option<Login>,
 }
 
-/// The answer to a [`Service::call`], once it is there.
+/// A future that resolves to the result of a [`Service::call`].
 pub type PendingReply = Pin<Box<dyn Future<Output = Result<ServiceReply, ErrorReply>> + Send>>;
 
-/// What a request has led to.
+/// The result of a successful request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServiceReply {
-    /// The response; of the same kind as the request.
+    /// The response, which has the same kind as the request.
     pub response: Response,
-    /// Its payload in order, for example the batches of a fetch. A piece may end within a batch.
+    /// The payload as consecutive chunks, for example the batches of a fetch. A chunk may end in the middle of a batch.
     pub payload: Vec<Bytes>,
 }

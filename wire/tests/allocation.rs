@@ -1,5 +1,5 @@
-//! The hot path allocates nothing: appends and fetches, encoded and decoded by both machines, once
-//! buffers and slabs have grown.
+//! Tests that the hot path does not allocate. Once buffers and slabs have grown, both connection state machines encode
+//! and decode appends and fetches without allocation.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -17,15 +17,15 @@ thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Counts the calls of its thread.
+/// An allocator that counts the allocations of each thread.
 struct Counting;
 
-// SAFETY: every call is passed on to the system's allocator unchanged; the counter is a plain cell
-// of the thread, constant-initialised and without a destructor, so it allocates nothing itself.
+// SAFETY: Every call is forwarded unchanged to the system allocator. The counter is a plain thread-local `Cell` with a
+// constant initializer and no destructor, so it does not allocate.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.with(|count| count.set(count.get() + 1));
-        // SAFETY: the caller keeps the contract of `alloc`, which is the same.
+        // SAFETY: The caller upholds the contract of `alloc`, which is the same for `System`.
         unsafe { System.alloc(layout) }
     }
 
@@ -69,7 +69,7 @@ fn open() -> Pair {
     Pair { client, server, up: Vec::with_capacity(1 << 16), down: Vec::with_capacity(1 << 16) }
 }
 
-/// Sixteen requests there, sixteen replies back.
+/// Sends 16 requests and receives their 16 replies.
 fn exchange(pair: &mut Pair, request: &Request, response: &Response, payload: &[u8]) {
     let Pair { client, server, up, down } = pair;
     up.clear();

@@ -1,8 +1,8 @@
-//! Key-value spaces, and the protocol of Redis for them.
+//! Key-value spaces, and the Redis protocol that serves them.
 //!
-//! The core that owns a partition of a space keeps an [`Owner`]: the keys in memory, and the commands on them. It appends the
-//! [changes](Owner::changes) to the partition's log, and replays that at the next start. Each connection has a [`Session`], which sends
-//! commands to their owners through the door of its [`Core`].
+//! The core that owns a partition of a key-value space keeps an [`Owner`], which holds the keys in memory and executes
+//! commands on them. The core appends the [changes](Owner::changes) to the partition's log, and replays the log at the
+//! next start. Each connection has a [`Session`], which sends commands to their owners through its [`Core`].
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! A partition of a space on the core that owns it: carries commands out, and keeps those that wait. No I/O, and no clock but its own
-//! arguments.
+//! A partition of a key-value space, on the core that owns it. It executes commands and tracks blocked commands. It
+//! does no I/O, and gets the time only through arguments.
 
 mod atomic;
 
@@ -20,46 +20,48 @@ use crate::scripts::Scripts;
 use crate::table::{Changes, Fate, Foreign, Keeps, Table};
 use crate::words::{Refusal, Words, check_value, exceed, shown};
 
-/// Replies and time after which the other commands of a request wait for the next one.
+/// The reply size and the elapsed time after which the remaining commands of a request are deferred to the next
+/// request.
 const STEP_BYTES: usize = 256 << 10;
 const STEP_TIME: Duration = Duration::from_micros(500);
 
 const FULL: Refusal = Refusal::limit(
-    "OOM command not allowed when used memory > 'maxmemory'. `pyralog kv alter` takes --memory and --evict",
+    "OOM command not allowed when used memory > 'maxmemory'. Change --memory or --evict with \
+     `pyralog kv alter`",
 );
 
-/// The reply to a blocking command whose lease was not renewed. It has popped nothing.
+/// The reply to a blocking command whose lease was not renewed. The command has not popped any element.
 pub const LEASE_LAPSED: &[u8] = b"-TRYAGAIN the lease of the wait has lapsed\r\n";
 
-/// Names a request to the core.
+/// The id of a request within the core.
 pub type Ticket = u64;
 
-/// Which partition of how many.
+/// The position of a partition within its key-value space.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
-    /// Its number.
+    /// The partition number.
     pub partition: u32,
-    /// How many the space has.
+    /// The number of partitions in the space.
     pub partitions: u32,
 }
 
 /// The replies to a request.
 #[derive(Debug)]
 pub struct Answer {
-    /// The request.
+    /// The id of the request.
     pub ticket: Ticket,
-    /// How much of it was carried out.
+    /// The number of commands and bytes of the request that were executed.
     pub answered: SpaceAnswered,
-    /// One for each command.
+    /// The encoded replies, one per executed command.
     pub replies: Vec<u8>,
-    /// They may be sent once the log has this version; 0 if they rest on no key.
+    /// The version that the log must reach before the replies may be sent, or 0 if they depend on no key.
     pub version: u64,
 }
 
-/// What a command waits for.
+/// The condition that a blocked command is waiting for.
 pub(crate) struct Wait {
     keys: BTreeSet<Box<[u8]>>,
-    /// The type that one of them must get; without, any change counts.
+    /// The type that one of the keys must have to wake the command. With `None`, any change wakes it.
     kind: Option<&'static str>,
     deadline: u64,
     command: Vec<u8>,
@@ -70,27 +72,28 @@ struct Waiter {
     asked: AskSpace,
     answered: SpaceAnswered,
     wait: Wait,
-    /// The millisecond after which its client counts as gone; `u64::MAX` until the first renewal.
+    /// The time in milliseconds after which the client is considered disconnected. It is `u64::MAX` until the first
+    /// renewal.
     lease: u64,
 }
 
-/// The commands that wait, by their clients.
+/// The blocked commands, by client id.
 #[derive(Default)]
 pub(crate) struct Waiters {
     all: BTreeMap<u64, Waiter>,
-    /// The clients of each key, in the order in which they came.
+    /// The clients blocked on each key, in arrival order.
     by_key: BTreeMap<Box<[u8]>, VecDeque<u64>>,
     deadlines: BTreeSet<(u64, u64)>,
-    /// Keys that have changed since their clients last looked.
+    /// The keys that have changed since their blocked commands were last tried.
     changed: VecDeque<Box<[u8]>>,
 }
 
-/// What a command works with.
+/// The execution context of a command.
 pub(crate) struct Call<'c> {
     pub(crate) table: &'c mut Table,
     pub(crate) out: &'c mut Out,
     pub(crate) channels: &'c mut Channels,
-    /// `None` within a script.
+    /// The script cache and interpreter, or `None` while a script is calling the command.
     pub(crate) scripts: Option<&'c mut Scripts>,
     pub(crate) settings: &'c mut Settings,
     pub(crate) config: &'c SpaceConfig,
@@ -101,7 +104,7 @@ pub(crate) struct Call<'c> {
     pub(crate) wait: Option<Wait>,
 }
 
-/// The state of a partition.
+/// The state of one partition of a key-value space.
 pub struct Owner {
     table: Table,
     channels: Channels,
@@ -135,13 +138,13 @@ impl Waiters {
 
     /// Extends the lease of a waiting client.
     pub(crate) fn renew(&mut self, client: u64, now: u64) {
-        // After a lapse it may have missed an element, so its command has to be sent again.
+        // After the lease has expired, the client may have missed an element, so its command must be sent again.
         if let Some(waiter) = self.all.get_mut(&client).filter(|it| it.lease >= now) {
-            waiter.lease = now + u64::try_from(WAIT_LEASE.as_millis()).expect("it is seconds");
+            waiter.lease = now + u64::try_from(WAIT_LEASE.as_millis()).expect("the lease is only a few seconds long");
         }
     }
 
-    /// Ends the wait of a client with the reply that `write` makes.
+    /// Unblocks a client with the reply that `write` produces.
     pub(crate) fn end(&mut self, client: u64, write: impl FnOnce(&mut Out)) -> Option<Answer> {
         let Waiter { ticket, asked, answered, wait, .. } = self.all.remove(&client)?;
         self.deadlines.remove(&(wait.deadline, client));
@@ -159,7 +162,7 @@ impl Waiters {
 }
 
 impl Call<'_> {
-    /// Executes a command and writes its reply or its error. Returns the limit that it has exceeded, if any.
+    /// Executes a command and writes its reply or its error. Returns the limit that the command exceeded, if any.
     pub(crate) fn run(&mut self, words: Words<'_>, is_inner: bool) -> Option<Refusal> {
         let start = self.out.bytes.len();
         let done = commands::find(words, !is_inner)
@@ -192,11 +195,11 @@ impl Call<'_> {
                 ));
             }
             if self.table.journal.waiting_bytes > WAITING_BYTES_MAX {
-                return Err(Refusal::limit("TRYAGAIN too many changes wait for the disk"));
+                return Err(Refusal::limit("TRYAGAIN too many changes are waiting to be written to disk"));
             }
             if self.table.is_frozen {
                 return Err(Refusal::limit(
-                    "MISCONF the disk takes nothing for now: see `pyralog status`",
+                    "MISCONF the disk is not accepting writes at the moment: see `pyralog status`",
                 ));
             }
         }
@@ -211,7 +214,8 @@ impl Call<'_> {
         if self.table.make_room(bytes) { Ok(()) } else { Err(FULL) }
     }
 
-    /// For what grows a little while it works on a key, which must not be evicted for that.
+    /// Fails if memory is over budget and eviction is disabled. It never evicts, so a command can call it to grow
+    /// slightly without losing the key that it is working on.
     pub(crate) fn check_room(&self) -> Done {
         if self.table.is_over_budget() && self.config.evict == Eviction::Refuse {
             Err(FULL)
@@ -220,7 +224,8 @@ impl Call<'_> {
         }
     }
 
-    /// A command has changed a key. `class` is the letter by which clients ask for such events.
+    /// Reports that a command changed `key`: wakes blocked clients and publishes a keyspace notification. `class` is
+    /// the event's letter in `notify-keyspace-events`.
     pub(crate) fn tell(&mut self, class: u8, event: &str, key: &[u8]) {
         let is_emptied =
             self.table.fates.as_mut().and_then(|it| it.pop_if(|(fate, _)| *fate == Fate::Emptied));
@@ -267,22 +272,23 @@ impl Call<'_> {
         self.waiters.changed.extend(self.waiters.by_key.keys().cloned());
     }
 
-    /// The command is to be tried again when one of these keys changes, for so long or with 0 for ever. Its reply counts only where
-    /// nothing may wait.
+    /// Blocks the command for up to `ms` milliseconds (0 means forever), and retries it whenever one of `keys` changes.
+    /// The reply already written is used only where blocking is not allowed.
     pub(crate) fn wait(&mut self, keys: Words<'_>, kind: Option<&'static str>, ms: u64) {
         let deadline = if ms == 0 { u64::MAX } else { self.table.now().saturating_add(ms) };
         let keys = keys.iter().map(|key| Box::from(*key)).collect();
         self.wait = Some(Wait { keys, kind, deadline, command: Vec::new() });
     }
 
-    /// It is tried again with these words.
+    /// Makes the retries of the blocked command use `words` instead of the original arguments.
     pub(crate) fn wait_as(&mut self, words: Words<'_>) {
         self.wait.iter_mut().for_each(|wait| write_command(&mut wait.command, words));
     }
 }
 
 impl Owner {
-    /// An empty one. If it `is_lasting`, the records of its log are [replayed](Self::replay) first. `clock` limits scripts.
+    /// Creates an empty partition. If `is_lasting` is set, the records of its log must be [replayed](Self::replay)
+    /// first. `clock` enforces the time limit of scripts.
     #[must_use]
     pub fn new(
         place: Place,
@@ -297,7 +303,7 @@ impl Owner {
         Self { table, channels, scripts, settings, config, place, waiters, answers }
     }
 
-    /// Says how things are now. While it `is_frozen`, nothing is written.
+    /// Updates the configuration and the current time. While `is_frozen` is set, nothing is written.
     pub fn prepare(&mut self, config: SpaceConfig, now: Timestamp, is_frozen: bool) {
         let table = &mut self.table;
         table.budget = usize::try_from(config.memory_bytes / u64::from(self.place.partitions))
@@ -307,8 +313,8 @@ impl Owner {
         self.config = config;
     }
 
-    /// Sets whether a write that exceeds one batch becomes a transaction of the log, as it does by default. Without that, a crash may
-    /// keep a part of it.
+    /// Sets whether a write that exceeds one batch is written as a log transaction, which is the default. Otherwise a
+    /// crash may preserve only part of the write.
     pub fn use_markers(&mut self, is_allowed: bool) {
         self.table.journal.may_use_markers = is_allowed;
     }
@@ -316,7 +322,7 @@ impl Owner {
     fn call<'c>(&'c mut self, asked: AskSpace, out: &'c mut Out) -> Call<'c> {
         let Self { table, channels, scripts, settings, config, place, waiters, answers } = self;
         scripts.budget.reset();
-        // Who waits for any change must hear of a key that expires.
+        // A client that is blocked on any change of a key must also be woken when the key expires.
         table.fates = (!settings.events.is_empty() || waiters.len() > 0).then(Vec::new);
         Call {
             table,
@@ -333,8 +339,9 @@ impl Owner {
         }
     }
 
-    /// Carries out the first commands of a request. Its [answer](Self::answers) comes now, or when its one command has waited.
-    /// `has_gone` returns whether a request was given up: no element is popped for that.
+    /// Executes the first commands of a request. The [response](Self::answers) is available at once, unless the request
+    /// is a single command that blocks. `has_gone` returns whether a request was cancelled. No element is popped for a
+    /// cancelled request.
     pub fn run(
         &mut self,
         ticket: Ticket,
@@ -365,7 +372,7 @@ impl Owner {
         }
         if commands == 0 {
             (commands, bytes) = (1, payload.len());
-            out.error("ERR Protocol error: the payload is no command");
+            out.error("ERR Protocol error: the payload is not a valid command");
         }
         let answered = SpaceAnswered { commands, bytes: u32::try_from(bytes).unwrap_or(u32::MAX) };
         let Some(mut wait) = wait else {
@@ -381,7 +388,7 @@ impl Owner {
         self.waiters.add(Waiter { ticket, asked, answered, wait, lease: u64::MAX });
     }
 
-    /// After a command: those that wait for what it has changed are tried again.
+    /// Finishes a command by retrying the commands that are blocked on the keys it changed.
     fn settle(&mut self, has_gone: &dyn Fn(Ticket) -> bool) {
         while let Some(key) = self.waiters.changed.pop_front() {
             for client in self.waiters.by_key.get(&key).cloned().unwrap_or_default() {
@@ -399,7 +406,7 @@ impl Owner {
                     continue;
                 }
                 let (asked, command, mut words) = (*asked, wait.command.clone(), Vec::new());
-                request::read(&command, &mut words, false).expect("it was read before");
+                request::read(&command, &mut words, false).expect("the command was parsed successfully before");
                 let mut out = Out::new(asked.is_resp3);
                 let mut call = self.call(asked, &mut out);
                 call.run(&words, true);
@@ -415,8 +422,8 @@ impl Owner {
         self.table.journal.settle();
     }
 
-    /// A step of what is due without a command. `has_gone` says which requests were given up. Returns in how many milliseconds the next
-    /// step is due, if that is known.
+    /// Runs one step of background maintenance, such as timeouts and expiry. `has_gone` returns whether a request was
+    /// cancelled. Returns the milliseconds until the next step is due, if known.
     pub fn tidy(&mut self, has_gone: impl Fn(Ticket) -> bool) -> Option<u64> {
         let now = self.table.now();
         let lapsed = self.waiters.all.iter().filter(|(_, it)| it.lease < now);
@@ -451,7 +458,7 @@ impl Owner {
         if has_more { Some(is_behind.into()) } else { self.next_deadline() }
     }
 
-    /// In how many milliseconds the time of a command that waits is up.
+    /// Returns the milliseconds until the next blocked command times out.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         self.waiters
@@ -460,42 +467,43 @@ impl Owner {
             .map(|(deadline, _)| deadline.saturating_sub(self.table.now()).saturating_add(1))
     }
 
-    /// The answers that were made since the last call.
+    /// Returns the responses produced since the last call.
     pub fn answers(&mut self) -> Vec<Answer> {
         self.channels.deliver(&mut self.answers);
         std::mem::take(&mut self.answers)
     }
 
-    /// Commands for the first partition, which has the channels: what was published here.
+    /// Returns the messages published on this partition, as commands to forward to the first partition, which hosts the
+    /// channels.
     pub fn published(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.channels.outbox)
     }
 
-    /// Whether there are [changes](Self::changes).
+    /// Returns whether any [changes](Self::changes) are waiting to be appended.
     #[must_use]
     pub fn has_changes(&self) -> bool {
         !self.table.journal.is_empty()
     }
 
-    /// The next records to append.
+    /// Removes and returns the next batch of records to append.
     pub fn changes(&mut self) -> Option<Changes> {
         self.table.journal.take()
     }
 
-    /// The version of the last change.
+    /// Returns the version of the latest change.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.table.journal.version
     }
 
-    /// A client reads the log. From now on a space in memory writes down which keys change.
+    /// Notes that a client is reading the log. From now on, an in-memory space records which keys change.
     pub fn be_watched(&mut self) {
         if self.table.journal.keeps == Keeps::Nothing {
             self.table.journal.keeps = Keeps::Keys;
         }
     }
 
-    /// Its numbers.
+    /// Returns the statistics of the partition.
     #[must_use]
     pub fn stats(&self) -> SpaceStats {
         let mut stats = self.table.stats();
@@ -503,19 +511,20 @@ impl Owner {
         stats
     }
 
-    /// Something has held the core for so long.
+    /// Records that a step occupied the core for `time`, for the `longest_step_us` statistic.
     pub fn took(&mut self, time: Duration) {
         let longest = &mut self.table.stats.longest_step_us;
         *longest = (*longest).max(time.as_micros().try_into().unwrap_or(u64::MAX));
     }
 
-    /// Whether the log is still being read.
+    /// Returns whether the log is still being replayed.
     #[must_use]
     pub fn is_loading(&self) -> bool {
         self.table.is_loading()
     }
 
-    /// While it loads: the keys to [settle](Self::settle_key) before a request can run; `None` if that has to wait for the end.
+    /// Returns the keys to [load early](Self::settle_key) so that a request can run while the log is being replayed.
+    /// Returns `None` if the request must wait until the replay ends.
     #[must_use]
     pub fn unsettled<'p>(&self, mut payload: &'p [u8]) -> Option<Vec<&'p [u8]>> {
         let (mut words, mut keys) = (Vec::new(), Vec::new());
@@ -533,10 +542,10 @@ impl Owner {
         Some(keys)
     }
 
-    /// Takes the newest record of a key, or that it has none.
+    /// Loads a key ahead of the replay from its newest record. `newest` is `None` if the key has no record.
     ///
     /// # Errors
-    /// If the record is none of a space.
+    /// Fails if the record is not a valid record of a key-value space.
     pub fn settle_key(
         &mut self,
         key: &[u8],
@@ -545,18 +554,18 @@ impl Owner {
         self.table.settle(key, newest)
     }
 
-    /// Takes the next record of the log.
+    /// Applies the next record of the log.
     ///
     /// # Errors
-    /// If it is none of a space.
+    /// Fails if the record is not a valid record of a key-value space.
     pub fn replay(&mut self, record: &RecordView<'_>) -> Result<(), Foreign> {
         self.table.replay(record)
     }
 
-    /// After the last record: a step towards the end of loading. Returns whether more is left.
+    /// Runs one step of the work that completes loading after the last record. Returns whether more steps remain.
     ///
     /// # Errors
-    /// If the records do not fit together.
+    /// Fails if the records are inconsistent with each other.
     pub fn finish_loading(&mut self) -> Result<bool, Foreign> {
         self.table.finish_loading()
     }

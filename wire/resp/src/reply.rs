@@ -1,4 +1,4 @@
-//! Writes replies in the version of the protocol that a client has chosen.
+//! Encodes replies in the protocol version that the client has chosen, RESP2 or RESP3.
 
 use std::fmt::Display;
 use std::io::Write as _;
@@ -7,12 +7,13 @@ use pyralog_wire::resp::{integer, read_line, write_bytes, write_length};
 
 use crate::limits::REPLY_BYTES_MAX;
 
-/// Replies, one after the other.
+/// A buffer of consecutive encoded replies.
 #[derive(Debug, Default)]
 pub(crate) struct Out {
     pub(crate) bytes: Vec<u8>,
     pub(crate) is_resp3: bool,
-    /// Where the current one begins. One that gets too long is not written any further, and is of no use.
+    /// The offset at which the current reply starts. Once a reply exceeds the size limit, writing stops and the reply
+    /// is unusable.
     pub(crate) start: usize,
 }
 
@@ -25,7 +26,7 @@ impl Out {
         self.bytes.len().saturating_sub(self.start) > REPLY_BYTES_MAX
     }
 
-    /// What is a reply already.
+    /// Appends bytes that are already encoded as a reply.
     pub(crate) fn raw(&mut self, bytes: &[u8]) {
         if !self.is_too_long() {
             self.bytes.extend_from_slice(bytes);
@@ -48,7 +49,7 @@ impl Out {
         self.line(b'+', text);
     }
 
-    /// The text begins with a code, such as `ERR`.
+    /// Writes an error. `text` must start with an error code, such as `ERR`.
     pub(crate) fn error(&mut self, text: &str) {
         self.line(b'-', text);
     }
@@ -57,7 +58,7 @@ impl Out {
         let number = number.try_into().unwrap_or(i64::MAX);
         match usize::try_from(number) {
             Ok(number) => write_length(&mut self.bytes, b':', number),
-            Err(_) => write!(self.bytes, ":{number}\r\n").expect("a vector takes all"),
+            Err(_) => write!(self.bytes, ":{number}\r\n").expect("writing to a Vec cannot fail"),
         }
     }
 
@@ -71,7 +72,7 @@ impl Out {
         self.bulk(value.to_string());
     }
 
-    /// Lines for people.
+    /// Writes human-readable text: a verbatim string in RESP3, or a bulk string in RESP2.
     pub(crate) fn verbatim(&mut self, text: &str) {
         let start = self.bytes.len();
         self.bulk(if self.is_resp3 { format!("txt:{text}") } else { text.to_owned() });
@@ -107,7 +108,7 @@ impl Out {
         let text = if number != 0.0 && number.is_finite() && !(1e-5..1e17).contains(&number.abs()) {
             format!("{number:e}").replace('e', "e+").replace("+-", "-")
         } else {
-            (number + 0.0).to_string() // no `-0`
+            (number + 0.0).to_string() // Adding 0.0 turns `-0` into `0`.
         };
         if self.is_resp3 { self.line(b',', &text) } else { self.bulk(text) }
     }
@@ -132,19 +133,19 @@ impl Out {
         }
     }
 
-    /// A list of so many things, each alone or with a second one. Version 2 has pairs in one flat list.
+    /// Starts a list of `len` items, which are single values or pairs. RESP2 flattens pairs into one list.
     pub(crate) fn things(&mut self, len: usize, are_pairs: bool) {
         self.list(if are_pairs && !self.is_resp3 { 2 * len } else { len });
     }
 
-    /// In front of a pair among such things.
+    /// Starts one pair in a list that was started with `things`.
     pub(crate) fn pair(&mut self) {
         if self.is_resp3 {
             self.list(2);
         }
     }
 
-    /// The name of a field of a map; its value comes next.
+    /// Writes the name of a map field. The caller writes the value next.
     pub(crate) fn field(&mut self, name: &str) -> &mut Self {
         self.bulk(name);
         self
@@ -156,7 +157,7 @@ impl Out {
     }
 }
 
-/// Takes the first reply off `bytes`, in either version.
+/// Removes the first RESP2 or RESP3 reply from `bytes`, and returns it.
 pub(crate) fn split_off<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     let (all, mut left) = (*bytes, 1_usize);
     while left > 0 {

@@ -1,4 +1,4 @@
-//! What a client sends, cut into commands and their words.
+//! Parses client input into commands and their words (the name and the arguments).
 
 use std::ops::Range;
 
@@ -6,21 +6,22 @@ use pyralog_wire::resp::{integer, write_command};
 
 use crate::limits::{COMMAND_BYTES_MAX, LINE_BYTES_MAX, STRANGER_WORD_BYTES_MAX, WORDS_MAX};
 
-/// Words of a command before a login, as in Redis.
+/// The maximum number of words in a command from an unauthenticated client, as in Redis.
 const STRANGER_WORDS_MAX: usize = 10;
-/// The shortest word: `$0` and two line ends.
+/// The size of the shortest encoded word: `$0` and two line endings.
 const WORD_BYTES_MIN: usize = 6;
 
-/// Why there is no command.
+/// The reason why no command could be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unread {
-    /// It has at least so many bytes.
+    /// The command is incomplete. It needs at least this many bytes in total.
     Short(usize),
-    /// The connection is of no use any more, for this reason.
+    /// The input violates the protocol for the given reason, so the connection is unusable.
     Broken(String),
 }
 
-/// Reads the command at the beginning of `input`, which is in the form that programs send. Returns its length. It may have no words.
+/// Parses the command at the start of `input`, which is encoded as a RESP array. Returns its length in bytes. The
+/// command may be empty.
 pub(crate) fn read<'i>(
     input: &'i [u8],
     words: &mut Vec<&'i [u8]>,
@@ -30,7 +31,8 @@ pub(crate) fn read<'i>(
     read_on(input, words, is_stranger)
 }
 
-/// Reads up to `most` commands, until one is not whole or has no words. Returns which words each has, and where it ends.
+/// Parses up to `most` commands, stopping at one that is incomplete or empty. Returns each command's range in `words`
+/// and its end offset in `input`.
 pub(crate) fn read_all<'i>(
     input: &'i [u8],
     words: &mut Vec<&'i [u8]>,
@@ -48,7 +50,7 @@ pub(crate) fn read_all<'i>(
     all
 }
 
-/// Reads a command behind other words.
+/// Parses a command and appends its words to `words`.
 fn read_on<'i>(
     input: &'i [u8],
     words: &mut Vec<&'i [u8]>,
@@ -89,7 +91,7 @@ fn read_on<'i>(
     Ok(at)
 }
 
-/// The number in the line at `at`, and where the next line begins.
+/// Parses the number in the line at offset `at`. Returns it with the offset of the next line.
 #[inline]
 fn length(input: &[u8], at: usize, kind: u8) -> Result<(Option<i64>, usize), Unread> {
     let digit = |byte: u8| i64::from(byte - b'0');
@@ -112,7 +114,7 @@ fn any_length(input: &[u8], at: usize, kind: u8) -> Result<(Option<i64>, usize),
         let (kind, found) = (char::from(kind), found.escape_ascii());
         return Err(Unread::Broken(format!("expected '{kind}', got '{found}'")));
     }
-    // No number is longer.
+    // The line of a valid number is never longer than 24 bytes.
     match line.iter().take(24).position(|byte| *byte == b'\r') {
         Some(end) if end + 2 <= line.len() => Ok((integer(&line[1..end]), at + end + 2)),
         None if line.len() >= 24 => Ok((None, at)),
@@ -120,7 +122,8 @@ fn any_length(input: &[u8], at: usize, kind: u8) -> Result<(Option<i64>, usize),
     }
 }
 
-/// Reads a command that a person has typed as a line. Returns it in the form that programs send, and the length of the line.
+/// Parses an inline command, which is typed as one line. Returns the command encoded as a RESP array, and the length of
+/// the line.
 pub(crate) fn read_typed(input: &[u8]) -> Result<(Vec<u8>, usize), Unread> {
     let Some(end) = input.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
         return Err(match input.len() {
@@ -139,7 +142,7 @@ pub(crate) fn read_typed(input: &[u8]) -> Result<(Vec<u8>, usize), Unread> {
     Ok((command, end + 1))
 }
 
-/// Takes a word off a line. Its end may be in quotes, and have escapes there.
+/// Removes the first word from `line` and returns it. The word may end with a quoted part, which may contain escapes.
 fn typed_word(line: &mut &[u8]) -> Option<Vec<u8>> {
     let (mut word, mut quote) = (Vec::new(), None);
     loop {

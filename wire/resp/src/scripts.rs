@@ -1,4 +1,5 @@
-//! Scripts in Lua 5.1, which job queues and locks are made of. Each partition has an interpreter from its first script on.
+//! Lua 5.1 scripts, on which job queues and locks are built. Each partition creates its interpreter for its first
+//! script.
 
 mod budget;
 mod libraries;
@@ -22,7 +23,8 @@ use crate::reply::Out;
 use crate::words::{Refusal, Words, integer, lower, refuse};
 use budget::{ScriptBudget, is_out_of_memory, out_of_memory};
 
-/// What a script calls is judged then.
+/// The scripting commands. They count as reads, because each command that a script calls is authorized when it is
+/// called.
 pub(crate) const COMMANDS: &[Command] = &[
     reads("eval", -3, Keys::Counted(2), |call, words| {
         call.atomically(words, |call, words| run(call, words, false, true))
@@ -46,7 +48,7 @@ struct Interpreter {
     lua: Lua,
     environment: Table,
     runner: Function,
-    /// By their SHA-1.
+    /// The compiled scripts, by SHA-1 digest.
     known: BTreeMap<String, Function>,
 }
 
@@ -76,7 +78,7 @@ impl Scripts {
         Self { budget: Rc::new(ScriptBudget::new(clock)), interpreter: None }
     }
 
-    /// Compiles a script unless it is known. Returns its SHA-1.
+    /// Compiles a script unless it is already cached. Returns its SHA-1 digest.
     fn load(&mut self, text: &[u8]) -> Result<String, Refusal> {
         self.budget.start();
         let loaded = self.compile(text);
@@ -91,7 +93,7 @@ impl Scripts {
             (self.interpreter.as_mut().expect("it was just made"), sha1(text));
         if !known.contains_key(&name) {
             if text.starts_with(b"\x1B") {
-                return refuse("Error compiling script: it is no text");
+                return refuse("Error compiling script: Lua bytecode is not accepted");
             }
             if known.len() >= SCRIPTS_MAX || lua.used_memory() > SCRIPT_BYTES_MAX / 2 {
                 known.clear();
@@ -152,7 +154,7 @@ impl Interpreter {
         let (environment, runner) =
             lua.load(include_str!("scripts/sandbox.lua")).set_name("@sandbox").call(native)?;
         lua.set_memory_limit(SCRIPT_BYTES_MAX)?;
-        // A library call counts as one instruction however long it takes, so each return checks the budget too.
+        // A library call counts as one instruction however long it takes, so the budget is also checked on each return.
         let triggers = HookTriggers::new().every_nth_instruction(100).on_returns();
         lua.set_global_hook(triggers, move |_, _| hooked.check().map(|()| VmState::Continue))?;
         Ok(Self { lua, environment, runner, known: BTreeMap::new() })
@@ -242,7 +244,7 @@ fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -
     scripts.budget.outcome().and(done)
 }
 
-/// `redis.pcall`.
+/// Implements `redis.pcall`: executes a command on behalf of a script.
 fn dispatch(
     lua: &Lua,
     call: &mut Call<'_>,

@@ -1,7 +1,7 @@
-//! One connection: which space it has chosen, its transaction, its subscriptions.
+//! The state of one Redis connection: its selected key-value space, its transaction and its subscriptions.
 //!
-//! Commands that came together are [gathered by partition](round), so a pipeline costs one request to each. A command about the
-//! connection itself waits for those before it.
+//! Commands that arrive together are [batched by partition](round), so a pipeline costs one request per partition. A
+//! command that concerns the connection itself waits for the preceding commands.
 
 mod about;
 mod cluster;
@@ -32,9 +32,9 @@ use round::Round;
 use subscriber::Subscriber;
 use transaction::Transaction;
 
-/// Replies that are sent before more are made.
+/// The size of buffered replies at which they are sent before more are produced.
 const OUTPUT_BYTES: usize = 256 << 10;
-/// Commands that are gathered at a time.
+/// The maximum number of commands that are batched in one round.
 const ROUND_COMMANDS_MAX: usize = 4096;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
@@ -68,42 +68,42 @@ pub(crate) const COMMANDS: &[Command] = &[
     own("readwrite", 1),
 ];
 
-/// The answer to a request, and its payload.
+/// A future that resolves to the response to a request and its payload.
 pub type Answered = LocalBoxFuture<'static, Result<(Response, Vec<u8>), ErrorReply>>;
 
-/// The replies to some commands.
+/// The outcome of sending commands to a partition: how many were executed, and their encoded replies.
 type Replies = Result<(SpaceAnswered, Vec<u8>), Refusal>;
 
-/// The core of a connection, which carries out requests in the name of its client.
+/// The core that serves a connection. It executes requests on behalf of the client.
 pub trait Core {
-    /// Hands a request over when the answer is first asked for.
+    /// Submits a request when the returned future is first polled.
     fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> Answered;
 
-    /// What the client may do now.
+    /// Returns the client's current permissions.
     ///
     /// # Errors
-    /// If it has to log in first.
+    /// Fails if the client must log in first.
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply>;
 
-    /// Forgets who the client is.
+    /// Clears the client's authenticated identity.
     fn log_out(&self);
 
-    /// Whether the client has a permission on a space.
+    /// Checks that the client has a permission on a key-value space.
     ///
     /// # Errors
-    /// What it lacks. The audit log hears of that.
+    /// Fails with an error that names the missing permission. The denial is recorded in the audit log.
     fn require(&self, permission: Permission, space: &str) -> Result<(), ErrorReply>;
 
-    /// The space with this name, or with the number that it is.
+    /// Returns the key-value space whose name or database number is `selected`.
     fn space(&self, selected: &str) -> Option<Rc<SpaceInfo>>;
 
-    /// Creates the space of a database in the server's name.
+    /// Creates the key-value space of a database with the server's own authority.
     fn create(&self, name: &str, database: u16) -> Answered;
 
     /// Returns the nodes at which the client reaches the partitions of a space.
     fn topology(&self, space: &SpaceInfo) -> Topology;
 
-    /// Whether each core has a port of its own.
+    /// Returns whether each core has its own port.
     fn is_cluster(&self) -> bool;
 
     /// Returns whether the client has connected to the port of one core, which is a node of the [`Topology`].
@@ -113,23 +113,23 @@ pub trait Core {
     fn sleep(&self, time: Duration) -> LocalBoxFuture<'static, ()>;
 }
 
-/// The state of a connection.
+/// The state of a Redis connection.
 pub struct Session {
     core: Rc<dyn Core>,
-    /// Tells it from the clients of all cores and nodes.
+    /// The random client id, which distinguishes this client from the clients of all cores and nodes.
     id: u64,
     name: Vec<u8>,
-    /// The number of a database, or the name of a space.
+    /// The selected database number or key-value space name.
     selected: String,
-    /// That space, and whether the client may write to it, as of the last input.
+    /// The selected space and whether the client may write to it, as of the most recent input.
     space: Option<(Rc<SpaceInfo>, bool)>,
     out: Out,
     round: Round,
     transaction: Option<Transaction>,
-    /// Keys, each followed by the version that it had.
+    /// The watched keys, each followed by its version at the time of `WATCH`.
     watched: Vec<Vec<u8>>,
     subscriber: Subscriber,
-    /// The blocking command. Dropping it cancels the wait.
+    /// The blocking command in progress, if any. Dropping it cancels the wait.
     blocked: Option<LocalBoxFuture<'static, Replies>>,
     is_over: bool,
 }
@@ -143,7 +143,7 @@ impl From<ErrorReply> for Refusal {
             _ => "ERR",
         };
         let doubt = if error.retry == Retry::UnknownOutcome {
-            "; the command may have been carried out"
+            "; the command may have been executed"
         } else {
             ""
         };
@@ -151,7 +151,7 @@ impl From<ErrorReply> for Refusal {
     }
 }
 
-/// Has a partition carry commands out, and tries again while nothing takes them.
+/// Sends commands to a partition for execution, and retries for up to `PATIENCE` while the error is `Busy`.
 fn send(
     core: &Rc<dyn Core>,
     asked: AskSpace,
@@ -171,7 +171,7 @@ fn send(
                 Ok((Response::AskSpace(answered), replies)) => return Ok((answered, replies)),
                 Ok(_) => return Err(ErrorReply::from(ErrorCode::Internal).into()),
                 Err(error) if error.is(ErrorCode::Busy) => {
-                    // An attempt may itself take seconds, so a count of pauses would not bound the wait.
+                    // An attempt may itself take seconds, so limiting the number of retries would not bound the wait.
                     let deadline = deadline.get_or_insert_with(|| core.sleep(PATIENCE));
                     if let Either::Left(_) = select(deadline, core.sleep(RETRY_PAUSE)).await {
                         return Err(error.into());
@@ -190,7 +190,7 @@ fn command(words: &[impl AsRef<[u8]>]) -> Rc<Vec<u8>> {
 }
 
 impl Session {
-    /// A new connection. `random` names it.
+    /// Creates the state of a new connection. The client id is derived from `random`.
     #[must_use]
     pub fn new(core: Rc<dyn Core>, random: u64) -> Self {
         let (name, space, out, round, transaction, watched, subscriber, blocked) =
@@ -212,12 +212,12 @@ impl Session {
         }
     }
 
-    /// What is to be sent. The caller empties it.
+    /// Returns the buffer of bytes to send to the client. The caller empties it.
     pub fn output(&mut self) -> &mut Vec<u8> {
         &mut self.out.bytes
     }
 
-    /// Whether the connection is to be closed, once that is sent.
+    /// Returns whether to close the connection once the output has been sent.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.is_over && self.round.len() == 0
@@ -229,7 +229,8 @@ impl Session {
         self.blocked.is_some()
     }
 
-    /// Carries out the first commands of `input`. Returns their bytes, and how many must follow before it is worth calling again.
+    /// Executes the first commands of `input`. Returns the number of bytes consumed, and the number of bytes that must
+    /// follow them before another call is useful.
     pub async fn take(&mut self, input: &[u8]) -> (usize, usize) {
         let (mut rest, mut words, mut needed) = (input, Vec::new(), 0);
         self.space = None;
@@ -281,7 +282,8 @@ impl Session {
         (input.len() - rest.len(), if is_done { needed } else { 0 })
     }
 
-    /// The short way of most commands: to the one partition of their keys. `false` if this one needs more.
+    /// Routes a command to the single partition that owns its keys. This is the fast path for most commands. Returns
+    /// `false` if the command needs the general path.
     fn pass(&mut self, bytes: &[u8], words: Words<'_>) -> bool {
         let is_plain = |it: &&Command| it.way == Way::Plain && it.keys != Keys::None;
         let Some(command) = commands::find(words, false).ok().filter(is_plain) else {
@@ -301,7 +303,7 @@ impl Session {
             .is_ok()
     }
 
-    /// Takes the selected space, if it is there and the client may read it.
+    /// Caches the selected space, if it exists and the client may read it.
     fn open(&mut self, rights: &Rights) {
         let allows =
             |permission, space: &SpaceInfo| rights.allow(permission, Scope::Log, &space.name);
@@ -309,7 +311,7 @@ impl Session {
         self.space = space.map(|space| (Rc::clone(&space), allows(Permission::Write, &space)));
     }
 
-    /// `false` if replies have to be sent before this command.
+    /// Handles a command on the general path. Returns `false` if pending replies must be sent before it can run.
     async fn step(&mut self, bytes: &[u8], words: Words<'_>) -> bool {
         let found = self.admit(words).await;
         let is_queued = self.transaction.is_some()
@@ -343,10 +345,11 @@ impl Session {
         true
     }
 
-    /// The command, if the client may give it now. Its space is there then.
+    /// Looks up a command and checks that the client may run it now. On success, the selected space is open if the
+    /// command needs it.
     async fn admit(&mut self, words: Words<'_>) -> Result<&'static Command, Refusal> {
         let command = commands::find(words, false).inspect_err(|_| {
-            // A web page has made a browser send a request here, whose body might be commands.
+            // These words mean that a web page made a browser send an HTTP request, whose body could contain commands.
             self.is_over |= matches!(&*lower(words[0]), b"post" | b"host:");
         })?;
         self.subscriber.permit(command.name, self.out.is_resp3)?;
@@ -372,19 +375,19 @@ impl Session {
         Ok(command)
     }
 
-    /// Makes the space of a database at its first use.
+    /// Creates the key-value space of a database on first use.
     async fn create(&self) -> Result<Rc<SpaceInfo>, Refusal> {
         let Ok(database @ ..DATABASES_MADE_MAX) = self.selected.parse() else {
             self.core.require(Permission::Read, &self.selected)?;
             return refuse(format_args!(
-                "there is no space {}: `pyralog kv create` makes one",
+                "the key-value space {} does not exist: create it with `pyralog kv create`",
                 self.selected
             ));
         };
         let name = if database == 0 { "default".to_owned() } else { format!("default-{database}") };
         self.core.require(Permission::Read, &name)?;
         let created = self.core.create(&name, database).await;
-        // Another client may have been faster, and this core may hear of it a little later.
+        // Another client may have created the space first, and this core may learn of it slightly later.
         for _ in 0..100 {
             if let Some(space) = self.core.space(&self.selected) {
                 return Ok(space);
@@ -393,7 +396,7 @@ impl Session {
         }
         let why = created.err().map(|error| error.message).unwrap_or_default();
         refuse(format_args!(
-            "database {database} has no space ({why}): run `pyralog kv create NAME --database {database}`"
+            "database {database} has no key-value space ({why}): run `pyralog kv create NAME --database {database}`"
         ))
     }
 
@@ -412,7 +415,7 @@ impl Session {
         }
     }
 
-    /// The reply of a partition to one command, in version 2.
+    /// Sends one command to a partition, and returns its reply in RESP2.
     async fn ask(&self, partition: u32, words: Words<'_>) -> Result<Reply, Refusal> {
         let (_, replies) =
             send(&self.core, AskSpace { is_resp3: false, ..self.asked(partition) }, command(words))
@@ -423,14 +426,14 @@ impl Session {
         }
     }
 
-    /// Puts a command on its way to its partitions.
+    /// Queues a command for the partitions that must execute it.
     fn route(&mut self, found: &Command, bytes: &[u8], words: Words<'_>) -> Done {
         let partitions = self.partitions();
         let partition = match (found.partition(words, partitions), found.way, found.keys) {
             (Err(refusal), Way::Split(merge), Keys::At(_, _, step))
                 if refusal == SPREAD && (words.len() - 1).is_multiple_of(step.into()) =>
             {
-                // One partition must not refuse its part after another has executed its own.
+                // Validate first: one partition must not reject its part after another has executed its own.
                 check_names(found.keys(words))?;
                 words.iter().try_for_each(|word| check_value(word.len()))?;
                 let part = |part: Words<'_>| {
@@ -496,7 +499,7 @@ impl Session {
         Ok(())
     }
 
-    /// Carries out a command about the connection.
+    /// Executes a command that concerns the connection itself.
     async fn own(&mut self, name: &str, words: Words<'_>) -> Done {
         match (name, words) {
             ("ping", [_] | [_, _]) if self.subscriber.is_active() && !self.out.is_resp3 => {
@@ -523,7 +526,7 @@ impl Session {
             ("select", _) => self.select(words[1])?,
             ("quit", _) => self.is_over = true,
             ("readonly" | "readwrite", _) => {}
-            // There are none.
+            // Functions are not supported, so there is nothing to flush.
             ("function", [_, sub, ..]) if *lower(sub) == *b"flush" => {}
             ("reset", _) => {
                 self.leave().await;
@@ -542,7 +545,7 @@ impl Session {
         Ok(())
     }
 
-    /// Resolves when a command that waited has its reply, or messages have come. Dropping it loses nothing.
+    /// Waits until a blocked command has its reply or pub/sub messages arrive. Dropping the future loses nothing.
     pub async fn wait(&mut self) {
         poll_fn(|context| {
             match self.blocked.as_mut().map(|replies| replies.as_mut().poll(context)) {
@@ -556,11 +559,11 @@ impl Session {
         .await;
     }
 
-    /// The client has gone: nothing is to be taken or kept for it any more.
+    /// Cleans up after the client has disconnected, so that no more elements are popped or messages queued for it.
     pub async fn leave(&mut self) {
         self.blocked = None;
         if let Some(asked) = self.subscriber.hub.take() {
-            // Where this fails, its space is gone too.
+            // If this request fails, the space is gone too, so the error can be ignored.
             send(&self.core, asked, command(&["unblock", &self.id.to_string(), "gone"])).await.ok();
         }
     }

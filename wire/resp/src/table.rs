@@ -1,10 +1,11 @@
-//! The keys of a partition, in memory: what commands read and change.
+//! The in-memory table of a partition's keys, which commands read and modify.
 //!
-//! A change takes effect at once and goes into the [journal](journal). Each has a version. A reply that rests on a version waits until
-//! the log has that: [`Table::take_seen`] says which.
+//! A change takes effect immediately and is recorded in the [journal](journal). Each change has a version. A reply that
+//! depends on a version is delayed until the log contains that version. [`Table::take_seen`] returns the version to
+//! wait for.
 //!
-//! A string of 100 bytes with a key of 16 costs a cell of 136 bytes and 10 to 21 in the index. Reading it costs two misses of the
-//! processor's cache, and no allocation.
+//! A 100-byte string with a 16-byte key uses a 136-byte cell and 10 to 21 bytes in the index. Reading it costs two CPU
+//! cache misses and no allocation.
 
 mod cells;
 mod fields;
@@ -35,42 +36,43 @@ pub(crate) use sorted::Sorted;
 use store::{New, Object, Store};
 pub(crate) use value::{Hashes, Lists, Sets, SortedSets, Streams, Type};
 
-/// Versions begin at the time of loading: so many for each millisecond since 2026. They stay below 2^53 for 69 years.
+/// The number of versions per millisecond since 2026. The first version is derived from the time at which the table is
+/// loaded. Versions stay below 2^53 for 69 years.
 const VERSIONS_PER_MS: u64 = 4096;
 const YEAR_2026_MS: u64 = 1_767_225_600_000;
 
-/// The key has a value of another type.
+/// The error for a key that holds a value of another type.
 #[derive(Debug)]
 pub(crate) struct WrongType;
 
-/// When a key that is written expires.
+/// The expiry to give a key that is being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expiry {
-    /// After the time of the space, if it has one.
+    /// The key expires after the default TTL of the space, if it has one.
     Usual,
-    /// When it would have anyway.
+    /// The key keeps its current expiry.
     Kept,
-    /// At this millisecond since 1970.
+    /// The key expires at this time, in milliseconds since the Unix epoch.
     At(u64),
 }
 
-/// What has happened to a key without a command saying so.
+/// An implicit event on a key, which no command reports itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     New,
     Expired,
     Evicted,
-    /// Its last element went.
+    /// The last element of the key's collection was removed.
     Emptied,
 }
 
-/// Names a collection until its key is changed.
+/// A reference to a collection. It is valid until the collection's key is changed.
 pub(crate) struct Handle<T>(usize, PhantomData<T>);
 
-/// What a key had that is being replaced.
+/// The previous value of a key that is being replaced.
 pub(crate) struct Replaced(Option<Box<Object>>);
 
-/// What is known of a key beside its value.
+/// The metadata of a key.
 pub(crate) struct About {
     pub(crate) kind: &'static str,
     pub(crate) version: u64,
@@ -83,27 +85,27 @@ pub(crate) struct Table {
     pub(crate) journal: Journal,
     room: room::Room,
     loading: Option<load::Loading>,
-    /// Present during a transaction or script.
+    /// The undo log, which exists only during a transaction or script.
     undo: Option<Box<undo::UndoLog>>,
     pub(crate) budget: usize,
     pub(crate) evict: Eviction,
     pub(crate) ttl_ms: u64,
-    /// Whether nothing may be written, not even that a key has expired.
+    /// Whether all writes are suspended, including the removal of expired keys.
     pub(crate) is_frozen: bool,
-    /// What has happened, if a client wants to know.
+    /// The implicit key events not yet reported, or `None` if no client needs them.
     pub(crate) fates: Option<Vec<(Fate, Box<[u8]>)>>,
     pub(crate) stats: SpaceStats,
     pub(crate) random: fastrand::Rng,
-    /// Milliseconds since 1970.
+    /// The current time in milliseconds since the Unix epoch.
     now: u64,
-    /// The newest version that was looked at.
+    /// The newest version that was read or written since the last call of `take_seen`.
     seen: u64,
-    /// The version at which a key last went: what is not there rests on that.
+    /// The version of the most recent key removal. A reply about a missing key depends on this version.
     last_removal: u64,
 }
 
 impl Table {
-    /// An empty one. One that keeps everything is [loaded](load) first.
+    /// Creates an empty table. With `Keeps::Everything`, the table must be [loaded](load) first.
     pub(crate) fn new(keeps: Keeps, now: Timestamp, seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let first = milliseconds(now).saturating_sub(YEAR_2026_MS) * VERSIONS_PER_MS + 1;
@@ -132,17 +134,17 @@ impl Table {
         (self.now, self.journal.now) = (milliseconds(now), now);
     }
 
-    /// Milliseconds since 1970. They stand still during a command.
+    /// Returns the time in milliseconds since the Unix epoch. It does not advance during a command.
     pub(crate) fn now(&self) -> u64 {
         self.now
     }
 
-    /// The newest version that was read or made since the last call; 0 if no key was looked at.
+    /// Returns the newest version that was read or written since the last call, or 0 if no key was accessed.
     pub(crate) fn take_seen(&mut self) -> u64 {
         std::mem::take(&mut self.seen)
     }
 
-    /// How many keys there are, with those that have just expired.
+    /// Returns the number of keys, including expired keys that have not been removed yet.
     pub(crate) fn len(&mut self) -> usize {
         self.seen = self.journal.version;
         self.store.cells.len()
@@ -157,7 +159,7 @@ impl Table {
         stats
     }
 
-    /// These keys are about to be used.
+    /// Prefetches keys that are about to be used into the CPU cache.
     pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.store.warm(keys);
     }
@@ -172,7 +174,7 @@ impl Table {
         }
     }
 
-    /// The cell of a key, which counts as used. One whose time is up goes.
+    /// Returns the cell of a key, and marks the key as used. An expired key is removed instead.
     fn find(&mut self, key: &[u8]) -> Option<(Place, Head)> {
         if let Some(place) = self.store.find(key) {
             let head = self.store.cells.head(place);
@@ -190,7 +192,7 @@ impl Table {
         None
     }
 
-    /// As `find`, for a reader.
+    /// Looks up a key like `find`, and counts the read as a hit or a miss.
     fn look_up(&mut self, key: &[u8]) -> Option<Place> {
         let found = self.find(key);
         *if found.is_some() { &mut self.stats.hits } else { &mut self.stats.misses } += 1;
@@ -220,7 +222,7 @@ impl Table {
         place.map(|place| self.store.value(place).map_err(|_| WrongType)).transpose()
     }
 
-    /// Gives a key a string, whatever it had.
+    /// Sets a key to a string, replacing any previous value.
     pub(crate) fn set(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {
         let old = self.find(key);
         let expiry = match (expiry, old) {
@@ -252,7 +254,7 @@ impl Table {
         }
     }
 
-    /// Has a key expire at a millisecond, or with 0 never. `false` if there is no such key.
+    /// Sets the expiry time of a key in milliseconds, where 0 means never. Returns `false` if the key does not exist.
     pub(crate) fn expire(&mut self, key: &[u8], expiry: u64) -> bool {
         let Some((place, head)) = self.find(key) else { return false };
         self.save(key);
@@ -267,7 +269,7 @@ impl Table {
         true
     }
 
-    /// Returns whether there was such a key.
+    /// Removes a key. Returns whether it existed.
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         let Some((place, _)) = self.find(key) else { return false };
         let object = self.take(place);
@@ -275,7 +277,8 @@ impl Table {
         true
     }
 
-    /// Makes way for a new collection. The log keeps the old value until [`Self::end_replacing`], so that a crash leaves one of them.
+    /// Removes a key from memory so that a new collection can replace it. The log keeps the old value until
+    /// [`Self::end_replacing`], so that a crash leaves either the old or the new value.
     pub(crate) fn begin_replacing(&mut self, key: &[u8]) -> Replaced {
         self.save(key);
         Replaced(self.find(key).and_then(|(place, _)| self.store.remove(place)))
@@ -299,7 +302,7 @@ impl Table {
         self.store.remove(place)
     }
 
-    /// Gives the value and the expiry of a key to another one. `false` if there is no such key.
+    /// Copies or moves the value and expiry of `from` to `to`. Returns `false` if `from` does not exist.
     pub(crate) fn copy(&mut self, from: &[u8], to: &[u8], is_moved: bool) -> bool {
         let Some((place, Head { expiry, .. })) = self.find(from) else { return false };
         let text = self.store.value(place).map(<[u8]>::to_vec);
@@ -327,7 +330,7 @@ impl Table {
     }
 
     pub(crate) fn at<T: Type>(&self, handle: &Handle<T>) -> &T::Of {
-        T::of(&self.store.object(handle.0).value).expect("the handle is of this type")
+        T::of(&self.store.object(handle.0).value).expect("the handle refers to a collection of this type")
     }
 
     pub(crate) fn view<T: Type>(&mut self, key: &[u8]) -> Result<Option<&T::Of>, WrongType> {
@@ -335,7 +338,8 @@ impl Table {
         Ok(handle.map(|handle| self.at(&handle)))
     }
 
-    /// Has `change` work on the collection of a key; without the key, on an empty one that stays if it is changed.
+    /// Calls `change` on the collection at `key`. If the key does not exist, `change` gets an empty collection, which
+    /// is stored only if it is modified.
     pub(crate) fn change<T: Type, R>(
         &mut self,
         key: &[u8],
@@ -371,7 +375,8 @@ impl Table {
         Ok(result)
     }
 
-    /// About `count` keys with their types from `cursor` on, and where to go on. A key that is there all the time comes once.
+    /// Returns about `count` keys with their types, starting at `cursor`, and the next cursor. A key that exists
+    /// throughout a scan is returned exactly once.
     pub(crate) fn scan(
         &mut self,
         cursor: u64,
@@ -388,7 +393,7 @@ impl Table {
         (places.into_iter().map(|place| (self.store.key(place), kind(place))).collect(), next)
     }
 
-    /// Some key, unless all that were tried have expired.
+    /// Returns a random key, or `None` if the table is empty or all sampled keys have expired.
     pub(crate) fn any_key(&mut self) -> Option<&[u8]> {
         let len = Some(self.len()).filter(|len| *len > 0)?;
         let tried: Vec<_> =

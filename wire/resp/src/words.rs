@@ -1,4 +1,4 @@
-//! The words of a command as options, numbers and patterns, with the errors that clients know.
+//! Parses command arguments as options, numbers and patterns, and defines the errors that Redis clients expect.
 
 use std::borrow::Cow;
 use std::ops::{Deref, Range};
@@ -8,19 +8,20 @@ use pyralog_wire::resp;
 use crate::limits::{KEY_BYTES_MAX, PATTERN_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::table::WrongType;
 
-/// The words of a command, its name first.
+/// The words of a command: its name, followed by its arguments.
 pub(crate) type Words<'w> = &'w [&'w [u8]];
 
-/// The error that a command is answered with: a code, and a sentence.
+/// The error reply to a command: an error code followed by a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal(pub(crate) Cow<'static, str>, pub(crate) Cause);
 
 /// The kind of a [`Refusal`], which decides what happens to the enclosing transaction or script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// Redis reports this error too. The other commands keep their effects.
+    /// An error that Redis also reports. The other commands keep their effects.
     Command,
-    /// A limit of this server, which a program written for Redis does not expect halfway. Everything is rolled back.
+    /// An exceeded limit of this server. A program written for Redis does not expect it partway through, so everything
+    /// is rolled back.
     Limit,
 }
 
@@ -39,12 +40,12 @@ impl Refusal {
         Self(Cow::Borrowed(text), Cause::Limit)
     }
 
-    /// Takes a text that begins with its code.
+    /// Creates an error from a text that already starts with its error code.
     pub(crate) fn coded(text: String) -> Self {
         Self(text.into(), Cause::Command)
     }
 
-    /// Reports an exceeded limit with the usual code.
+    /// Creates an `ERR` error for an exceeded limit.
     pub(crate) fn exceeded(text: impl std::fmt::Display) -> Self {
         Self(format!("ERR {text}").into(), Cause::Limit)
     }
@@ -53,7 +54,7 @@ impl Refusal {
         self.1 == Cause::Limit
     }
 
-    /// One with the usual code.
+    /// Creates an error with the generic `ERR` code.
     pub(crate) fn because(text: impl std::fmt::Display) -> Self {
         Self::coded(format!("ERR {text}"))
     }
@@ -62,11 +63,12 @@ impl Refusal {
         Self::because(format_args!("wrong number of arguments for '{name}' command"))
     }
 
-    /// For a command with subcommands that are not all there.
+    /// Creates the error for an unsupported subcommand, or for one with the wrong number of arguments.
     pub(crate) fn subcommand(words: Words<'_>) -> Self {
         let (name, sub) = (shown(words[0]).to_uppercase(), shown(words[1]));
         Self::because(format_args!(
-            "unknown subcommand or wrong number of arguments for '{sub}'. docs/clients/redis.md lists what Pyralog has of {name}"
+            "unknown subcommand or wrong number of arguments for '{sub}'. docs/clients/redis.md \
+             lists the {name} subcommands that Pyralog supports"
         ))
     }
 }
@@ -77,30 +79,30 @@ impl From<WrongType> for Refusal {
     }
 }
 
-/// Refuses with the usual code.
+/// Returns an error with the generic `ERR` code.
 pub(crate) fn refuse<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
     Err(Refusal::because(text))
 }
 
-/// Refuses because of a [limit](Cause::Limit), with the usual code.
+/// Returns an `ERR` error for an exceeded [limit](Cause::Limit).
 pub(crate) fn exceed<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
     Err(Refusal::exceeded(text))
 }
 
-/// A word that is to be [matched](matches) with others.
+/// Checks the length of an argument that is used as a [glob pattern](matches).
 pub(crate) fn pattern(word: &[u8]) -> Result<&[u8], Refusal> {
     if word.len() > PATTERN_BYTES_MAX {
-        return exceed(format_args!("a pattern may have {PATTERN_BYTES_MAX} bytes"));
+        return exceed(format_args!("a pattern must not exceed {PATTERN_BYTES_MAX} bytes"));
     }
     Ok(word)
 }
 
-/// A word of a client, for an error.
+/// Returns up to 128 bytes of a client's argument as text, for use in an error message.
 pub(crate) fn shown(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(128)])
 }
 
-/// A short word in lower case; a long one is empty.
+/// A word converted to lowercase. A word longer than 24 bytes becomes empty.
 pub(crate) struct Lower([u8; 24], usize);
 
 impl Deref for Lower {
@@ -117,21 +119,21 @@ pub(crate) fn lower(word: &[u8]) -> Lower {
     lower
 }
 
-/// The words behind those that a command must have.
+/// The optional arguments of a command, which follow the required ones.
 pub(crate) struct Options<'w>(pub(crate) Words<'w>);
 
 impl<'w> Options<'w> {
-    /// The name of the next option.
+    /// Consumes the next argument as an option name, and returns it in lowercase.
     pub(crate) fn name(&mut self) -> Option<Lower> {
         self.0.split_off_first().map(|word| lower(word))
     }
 
-    /// Its value.
+    /// Consumes the next argument as the value of an option.
     pub(crate) fn value(&mut self) -> Result<&'w [u8], Refusal> {
         self.0.split_off_first().copied().ok_or(SYNTAX)
     }
 
-    /// Takes the next word if it is this option.
+    /// Consumes the next argument if it is the option `name`. Returns whether it was.
     pub(crate) fn take(&mut self, name: &str) -> bool {
         let is_it = self.0.first().is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()));
         self.0 = &self.0[usize::from(is_it)..];
@@ -147,25 +149,25 @@ pub(crate) fn integer(word: &[u8]) -> Result<i64, Refusal> {
     resp::integer(word).ok_or(NO_INTEGER)
 }
 
-/// A number from `least` on; anything else is refused with this text.
+/// Parses an integer that is at least `least`. Anything else is rejected with the message `problem`.
 pub(crate) fn at_least(word: &[u8], least: usize, problem: &str) -> Result<usize, Refusal> {
     let number = resp::integer(word).and_then(|number| usize::try_from(number).ok());
     number.filter(|number| *number >= least).ok_or_else(|| Refusal::because(problem))
 }
 
-/// How far a number is from zero.
+/// Returns the absolute value of `number`.
 pub(crate) fn size(number: i64) -> usize {
     usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX)
 }
 
-/// A number with or without a fraction. It is infinite only if it says so.
+/// Parses a floating-point number. Infinity is accepted only if it is spelled out, not as the result of overflow.
 pub(crate) fn float(word: &[u8]) -> Option<f64> {
     let number: f64 = str::from_utf8(word).ok()?.parse().ok()?;
     (number.is_finite() || number.is_infinite() && !word.iter().any(u8::is_ascii_digit))
         .then_some(number)
 }
 
-/// The sum of two numbers, without more decimals than they have: 0.1 and 0.2 are 0.3.
+/// Returns the sum of two numbers, rounded to no more decimal places than they have, so that 0.1 + 0.2 is 0.3.
 pub(crate) fn decimal_sum(first: f64, second: f64) -> Result<String, Refusal> {
     if !(first + second).is_finite() {
         return refuse("increment would produce NaN or Infinity");
@@ -176,7 +178,8 @@ pub(crate) fn decimal_sum(first: f64, second: f64) -> Result<String, Refusal> {
     Ok((rounded.parse().unwrap_or(first + second) + 0.0).to_string())
 }
 
-/// The elements from `first` to `last` of so many. Negative numbers count from the end.
+/// Converts the inclusive indexes `first` and `last` to a range within `len` elements. Negative indexes count from the
+/// end.
 pub(crate) fn span(first: i64, last: i64, len: usize) -> Range<usize> {
     let start = if first < 0 { len.saturating_sub(size(first)) } else { size(first) };
     let end =
@@ -184,20 +187,20 @@ pub(crate) fn span(first: i64, last: i64, len: usize) -> Range<usize> {
     if start < end.min(len) { start..end.min(len) } else { 0..0 }
 }
 
-/// Refuses keys, fields and members that are too long.
+/// Rejects keys, fields and members that are too long.
 pub(crate) fn check_names<'s, 'w: 's>(
     names: impl IntoIterator<Item = &'s &'w [u8]>,
 ) -> Result<(), Refusal> {
     match names.into_iter().find(|name| name.len() > KEY_BYTES_MAX) {
         Some(name) => exceed(format_args!(
-            "a key, field or member has {} bytes, and may have {KEY_BYTES_MAX}",
+            "a key, field or member is {} bytes long, but the limit is {KEY_BYTES_MAX}",
             name.len()
         )),
         None => Ok(()),
     }
 }
 
-/// Refuses a value of this length if it is too long.
+/// Rejects a value of `len` bytes if it is too long.
 pub(crate) fn check_value(len: usize) -> Result<(), Refusal> {
     if len > VALUE_BYTES_MAX {
         return exceed(format_args!(
@@ -207,7 +210,8 @@ pub(crate) fn check_value(len: usize) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Whether a text fits a pattern with `*`, `?`, `[a-z]`, `[^a]` and `\`. Only the last `*` is ever tried again.
+/// Returns whether `text` matches a glob pattern with `*`, `?`, `[a-z]`, `[^a]` and `\`. Matching backtracks only to
+/// the most recent `*`.
 pub(crate) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     let mut star: Option<(&[u8], &[u8])> = None;
     loop {
@@ -226,7 +230,7 @@ pub(crate) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     }
 }
 
-/// The rest of a pattern whose beginning fits this byte.
+/// Returns the rest of `pattern` if its first element matches `byte`.
 fn after(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (mut class, is_negated) = match pattern {
         [] => return None,

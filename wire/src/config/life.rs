@@ -1,4 +1,4 @@
-//! How long records live: retention, compaction, tiers and proofs of a log.
+//! The lifecycle settings of a log: retention, compaction, tiering and proofs.
 
 use core::fmt;
 
@@ -7,33 +7,35 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::{ConfigError, LogChanges, LogConfig, LogStorage, range};
 use crate::limits::{LIFE_MS_MAX, RETENTION_BYTES_MAX, SEGMENT_AGE_MS_MIN};
 
-/// When a partition lets its oldest segments go. Zero is no bound; of two bounds, the one that is reached first counts.
+/// The limits at which a partition deletes its oldest segments. Zero means no limit. If two limits are set, the one
+/// reached first applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Retention {
-    /// Milliseconds since the newest record of a segment was appended.
+    /// The maximum age of a segment, in milliseconds since its newest record was appended.
     pub age_ms: u64,
-    /// Bytes of a partition, in all tiers.
+    /// The maximum size of a partition across all tiers, in bytes.
     pub bytes: u64,
-    /// Milliseconds after which the file of a segment goes that lies in the object store, too.
+    /// The age in milliseconds at which a segment's local file is deleted, if the segment is also in the object store.
     pub local_age_ms: u64,
-    /// Bytes of a partition in files, beyond which those go that lie in the object store, too.
+    /// The maximum size in bytes of a partition's local files. Above it, files that are also in the object store are
+    /// deleted.
     pub local_bytes: u64,
 }
 
-/// Whether and how a partition keeps only the newest record of each key.
+/// The settings for compaction, which keeps only the newest record of each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct Compaction {
-    /// Whether it does.
+    /// Whether compaction is enabled.
     pub is_on: bool,
-    /// Milliseconds after its append in which a record is not touched.
+    /// The time in milliseconds after its append during which a record is not compacted.
     pub lag_ms: u64,
-    /// Milliseconds for which a tombstone stays, so that readers see what was deleted.
+    /// The time in milliseconds for which a tombstone is kept, so that readers see the deletion.
     pub tombstone_ms: u64,
 }
 
 impl Retention {
     pub(super) fn changed(self, changes: &LogChanges) -> Self {
-        // Without the store nothing may go early: the bounds of the files go with it.
+        // Without the object store no file may be deleted early, so disabling tiering also clears the local limits.
         let (local_age_ms, local_bytes) = match changes.is_tiered {
             Some(false) => (0, 0),
             _ => (self.local_age_ms, self.local_bytes),
@@ -58,13 +60,13 @@ impl Compaction {
 }
 
 impl Default for Compaction {
-    /// Off; once on, without lag, with tombstones of a day.
+    /// Returns settings with compaction disabled, no lag, and tombstones kept for one day.
     fn default() -> Self {
         Self { is_on: false, lag_ms: 0, tombstone_ms: 24 * 3600 * 1000 }
     }
 }
 
-/// What can be proven of the records of a log.
+/// The integrity level of a log, which determines what can be proven about its records.
 #[derive(
     Clone,
     Copy,
@@ -80,17 +82,17 @@ impl Default for Compaction {
     Deserialize,
 )]
 pub enum Integrity {
-    /// Nothing beyond checksums.
+    /// Checksums only.
     #[default]
     None,
-    /// A Merkle tree over the batches: finds damage, does not stop a forger.
+    /// A Merkle tree over the batches. It detects corruption, but does not prevent forgery.
     Hash,
-    /// The tree, and checkpoints of it signed with the key of the node.
+    /// A Merkle tree, and checkpoints of the tree that are signed with the node key.
     Signed,
 }
 
 impl Integrity {
-    /// Every level, from the weakest.
+    /// All levels, from weakest to strongest.
     pub const ALL: [Self; 3] = [Self::None, Self::Hash, Self::Signed];
 }
 
@@ -104,7 +106,7 @@ impl fmt::Display for Integrity {
     }
 }
 
-/// Checks the fields of this page.
+/// Validates the lifecycle settings of `config`.
 pub(super) fn check(config: &LogConfig) -> Result<(), ConfigError> {
     let LogConfig { segment_age_ms, retention, compaction, .. } = *config;
     if segment_age_ms > 0 {

@@ -1,4 +1,4 @@
-//! Messages about accounts: logging in, and changing who may do what.
+//! Messages for authentication and for managing accounts and their permissions.
 
 use core::fmt;
 
@@ -13,124 +13,124 @@ use crate::name;
 use crate::rights::Grant;
 use crate::scram::Verifier;
 
-/// A mechanism of SASL.
+/// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Mechanism {
-    /// RFC 4616: the password itself, in one step.
+    /// PLAIN (RFC 4616), which sends the password itself in one step.
     Plain,
-    /// RFC 7677, in two steps.
+    /// SCRAM-SHA-256 (RFC 7677), which has two steps.
     ScramSha256,
-    /// The same with SHA-512.
+    /// SCRAM-SHA-512, which has two steps.
     ScramSha512,
 }
 
-/// A step of logging in. The connection has the rights of the account after the last one.
+/// One step of authentication. After the last step, the connection has the permissions of the account.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Login {
-    /// The same in all steps.
+    /// The SASL mechanism, which must be the same in all steps.
     pub mechanism: Mechanism,
-    /// The client's message of that mechanism.
+    /// The client's SASL message.
     pub message: Vec<u8>,
 }
 
-/// The answer to a [`Login`].
+/// The response to a [`Login`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LoginStep {
-    /// The server's message.
+    /// The server's SASL message.
     pub message: Vec<u8>,
-    /// Whether the connection has logged in.
+    /// Whether authentication is complete.
     pub is_done: bool,
 }
 
-/// Asks for the [`Rights`](crate::rights::Rights) of this connection.
+/// Requests the [`Rights`](crate::rights::Rights) of this connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct WhoAmI {}
 
-/// What an account is.
+/// The kind of an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum AccountKind {
     /// A person or a program.
     User,
-    /// Grants that users can share. Nobody logs in as a role.
+    /// A set of grants that users can share. A role cannot log in.
     Role,
-    /// Another password of a user, called `user+label`. It has the user's rights and shares the user's quota.
+    /// An additional password of a user, named `user+label`. It has the user's permissions and shares the user's quota.
     Token,
 }
 
-/// How much a user may use of each node; 0 is no limit.
+/// The resources that a user may use on each node. 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Quota {
-    /// Bytes of records a second, written and read together.
+    /// The maximum record bytes per second, counting writes and reads together.
     pub bytes_per_second: u64,
-    /// Requests a second.
+    /// The maximum number of requests per second.
     pub requests_per_second: u64,
-    /// Connections at once.
+    /// The maximum number of concurrent connections.
     pub connections: u64,
-    /// Bytes in the logs that the user may write to.
+    /// The maximum total bytes in the logs that the user may write to.
     pub stored_bytes: u64,
 }
 
 /// A user, a role or a token, without its password.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Account {
-    /// No other account has it, of whatever kind.
+    /// The name, which is unique across all kinds of accounts.
     pub name: String,
-    /// What it is.
+    /// The kind of the account.
     pub kind: AccountKind,
-    /// Its own grants, in order. A token has none.
+    /// The account's own grants, in order. A token has none.
     pub grants: Vec<Grant>,
     /// The roles of a user, in order.
     pub roles: Vec<String>,
-    /// The limits of a user.
+    /// The quota of a user.
     pub quota: Quota,
-    /// From then on it counts for nothing.
+    /// The time at which the account expires, if any.
     pub expires: Option<Timestamp>,
 }
 
-/// Asks for the accounts whose names come after this one. Who is no admin gets the own ones.
+/// Requests a page of the accounts, ordered by name. A caller who is not an admin gets only their own accounts.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ListAccounts {
-    /// Empty for the first page.
+    /// The name after which the page starts. It is empty for the first page.
     pub after: String,
 }
 
-/// The answer to [`ListAccounts`].
+/// The response to [`ListAccounts`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AccountPage {
-    /// Ordered by name.
+    /// The accounts, ordered by name.
     pub accounts: Vec<Account>,
-    /// Whether there are more.
+    /// Whether more accounts follow this page.
     pub more: bool,
 }
 
-/// Changes the accounts. The catalog stores this as it is, so variants are only ever added.
+/// A change to the accounts. The catalog stores this type unchanged, so variants may only be added.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ChangeAccount {
-    /// Makes an account. Users and tokens have a verifier, roles have none.
+    /// Creates an account. Users and tokens have a password verifier, and roles have none.
     Add(Account, Option<Box<Verifier>>),
-    /// Removes the account of this name, with its tokens.
+    /// Removes the named account and its tokens.
     Remove(String),
-    /// Gives a user another password, and ends what has logged in with the old one.
+    /// Changes a user's password, and ends the login sessions that used the old one.
     Password(String, Box<Verifier>),
-    /// Gives an account grants and roles.
+    /// Adds grants and roles to an account.
     Grant(String, Vec<Grant>, Vec<String>),
-    /// Takes them away.
+    /// Removes grants and roles from an account.
     Revoke(String, Vec<Grant>, Vec<String>),
-    /// Gives a user another quota.
+    /// Sets the quota of a user.
     Limit(String, Quota),
-    /// Says when a user or token expires.
+    /// Sets the expiry time of a user or token.
     Expire(String, Option<Timestamp>),
 }
 
-/// The answer to [`ChangeAccount`]: every core of the node goes by the change.
+/// The response to [`ChangeAccount`]. The change is in effect on every core of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AccountChanged {}
 
 impl Mechanism {
-    /// Every mechanism, the best first.
+    /// All mechanisms, from most to least preferred.
     pub const ALL: [Self; 3] = [Self::ScramSha512, Self::ScramSha256, Self::Plain];
 
-    /// Its name in SASL.
+    /// Returns the SASL name of the mechanism.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -142,7 +142,7 @@ impl Mechanism {
 }
 
 impl Login {
-    /// The only step of [`Mechanism::Plain`].
+    /// Creates the single login step of [`Mechanism::Plain`].
     #[must_use]
     pub fn plain(name: &str, password: &str) -> Self {
         Self { mechanism: Mechanism::Plain, message: format!("\0{name}\0{password}").into_bytes() }
@@ -156,7 +156,7 @@ impl fmt::Debug for Login {
 }
 
 impl Account {
-    /// One without grants, roles, limits or expiry.
+    /// Creates an account without grants, roles, quota or expiry.
     #[must_use]
     pub fn new(name: &str, kind: AccountKind) -> Self {
         let (grants, roles, quota) = (Vec::new(), Vec::new(), Quota::default());
@@ -165,7 +165,7 @@ impl Account {
 }
 
 impl ChangeAccount {
-    /// The account that it changes.
+    /// Returns the name of the account that is changed.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -186,9 +186,9 @@ impl ChangeAccount {
             Self::Add(account, verifier) => {
                 let is_token = account.kind == AccountKind::Token;
                 if is_token != (name::user_of(&account.name) != account.name) {
-                    Err("tokens, and only tokens, are called USER+LABEL".to_owned())
+                    Err("a token must be named USER+LABEL, and other accounts must not be".to_owned())
                 } else if verifier.is_none() != (account.kind == AccountKind::Role) {
-                    Err("users and tokens have a password, and roles have none".to_owned())
+                    Err("users and tokens must have a password, and roles must not".to_owned())
                 } else {
                     let grants = check_grants(&account.grants, &account.roles);
                     grants.and(verifier.as_deref().map_or(Ok(()), check_verifier))
@@ -204,7 +204,7 @@ impl ChangeAccount {
     }
 }
 
-/// What it does, for people.
+/// Describes the change in human-readable form.
 impl fmt::Display for ChangeAccount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all = |grants: &[Grant], roles: &[String]| {
@@ -230,7 +230,7 @@ impl fmt::Display for ChangeAccount {
 
 fn check_grants(grants: &[Grant], roles: &[String]) -> Result<(), String> {
     if grants.len() > ACCOUNT_GRANTS_MAX || roles.len() > ACCOUNT_ROLES_MAX {
-        return Err(format!("at most {ACCOUNT_GRANTS_MAX} grants and {ACCOUNT_ROLES_MAX} roles"));
+        return Err(format!("an account may have at most {ACCOUNT_GRANTS_MAX} grants and {ACCOUNT_ROLES_MAX} roles"));
     }
     roles.iter().try_for_each(|role| name::check_account(role))?;
     grants.iter().try_for_each(Grant::check)
@@ -240,5 +240,5 @@ fn check_verifier(verifier: &Verifier) -> Result<(), String> {
     if (SCRAM_ITERATIONS_MIN..=SCRAM_ITERATIONS_MAX).contains(&verifier.iterations) {
         return Ok(());
     }
-    Err(format!("a verifier has {SCRAM_ITERATIONS_MIN} to {SCRAM_ITERATIONS_MAX} iterations"))
+    Err(format!("a password verifier must have {SCRAM_ITERATIONS_MIN} to {SCRAM_ITERATIONS_MAX} iterations"))
 }

@@ -1,7 +1,7 @@
-//! What version 2 of the protocol adds: one more field at the end of the requests that append or read.
+//! The extra field that protocol version 2 adds at the end of append and read requests.
 //!
-//! A frame names the version of its body. A request that leaves the field at its default goes out as version 1, so that every
-//! server takes it, and costs what it did.
+//! A frame header gives the version of its body. A request that leaves the field at its default is sent as version 1,
+//! so every server accepts it and it costs nothing extra.
 
 use core::fmt;
 
@@ -13,10 +13,10 @@ use crate::access::MalformedBody;
 use crate::kind::Kind;
 use crate::message::{Append, Fetch, FetchKey, FindOffset, ReadLevel, Request};
 
-/// A read level: its number, and the offset of a session.
+/// The encoded size of a read level: its code, and the offset for the session level.
 const LEVEL_BYTES: usize = 9;
 
-/// The bytes of the field; none in version 1.
+/// The encoded version 2 field. It is empty in version 1.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Added {
     bytes: [u8; LEVEL_BYTES],
@@ -30,7 +30,7 @@ impl Added {
         &self.bytes[..usize::from(self.len)]
     }
 
-    /// The version of a body with it.
+    /// Returns the protocol version of a body that ends with this field.
     pub(crate) const fn version(&self) -> u16 {
         if self.len == 0 { 1 } else { 2 }
     }
@@ -59,13 +59,13 @@ impl From<ReadLevel> for Added {
     }
 }
 
-/// The added field is missing, or has a number that stands for nothing.
+/// The error for a version 2 field that is missing or holds an undefined code.
 #[derive(Debug)]
 struct BadField(&'static str);
 
 impl fmt::Display for BadField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a request of version 2 ends with {}", self.0)
+        write!(f, "a version 2 request must end with {}", self.0)
     }
 }
 
@@ -81,12 +81,12 @@ fn level([code, after @ ..]: [u8; LEVEL_BYTES]) -> Result<ReadLevel, BadField> {
         1 => Ok(ReadLevel::Linearizable),
         2 => Ok(ReadLevel::Session { after: Offset::new(u64::from_le_bytes(after)) }),
         3 => Ok(ReadLevel::Eventual),
-        _ => Err(BadField("its level: 0 committed, 1 linearizable, 2 session, 3 eventual")),
+        _ => Err(BadField("its read level: 0 committed, 1 linearizable, 2 session, 3 eventual")),
     }
 }
 
 impl Request {
-    /// How new the answer has to be.
+    /// Returns the read level, which determines how fresh the response must be.
     #[must_use]
     pub const fn level(&self) -> ReadLevel {
         match self {
@@ -97,7 +97,7 @@ impl Request {
         }
     }
 
-    /// The oldest version of the protocol that can say this.
+    /// Returns the oldest protocol version that can express this request.
     #[must_use]
     pub fn version(&self) -> u16 {
         self.added().version()
@@ -111,10 +111,10 @@ impl Request {
         }
     }
 
-    /// Reads the body of a request in a frame of this version.
+    /// Deserializes a request body from a frame of the given protocol version.
     ///
     /// # Errors
-    /// If the body is no message of this kind.
+    /// Fails if the body is not a valid message of this kind.
     pub fn read_version(version: u16, kind: Kind, body: &[u8]) -> Result<Self, MalformedBody> {
         let malformed = |field| MalformedBody { kind: kind.number(), cause: Source::new(field) };
         match kind {
@@ -143,8 +143,8 @@ impl Request {
     }
 }
 
-/// The body as version 1 has it, and the added field.
+/// Splits a body into its version 1 part and the added field.
 fn split<const N: usize>(body: &[u8]) -> Result<(&[u8], [u8; N]), BadField> {
-    let (body, added) = body.split_last_chunk().ok_or(BadField("one more field"))?;
+    let (body, added) = body.split_last_chunk().ok_or(BadField("an additional field"))?;
     Ok((body, *added))
 }

@@ -1,5 +1,5 @@
-//! Whether the fields of a request are in range: done once, by the server's machine, before a
-//! request is handed on.
+//! Validates the fields of a request. The server's connection state machine does this once, before it passes the
+//! request on.
 
 use pyralog_formats::limits::{KEY_BYTES_MAX, MERKLE_NODES_READ_MAX};
 
@@ -31,17 +31,17 @@ impl From<ConfigError> for ErrorReply {
 }
 
 impl Request {
-    /// Checks a request with a payload of so many bytes, and lowers a fetch to what a connection takes.
+    /// Validates a request that has `payload_len` bytes of payload, and clamps a fetch to the connection's limits.
     ///
     /// # Errors
-    /// If a field is out of its range, or a payload is missing or too much.
+    /// Fails if a field is out of range, or if the payload is missing or not allowed.
     pub fn admit(
         &mut self,
         payload_len: usize,
         limits: &ConnectionLimits,
     ) -> Result<(), ErrorReply> {
         let fits = match self.kind() {
-            Kind::Replicate => true, // without batches it asks how far the replica is
+            Kind::Replicate => true, // Without batches, it queries the replica's progress.
             kind => kind.request_has_payload() == (payload_len > 0),
         };
         if !fits {
@@ -54,10 +54,10 @@ impl Request {
         Ok(())
     }
 
-    /// Whether every field is in its range, as far as a request alone can tell.
+    /// Checks that every field is in range, as far as the request alone can show.
     ///
     /// # Errors
-    /// The reply that says which one is not and what is allowed.
+    /// Returns an error reply that names the invalid field and its allowed values.
     #[expect(clippy::too_many_lines, reason = "one table, with a row for each request")]
     pub fn check(&self) -> Result<(), ErrorReply> {
         match self {
@@ -176,9 +176,9 @@ impl GroupHeartbeat {
         name::check(&self.group)
             .map_err(|error| ErrorReply::new(ErrorCode::InvalidName, format!("group: {error}")))?;
         name::check_existing(&self.name)?;
-        // The name of a client, and what tells its processes apart.
+        // The field holds the client's name and a part that distinguishes its processes.
         in_range("bytes of client", self.client.len() as u64, 0, 2 * CLIENT_TEXT_BYTES_MAX as u64)?;
-        // Kafka's numbers have a sign. Only a member that has joined has partitions.
+        // Kafka's integers are signed. Only a member that has joined can have partitions.
         let has_joined = self.intent == MemberIntent::Hold || !self.positions.is_empty();
         in_range("epoch", self.epoch.into(), has_joined.into(), i32::MAX as u64)?;
         in_range("number of positions", self.positions.len() as u64, 0, PARTITIONS_MAX.into())?;
@@ -188,7 +188,7 @@ impl GroupHeartbeat {
         if matches!(self.from, FetchFrom::Earliest | FetchFrom::Latest) {
             return Ok(());
         }
-        Err(ErrorReply::new(ErrorCode::InvalidRequest, "from: allowed are earliest and latest"))
+        Err(ErrorReply::new(ErrorCode::InvalidRequest, "from must be earliest or latest"))
     }
 }
 
@@ -208,7 +208,7 @@ impl FollowLeader {
         if is_newest && self.epochs.windows(2).all(is_rising) {
             return Ok(());
         }
-        let text = format!("the epochs of the leader do not rise to epoch {}", self.epoch);
+        let text = format!("the leader's epochs are not in ascending order, or do not end with epoch {}", self.epoch);
         Err(ErrorReply::new(ErrorCode::InvalidRequest, text))
     }
 }
@@ -230,7 +230,7 @@ impl Fetch {
         in_range("bytes_min", self.bytes_min.into(), 0, self.bytes_max.into())
     }
 
-    /// This fetch with its numbers lowered to what a connection takes.
+    /// Returns this fetch with its sizes and wait time clamped to the connection's limits.
     #[must_use]
     pub fn lowered_to(self, limits: &ConnectionLimits) -> Self {
         Self {
@@ -242,31 +242,31 @@ impl Fetch {
     }
 }
 
-/// Names of logs to be asked about.
+/// Validates the list of log names in a request.
 fn names(names: &[String]) -> Result<(), ErrorReply> {
     in_range("number of names", names.len() as u64, 0, NAMES_PER_REQUEST_MAX as u64)?;
     names.iter().try_for_each(|name| Ok(name::check_existing(name)?))
 }
 
-/// What is asked of a page of a listing.
+/// Validates the paging parameters of a listing request.
 fn page(prefix: &str, after: &str, limit: u32, most: u32) -> Result<(), ErrorReply> {
     name::check_part(prefix)?;
     name::check_part(after)?;
     in_range("limit", limit.into(), 1, most.into())
 }
 
-/// A counter's name is one that a log may have, only shorter.
+/// Validates a counter name. It follows the rules for log names, with a lower length limit.
 fn counter_name(name: &str) -> Result<(), ErrorReply> {
     name::check(name)?;
     in_range("bytes of name", name.len() as u64, 1, COUNTER_NAME_BYTES_MAX as u64)
 }
 
-/// The name of a master key becomes that of a file, or an argument of a program.
+/// Validates the name of a master key, which is used as a file name or a program argument.
 fn master_name(master: &str) -> Result<(), ErrorReply> {
     name::check_master(master).map_err(|text| ErrorReply::new(ErrorCode::InvalidName, text))
 }
 
-/// Partitions in a request of a node.
+/// Validates the number of partitions in a request between nodes.
 fn partitions(count: usize) -> Result<(), ErrorReply> {
     in_range("number of partitions", count as u64, 1, PARTITIONS_PER_REQUEST_MAX as u64)
 }

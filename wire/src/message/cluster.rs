@@ -1,7 +1,8 @@
-//! Messages about the cluster: between its nodes, and from operators.
+//! Cluster messages, which are sent between nodes or by operators.
 //!
-//! Only nodes may send the first ones, over the port for nodes. A node is named by its `node_id`, a *life* by the random number
-//! that a process draws at its start, and a group by its number; group 0 is the whole cluster.
+//! Only nodes may send the first messages in this module, and only on the inter-node port. A node is identified by its
+//! `node_id`. One run of its process is identified by `life`, a random number chosen at startup. A Raft group is
+//! identified by its number, and group 0 is the global Raft group.
 
 use pyralog_formats::durability::Durability;
 use pyralog_formats::ids::{Epoch, LogId, Offset, PartitionId};
@@ -12,23 +13,23 @@ use crate::limits::{BATCH_BYTES_MAX, PARTITIONS_MAX};
 use crate::message::ShardAddress;
 use crate::raw::Level;
 
-/// Hands a message of Raft to a group. It is the payload.
+/// Delivers the Raft message in the payload to a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Consensus {
-    /// The group.
+    /// The number of the Raft group.
     pub group: u32,
 }
 
-/// The answer to a [`Consensus`]: the payload, which may be empty.
+/// The response to a [`Consensus`]. Its content is the payload, which may be empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConsensusAnswered {}
 
-/// Says that a node lives. The answer is the same about the other node.
+/// A heartbeat, which reports that a node is alive. The response is the same message for the receiving node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Beat {
-    /// The node that sends this.
+    /// The id of the sending node.
     pub node: u64,
-    /// Its life.
+    /// The random id of the current run of the node's process.
     pub life: u64,
 }
 
@@ -43,34 +44,34 @@ pub struct PartitionEpoch {
     pub epoch: Epoch,
 }
 
-/// Has replicas take nothing more from leaders of epochs up to these.
+/// Makes replicas reject further records from the leaders of the given epochs and all earlier ones.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SealPartitions {
-    /// The partitions, each with the epoch to seal; at most [`crate::limits::PARTITIONS_PER_REQUEST_MAX`].
+    /// The partitions, each with the epoch to seal. The limit is [`crate::limits::PARTITIONS_PER_REQUEST_MAX`].
     pub partitions: Vec<PartitionEpoch>,
 }
 
-/// The answer to a [`SealPartitions`].
+/// The response to a [`SealPartitions`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionsSealed {
-    /// What became of each, in the order asked for. If not all fit the answer it is about the first ones, at least one: ask
-    /// again for the others.
+    /// The result for each partition, in request order. If not all results fit, the response has only the first ones,
+    /// and at least one. Send another request for the rest.
     pub partitions: Vec<Result<SealedReplica, ErrorBody>>,
 }
 
-/// Where an epoch of a partition began.
+/// The start of an epoch in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct EpochBegan {
     /// The epoch.
     pub epoch: Epoch,
-    /// Offset of its first record.
+    /// The offset of the epoch's first record.
     pub start: Offset,
 }
 
-/// The log of a replica, which has grown for the last time in the epoch that was sealed.
+/// The state of a replica's log, which can no longer grow in the sealed epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SealedReplica {
-    /// Where each epoch began, rising.
+    /// The start of each epoch, in ascending order.
     pub epochs: Vec<EpochBegan>,
     /// Oldest offset.
     pub low: Offset,
@@ -80,35 +81,37 @@ pub struct SealedReplica {
     pub has_all: bool,
 }
 
-/// Has a replica follow the leader of an epoch, which sends this.
+/// Makes a replica follow the sender, which is the leader of an epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FollowLeader {
     /// The log.
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// The epoch: the last one of `epochs`.
+    /// The sender's epoch, which is the last entry of `epochs`.
     pub epoch: Epoch,
-    /// Where each epoch began in the log of the leader, rising.
+    /// The start of each epoch in the leader's log, in ascending order.
     pub epochs: Vec<EpochBegan>,
-    /// Oldest offset of the leader.
+    /// The oldest offset in the leader's log.
     pub low: Offset,
     /// Offset after the leader's last record.
     pub end: Offset,
-    /// Offset after the last record in the object store, as the leader knows it.
+    /// The offset after the last record in the object store, as known to the leader.
     pub stored: Offset,
 }
 
-/// How far the log of a replica goes: the answer to a [`FollowLeader`] and to a [`Replicate`].
+/// The progress of a replica's log. It is the response to a [`FollowLeader`] and to a [`Replicate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicaPosition {
     /// Offset after the last record.
     pub end: Offset,
-    /// Offset after the last record that has reached the level asked for; with [`FollowLeader`], that of the log.
+    /// The offset after the last record that has reached the requested durability. For [`FollowLeader`], the log's
+    /// durability applies.
     pub reached: Offset,
 }
 
-/// Has a follower take the batches in the payload, as the leader has them. Answered when they have reached `level`.
+/// Appends the leader's batches in the payload to a follower, unchanged. The response is sent when they reach the
+/// durability `level`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Replicate {
     /// The log.
@@ -117,14 +120,14 @@ pub struct Replicate {
     pub partition: PartitionId,
     /// The epoch that the sender leads.
     pub epoch: Epoch,
-    /// Every record below it is final.
+    /// The commit point. Every record below this offset is committed.
     pub committed: Offset,
-    /// What the answer shall mean.
+    /// The durability that the response must guarantee.
     #[rkyv(with = Level)]
     pub level: Durability,
 }
 
-/// Tells a follower what is final and what is to be removed.
+/// Sends a follower the commit point, and the offset below which records are to be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CommitRecords {
     /// The log.
@@ -133,30 +136,30 @@ pub struct CommitRecords {
     pub partition: PartitionId,
     /// The epoch that the sender leads.
     pub epoch: Epoch,
-    /// Every record below it is final.
+    /// The commit point. Every record below this offset is committed.
     pub committed: Offset,
-    /// Oldest offset of the leader.
+    /// The oldest offset in the leader's log.
     pub low: Offset,
 }
 
-/// The answer to a [`CommitRecords`].
+/// The response to a [`CommitRecords`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RecordsCommitted {}
 
-/// Tells the coordinator of a group what became of epochs that the sender leads.
+/// Reports the outcome of the epochs that the sender leads to the coordinator of a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReportEpochs {
-    /// The group.
+    /// The number of the Raft group.
     pub group: u32,
-    /// The node that sends this.
+    /// The id of the sending node.
     pub node: u64,
-    /// Its life.
+    /// The random id of the current run of the node's process.
     pub life: u64,
-    /// What it reports; at most [`crate::limits::PARTITIONS_PER_REQUEST_MAX`].
+    /// The reports. The limit is [`crate::limits::PARTITIONS_PER_REQUEST_MAX`].
     pub partitions: Vec<EpochReport>,
 }
 
-/// What became of an epoch.
+/// The outcome of an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct EpochReport {
     /// The log.
@@ -165,165 +168,169 @@ pub struct EpochReport {
     pub partition: PartitionId,
     /// The epoch.
     pub epoch: Epoch,
-    /// Whether it is established: enough of its replicas have everything before its start. Otherwise its leader has given it up.
+    /// Whether the epoch is established, which means that enough replicas have all records before its start. Otherwise
+    /// its leader has abandoned it.
     pub is_led: bool,
 }
 
-/// The answer to a [`ReportEpochs`].
+/// The response to a [`ReportEpochs`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct EpochsReported {}
 
-/// Reads what a replica has that is final, whichever node leads. It is the payload.
+/// Reads committed data from a replica, regardless of which node is the leader. The response carries the data as its
+/// payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReadReplica {
     /// The log.
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// What to read.
+    /// The kind of data to read.
     pub part: ReplicaPart,
-    /// The first offset that it is about.
+    /// The first offset of the range.
     pub from: Offset,
-    /// The offset after the last one that it is about.
+    /// The offset after the end of the range.
     pub until: Offset,
-    /// Most bytes of batches, unless the first one is longer.
+    /// The maximum total size of the batches in bytes. The first batch is returned even if it is larger.
     pub bytes_max: u32,
 }
 
-/// What to read of a replica.
+/// The kind of data to read from a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ReplicaPart {
     /// Batches, as they are stored.
     Batches,
-    /// A checksum of all batches.
+    /// One checksum over all batches.
     Digest,
-    /// The same, and a checksum of each record.
+    /// One checksum over all batches, and a checksum of each record.
     Checksums,
-    /// The sessions that have sent nothing from the first offset on.
+    /// The producer sessions that have appended nothing at or after the first offset.
     Sessions,
 }
 
-/// The answer to a [`ReadReplica`].
+/// The response to a [`ReadReplica`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicaRead {
-    /// The offset after the last one that the payload is about: that of the request, or less.
+    /// The offset after the range that the payload covers. It is at most the request's `until`.
     pub next: Offset,
 }
 
-/// What a node says of itself.
+/// The information that a node advertises about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterNode {
-    /// Its id.
+    /// The node id.
     pub node: u64,
-    /// Its name, for people.
+    /// The node's human-readable name.
     pub name: String,
     /// What it shares a power supply or a switch with; empty if that is not known.
     pub rack: String,
-    /// Where it listens for other nodes: host and port.
+    /// The host and port on which the node listens for other nodes.
     pub address: String,
-    /// Where its cores listen for clients, in order of index.
+    /// The addresses on which the node's cores listen for clients, in shard order.
     pub shards: Vec<ShardAddress>,
-    /// The Ed25519 key that it proves its identity with to other nodes.
+    /// The Ed25519 key with which the node authenticates to other nodes.
     pub key: [u8; 32],
-    /// The newest level of what nodes agree on that its release knows.
+    /// The highest cluster feature level that the node's release supports.
     pub level: u32,
 }
 
-/// What a node can do for its cluster. Releases and settings may differ; the members heed the smallest.
+/// The capabilities of a node. They can differ between releases and configurations, so the cluster uses the lowest
+/// values among its members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeAbilities {
-    /// Bytes of the longest batch that it takes.
+    /// The size of the largest batch that the node accepts, in bytes.
     pub batch_bytes_max: u32,
-    /// Partitions of the largest log that it takes.
+    /// The largest number of partitions per log that the node accepts.
     pub partitions_max: u32,
-    /// Whether it has an object store, and so can lead tiered logs.
+    /// Whether the node has an object store, and can therefore lead tiered logs.
     pub has_store: bool,
 }
 
 impl Default for NodeAbilities {
-    /// Those of this release, without an object store.
+    /// Returns the capabilities of this release without an object store.
     fn default() -> Self {
         let batch_bytes_max = u32::try_from(BATCH_BYTES_MAX).unwrap_or(u32::MAX);
         Self { batch_bytes_max, partitions_max: PARTITIONS_MAX, has_store: false }
     }
 }
 
-/// Makes a node a member of the cluster. A member sends it again after each start, over the port for nodes: its addresses may have
-/// changed.
+/// Adds a node to the cluster. A member resends it on the inter-node port after each start, because its addresses may
+/// have changed.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct JoinCluster {
-    /// That the node knows the token which `pyralog cluster init` printed, see [`JoinCluster::with_token`]; zeros from a member.
+    /// The proof that the node has the token which `pyralog cluster init` printed. See [`JoinCluster::with_token`]. An
+    /// existing member sends zeros.
     pub proof: [u8; 32],
-    /// The node.
+    /// The joining node.
     pub node: ClusterNode,
-    /// What it can do.
+    /// The capabilities of the node.
     pub abilities: NodeAbilities,
 }
 
-/// The answer to a [`JoinCluster`].
+/// The response to a [`JoinCluster`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterJoined {
     /// Identity of the cluster.
     pub cluster: u64,
-    /// The small number of the node within the cluster.
+    /// The node's slot, a small number that identifies it within the cluster.
     pub slot: u16,
-    /// All members, the new one included.
+    /// All members, including the new one.
     pub members: Vec<ClusterNode>,
-    /// The others have dealt no id with this time or a later one, in milliseconds since 1970.
+    /// A time in milliseconds since the Unix epoch. No other member has issued an id with this or a later timestamp.
     pub ids_after_unix_ms: u64,
-    /// That the member which answers knows the token, see [`ClusterJoined::with_token`].
+    /// The proof that the responding member has the token. See [`ClusterJoined::with_token`].
     pub proof: [u8; 32],
 }
 
-/// Asks for a [`ClusterDescription`]. Its body is empty.
+/// Requests a [`ClusterDescription`]. Its body is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DescribeCluster {}
 
-/// The members of a cluster and its groups, as the node that answers sees them.
+/// The members and Raft groups of a cluster, as the responding node sees them.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterDescription {
     /// Identity of the cluster.
     pub cluster: u64,
-    /// The node that answers.
+    /// The id of the responding node.
     pub node: u64,
-    /// The members, in order of slot.
+    /// The members, ordered by slot.
     pub members: Vec<ClusterMember>,
-    /// The groups, in order of number.
+    /// The Raft groups, ordered by number.
     pub groups: Vec<ClusterGroup>,
 }
 
 /// A member of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterMember {
-    /// Its small number.
+    /// The member's slot, a small number that identifies it within the cluster.
     pub slot: u16,
-    /// What it said of itself.
+    /// The information that the member advertised about itself.
     pub node: ClusterNode,
-    /// What it is in the cluster.
+    /// The membership state.
     pub state: MemberState,
-    /// What the node that answers hears of it.
+    /// The member's health, as the responding node sees it.
     pub health: MemberHealth,
-    /// Whether it votes in group 0.
+    /// Whether the member is a voter in the global Raft group.
     pub is_voter: bool,
 }
 
-/// What a node is in its cluster.
+/// The membership state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MemberState {
-    /// It has joined, and gets no partitions yet.
+    /// The node has joined, but is not assigned partitions yet.
     Joining,
     /// It takes its part.
     Active,
-    /// Its partitions move to other nodes.
+    /// The node's partitions are being moved to other nodes.
     Draining,
 }
 
-/// What one node hears of another.
+/// The health of a node, as another node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MemberHealth {
     /// Nothing yet.
     Unknown,
-    /// It answers.
+    /// The node is responding.
     Alive,
     /// It does not answer.
     Silent,
@@ -331,64 +338,64 @@ pub enum MemberHealth {
     Gone,
 }
 
-/// Nodes that agree with each other.
+/// A Raft group of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterGroup {
-    /// Its number.
+    /// The number of the Raft group.
     pub group: u32,
-    /// The node that leads it, if one is known.
+    /// The Raft leader, if one is known.
     pub leader: Option<u64>,
-    /// Its nodes, rising.
+    /// The ids of the group's nodes, in ascending order.
     pub nodes: Vec<u64>,
-    /// Partitions that it decides about.
+    /// The number of partitions that the group coordinates.
     pub partitions: u32,
 }
 
-/// Asks for the [`LogReplicas`] of a log.
+/// Requests the [`LogReplicas`] of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ListReplicas {
     /// Name of the log.
     pub name: String,
 }
 
-/// Where the replicas of a log are.
+/// The locations of a log's replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogReplicas {
     /// The log.
     pub log: LogId,
-    /// Its partitions, in order of number.
+    /// The log's partitions, ordered by number.
     pub partitions: Vec<PartitionReplicas>,
 }
 
-/// Where the replicas of a partition are.
+/// The locations of a partition's replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionReplicas {
     /// Its number within the log.
     pub partition: PartitionId,
-    /// The group that decides who leads it.
+    /// The Raft group that chooses the partition's leader.
     pub group: u32,
-    /// The epoch that counts.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// The node that leads it, if one does.
+    /// The partition's leader, if it has one.
     pub leader: Option<u64>,
-    /// Replicas that must have a record before it is acknowledged.
+    /// The number of replicas that must have a record before it is acknowledged.
     pub quorum: u32,
-    /// The replicas, rising by node.
+    /// The replicas, ordered by node id.
     pub replicas: Vec<ReplicaStatus>,
 }
 
-/// How far a replica has come, as the leader knows it; zeros if it does not.
+/// The progress of a replica, as known to the leader. The offsets are zero if the leader does not know them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicaStatus {
-    /// The node that has it.
+    /// The node that hosts the replica.
     pub node: u64,
     /// Offset after its last record.
     pub end: Offset,
-    /// Offset after its last record that has reached the level of the log.
+    /// The offset after the replica's last record that has reached the log's durability.
     pub reached: Offset,
 }
 
-/// Asks for the [`PartitionDescription`] of a partition.
+/// Requests the [`PartitionDescription`] of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DescribePartition {
     /// Name of the log.
@@ -397,92 +404,93 @@ pub struct DescribePartition {
     pub partition: PartitionId,
 }
 
-/// A partition, and what the nodes that have a replica of it say of theirs.
+/// The state of a partition, and of each replica as reported by its node.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionDescription {
     /// The log.
     pub log: LogId,
-    /// The group that decides who leads it; 0 if the log has no replicas.
+    /// The Raft group that chooses the partition's leader, or 0 if the log is not replicated.
     pub group: u32,
-    /// The epoch that counts.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// The node that leads it, if one does.
+    /// The partition's leader, if it has one.
     pub leader: Option<u64>,
-    /// Replicas that must have a record before it is acknowledged.
+    /// The number of replicas that must have a record before it is acknowledged.
     pub quorum: u32,
-    /// The nodes that should have a replica, rising.
+    /// The ids of the nodes that should have a replica, in ascending order.
     pub nodes: Vec<u64>,
-    /// The replicas of those that answer, rising by node.
+    /// The replicas on the nodes that responded, ordered by node id.
     pub replicas: Vec<ReplicaDescription>,
 }
 
-/// What a node has of a partition.
+/// The state of one node's replica of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicaDescription {
     /// The node.
     pub node: u64,
-    /// Where each epoch that has records began, rising.
+    /// The start of each epoch that has records, in ascending order.
     pub epochs: Vec<EpochBegan>,
     /// Oldest offset.
     pub low: Offset,
-    /// Every record below it is final, as far as the node has heard.
+    /// The commit point known to the node. Every record below this offset is committed.
     pub committed: Offset,
-    /// Every record below it is on its stable storage.
+    /// The offset below which every record is on the node's stable storage.
     pub synced: Offset,
     /// Offset after the last record.
     pub end: Offset,
-    /// Ranges of damaged records.
+    /// The number of ranges of corrupt records.
     pub damaged_ranges: u32,
-    /// Why it takes no records; empty if it does.
+    /// The reason why the replica does not accept records, or empty if it does.
     pub problem: String,
 }
 
-/// Changes how many replicas the partitions of a log have. Answered by its new [`LogReplicas`].
+/// Changes the number of replicas of a log's partitions. The response is the new [`LogReplicas`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SetReplicas {
     /// Name of the log.
     pub name: String,
-    /// Replicas of each partition, at least 1.
+    /// The number of replicas per partition, at least 1.
     pub replicas: u32,
-    /// How many of them must have a record before it is acknowledged; 0: more than half.
+    /// The number of replicas that must have a record before it is acknowledged. 0 means a majority.
     pub quorum: u32,
 }
 
-/// Has another replica lead a partition. Answered by the new [`LogReplicas`] of the log.
+/// Transfers the leadership of a partition to another replica. The response is the log's new [`LogReplicas`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct MoveLeader {
     /// Name of the log.
     pub name: String,
     /// The partition within it.
     pub partition: PartitionId,
-    /// The node that shall lead; `None` leaves the choice to the cluster.
+    /// The new leader, or `None` to let the cluster choose.
     pub to: Option<u64>,
 }
 
-/// Changes what a node is in the cluster. Answered by the new [`ClusterDescription`].
+/// Changes the membership state of a node. The response is the new [`ClusterDescription`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ChangeMember {
     /// The node.
     pub node: u64,
-    /// What to change.
+    /// The change to apply.
     pub change: MemberChange,
 }
 
-/// Makes a new token for nodes that join; the old one is worth nothing from then on. The members write it down, and it is not sent.
+/// Creates a new join token and invalidates the old one. The members store the token, and the response does not contain
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RenewToken {}
 
-/// The answer to a [`RenewToken`].
+/// The response to a [`RenewToken`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TokenRenewed {}
 
-/// What an operator may do with a member.
+/// A change that an operator can apply to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MemberChange {
-    /// Move its partitions to other nodes.
+    /// Moves the member's partitions to other nodes.
     Drain,
-    /// Give it partitions again.
+    /// Allows partitions to be assigned to the member again.
     Undrain,
-    /// Forget it: it will not come back.
+    /// Removes the member permanently.
     Remove,
 }

@@ -1,4 +1,4 @@
-//! Messages of named durable counters.
+//! Messages for named durable counters.
 
 use core::fmt;
 
@@ -12,21 +12,23 @@ use crate::limits::{
 /// What a counter does before a number leaves it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub enum CounterMode {
-    /// Numbers come from a durable reservation: none repeats, at most one block is skipped by a crash.
+    /// Numbers are issued from a durable reservation. No number repeats, and a crash skips at most one block.
     #[default]
     Reserve,
-    /// Each request is made durable before its answer: none repeats, and only numbers whose answer was lost are skipped.
+    /// Each request is made durable before its response. No number repeats, and numbers are skipped only if their
+    /// response was lost.
     Always,
-    /// As [`CounterMode::Always`], with one sync for all requests that wait.
+    /// Like [`CounterMode::Always`], but all waiting requests share one sync.
     Group,
-    /// Made durable in the background: a crash repeats what was dealt since. For caches only.
+    /// The counter is made durable in the background, so a crash repeats the numbers issued since the last sync. Use it
+    /// only for caches.
     UnsafeInterval,
-    /// Kept in memory only: begins again with the process.
+    /// The counter is kept only in memory, and starts over when the process restarts.
     Memory,
 }
 
 impl CounterMode {
-    /// Every mode with its name, as the command line and the documentation have it.
+    /// All modes, with the names that the command line and the documentation use.
     pub const NAMES: [(Self, &'static str); 5] = [
         (Self::Reserve, "reserve"),
         (Self::Always, "always"),
@@ -43,21 +45,21 @@ impl fmt::Display for CounterMode {
     }
 }
 
-/// How a counter works. Fixed at its creation.
+/// The configuration of a counter. Fixed at creation.
 ///
-/// Every field has a value whatever the mode is; those of other modes have no effect.
+/// Every field has a value regardless of the mode. Fields for other modes have no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct CounterConfig {
-    /// What happens before a number leaves it.
+    /// The mode, which determines how a number is made durable before it is issued.
     pub mode: CounterMode,
-    /// Numbers that one durable extension reserves, with [`CounterMode::Reserve`].
+    /// The count of numbers that one durable extension reserves, with [`CounterMode::Reserve`].
     pub block: u64,
     /// Milliseconds between extensions, with [`CounterMode::UnsafeInterval`].
     pub interval_ms: u32,
 }
 
 impl Default for CounterConfig {
-    /// Reservations of the default size.
+    /// Returns the `Reserve` mode with the default block size.
     fn default() -> Self {
         Self {
             mode: CounterMode::Reserve,
@@ -68,10 +70,10 @@ impl Default for CounterConfig {
 }
 
 impl CounterConfig {
-    /// Whether every field is in its range.
+    /// Checks that every field is in range.
     ///
     /// # Errors
-    /// The first field that is not.
+    /// Returns an error for the first invalid field.
     pub fn check(&self) -> Result<(), ConfigError> {
         let range = |field, value: u64, max: u64| {
             if (1..=max).contains(&value) {
@@ -85,89 +87,93 @@ impl CounterConfig {
     }
 }
 
-/// Creates a counter at zero; the first number that it deals is 1. Answered by its [`CounterInfo`].
+/// Creates a counter at zero, so the first number that it issues is 1. The response is its [`CounterInfo`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CreateCounter {
-    /// Its name: the rules of a log's name, and at most [`crate::limits::COUNTER_NAME_BYTES_MAX`] bytes.
+    /// The name of the counter. It follows the rules for log names, and has at most
+    /// [`crate::limits::COUNTER_NAME_BYTES_MAX`] bytes.
     pub name: String,
     /// How it works.
     pub config: CounterConfig,
 }
 
-/// Takes numbers from a counter.
+/// Allocates numbers from a counter.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TakeNumbers {
     /// Name of the counter.
     pub name: String,
-    /// How many, 1 to [`crate::limits::NUMBERS_PER_REQUEST_MAX`].
+    /// The count of numbers, from 1 to [`crate::limits::NUMBERS_PER_REQUEST_MAX`].
     pub count: u32,
 }
 
-/// The answer to a [`TakeNumbers`]: `first` and the `count - 1` numbers after it.
+/// The response to a [`TakeNumbers`]. It allocates `first` and the `count - 1` numbers after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NumbersTaken {
     /// The first number.
     pub first: u64,
-    /// How many, as asked for.
+    /// The count of allocated numbers, which equals the requested count.
     pub count: u32,
 }
 
-/// Asks for a [`CounterInfo`].
+/// Requests a [`CounterInfo`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DescribeCounter {
     /// Name of the counter.
     pub name: String,
 }
 
-/// Makes a counter go on above a value; the numbers up to it are skipped. Nothing happens to one that is above it. The way
-/// out for a counter whose file came back shorter than it was. Answered by its [`CounterInfo`].
+/// Advances a counter so that it continues above `value`, skipping the numbers up to it. A counter that is already
+/// above `value` is unchanged. Use this to recover a counter whose file is shorter than it was before. The response is
+/// its [`CounterInfo`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RaiseCounter {
     /// Name of the counter.
     pub name: String,
-    /// No number up to this one will be dealt any more.
+    /// The value up to which no more numbers will be issued.
     pub value: u64,
 }
 
-/// Asks for a page of the counters, ordered by the bytes of their names.
+/// Requests a page of the counters, ordered bytewise by name.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ListCounters {
-    /// Only names that begin so; empty for all.
+    /// The prefix that names must have. It is empty to list all names.
     pub prefix: String,
-    /// Only names after this one; empty for the first page.
+    /// The name after which the page starts. It is empty for the first page.
     pub after: String,
-    /// Counters in the page, 1 to [`crate::limits::LIST_PAGE_COUNTERS_MAX`].
+    /// The page size, from 1 to [`crate::limits::LIST_PAGE_COUNTERS_MAX`] counters.
     pub limit: u32,
 }
 
-/// The answer to a [`ListCounters`].
+/// The response to a [`ListCounters`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CounterPage {
     /// The counters, ordered by name.
     pub counters: Vec<CounterInfo>,
-    /// Whether there are more after the last one.
+    /// Whether more entries follow this page.
     pub more: bool,
 }
 
-/// State of a counter when the answer was made.
+/// The state of a counter at the time of the response.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CounterInfo {
     /// Its name.
     pub name: String,
     /// How it works.
     pub config: CounterConfig,
-    /// The shard that owns it.
+    /// The index of the owning shard.
     pub shard: u16,
-    /// The last number dealt, 0 before the first. After a restart, what may have been dealt at most.
+    /// The last number issued, or 0 before the first. After a restart, it is the highest number that may have been
+    /// issued.
     pub last: u64,
-    /// No number up to this one is dealt twice, whatever happens; what lies above `last` is reserved.
+    /// The durable limit. No number up to it is ever issued twice. The numbers between `last` and this limit are
+    /// reserved.
     pub durable: u64,
-    /// How often its file was begun anew because file systems end.
+    /// The number of times that the counter started a new file, because file systems limit the file size.
     pub generation: u32,
-    /// Values that one file can hold; 0 in memory.
+    /// The number of values that one file can hold, or 0 for an in-memory counter.
     pub stride: u64,
-    /// Bytes that its file takes on the disk; 0 in memory.
+    /// The disk space that the counter's file uses in bytes, or 0 for an in-memory counter.
     pub disk_bytes: u64,
-    /// Why it deals nothing and what to do; empty while it does.
+    /// The reason why the counter cannot issue numbers, with the remedy. It is empty while the counter works.
     pub problem: String,
 }

@@ -1,4 +1,4 @@
-//! Messages of the data path: append, fetch, find an offset. Fixed size, no pointers.
+//! Messages of the data path: append, fetch and offset lookup. They have a fixed size and no pointers.
 
 use pyralog_formats::durability::{Acks, Durability};
 use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::raw::OptionalLevel;
 
-/// Appends the batches in the payload to one partition, all or none.
+/// Appends the batches in the payload to one partition atomically.
 ///
 /// The payload is one or more unsealed batches, each padded to 64 bytes (`docs/reference/formats.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -16,46 +16,49 @@ pub struct Append {
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// What the acknowledgement shall mean; `None` is the log's own level.
+    /// The durability that the acknowledgement must guarantee. `None` uses the log's durability.
     #[rkyv(with = OptionalLevel)]
     pub durability: Option<Durability>,
-    /// Which replicas shall have them when it comes. Version 2.
+    /// The replicas that must have the batches before the acknowledgement. Added in protocol version 2.
     #[rkyv(with = Skip)]
     pub acks: Acks,
 }
 
-/// Where the batches of an [`Append`] went.
+/// The response to an [`Append`], with the offsets assigned to its batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Appended {
     /// Offset of the first record.
     pub base_offset: Offset,
     /// Offset after the last record.
     pub next_offset: Offset,
-    /// When the owner of the partition took them.
+    /// The time at which the partition's owner accepted the batches.
     pub append_time: Timestamp,
-    /// Whether they had been appended before: the offsets are those of the first time.
+    /// Whether the batches had already been appended. The offsets are then those of the original append.
     pub duplicate: bool,
 }
 
-/// How new the answer to a read has to be. Whatever the level, it has final records only.
+/// The freshness that a read requires. Every level returns only committed records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadLevel {
-    /// What the leader of the partition takes for final.
+    /// Reads the records that the partition's leader considers committed.
     #[default]
     Committed,
-    /// Every record that is final when the server begins to carry out the request: a leader makes sure that no other has taken over.
+    /// Reads every record that is committed when the server starts to execute the request. The leader confirms that it
+    /// has not been replaced.
     Linearizable,
-    /// Every record below this offset, which the reader has written or read before. Any replica that has them answers.
+    /// Reads at least every record below `after`, which the client has written or read before. Any replica that has
+    /// these records can respond.
     Session {
-        /// The offset after the last of these records.
+        /// The offset after the last record that the client has written or read.
         after: Offset,
     },
-    /// What any replica takes for final: it may have missed the newest records, for as long as it is cut off.
+    /// Reads the records that any one replica considers committed. The replica may lack the newest records for as long
+    /// as it is partitioned from the others.
     Eventual,
 }
 
 impl ReadLevel {
-    /// Whether other replicas than the leader may answer.
+    /// Returns whether replicas other than the leader may respond.
     #[must_use]
     pub const fn is_for_replicas(self) -> bool {
         matches!(self, Self::Session { .. } | Self::Eventual)
@@ -65,11 +68,11 @@ impl ReadLevel {
 /// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum FetchFrom {
-    /// The low watermark: the oldest record there is.
+    /// The low watermark, which is the offset of the oldest available record.
     Earliest,
-    /// The high watermark: the next record to come.
+    /// The high watermark, which is the offset of the next record to become visible.
     Latest,
-    /// This offset.
+    /// A specific offset.
     Offset(Offset),
     /// The first batch that holds a record created at or after this time.
     Time(Timestamp),
@@ -82,28 +85,31 @@ pub struct Fetch {
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// Where to begin. The answer starts with the batch that *contains* this position.
+    /// The start position. The response starts with the batch that *contains* this position.
     pub from: FetchFrom,
-    /// Answer once this many bytes are there, or `wait_ms` passed. 0 answers at once.
+    /// The server responds once this many bytes are available, or when `wait_ms` has passed. With 0, it responds
+    /// immediately.
     pub bytes_min: u32,
-    /// Answer with at most this many bytes, but with one whole batch if there is any.
+    /// The maximum size of the payload in bytes. If a batch is available, at least one whole batch is returned
+    /// regardless.
     pub bytes_max: u32,
-    /// How long to wait for `bytes_min`, in milliseconds.
+    /// The maximum time to wait for `bytes_min`, in milliseconds.
     pub wait_ms: u32,
-    /// How new the answer has to be. Version 2.
+    /// The required freshness of the response. Added in protocol version 2.
     #[rkyv(with = Skip)]
     pub level: ReadLevel,
 }
 
-/// Where the payload of the answer to a [`Fetch`] lies in its partition.
+/// The response to a [`Fetch`], which locates the payload within its partition.
 ///
-/// The payload is a stream of sealed batches and commit marks; readers skip marks by their magic.
+/// The payload is a sequence of sealed batches and commit marks. Readers recognize marks by their magic bytes and skip
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Fetched {
-    /// Offset of the first record in the payload; what was asked for if the payload is empty. May
-    /// be lower than asked for: batches are sent whole.
+    /// The offset of the first record in the payload, or the requested offset if the payload is empty. It may be lower
+    /// than requested, because batches are sent whole.
     pub first_offset: Offset,
-    /// Where to fetch next.
+    /// The offset at which to fetch next.
     pub next_offset: Offset,
     /// Oldest offset of the partition.
     pub low: Offset,
@@ -111,24 +117,24 @@ pub struct Fetched {
     pub high: Offset,
 }
 
-/// Asks for the offset of a position.
+/// Requests the offset of a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FindOffset {
     /// The log.
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// The position.
+    /// The position to resolve.
     pub at: FetchFrom,
-    /// How new the answer has to be. Version 2.
+    /// The required freshness of the response. Added in protocol version 2.
     #[rkyv(with = Skip)]
     pub level: ReadLevel,
 }
 
-/// The answer to a [`FindOffset`].
+/// The response to a [`FindOffset`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct OffsetFound {
-    /// The offset; `high` if the position lies in the future.
+    /// The offset, or `high` if the position is in the future.
     pub offset: Offset,
     /// Oldest offset of the partition.
     pub low: Offset,
@@ -136,16 +142,17 @@ pub struct OffsetFound {
     pub high: Offset,
 }
 
-/// Has the core that owns the positions of a consumer group answer one of its members.
+/// Passes a member's request to the coordinator of its consumer group, which is the core that owns the group's
+/// committed offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AskCoordinator {
-    /// The log of positions.
+    /// The log that stores committed offsets.
     pub log: LogId,
-    /// The partition that has those of the group.
+    /// The partition that stores the committed offsets of the consumer group.
     pub partition: PartitionId,
 }
 
-/// The answer to an [`AskCoordinator`]: the payload.
+/// The response to an [`AskCoordinator`]. Its content is the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CoordinatorAnswered {}
 

@@ -1,4 +1,5 @@
-//! Messages about logs that are encrypted at rest. Readers and writers need none of them: the server encrypts and decrypts.
+//! Messages about logs that are encrypted at rest. Readers and writers do not need them, because the server encrypts
+//! and decrypts.
 
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -6,48 +7,48 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::config::LogOptions;
 use crate::message::{Fetch, FetchFrom, ReadLevel};
 
-/// The key of a log, encrypted with a master key. The catalog and backups store this as it is.
+/// The key of a log, encrypted with a master key. The catalog and backups store this type unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct WrappedKey {
     /// The name of the master key.
     pub master: String,
-    /// Of no use without that.
+    /// The encrypted key, which is unusable without the master key.
     pub bytes: Vec<u8>,
 }
 
-/// Creates a log with a new key.
+/// Creates an encrypted log with a new key.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CreateEncryptedLog {
     /// Its name.
     pub name: String,
-    /// What its creator says about it.
+    /// The settings of the log.
     pub options: LogOptions,
-    /// The master key that wraps its key.
+    /// The name of the master key that wraps the log's key.
     pub master: String,
 }
 
-/// Wraps the key of a log with another master key. No record is written again.
+/// Wraps the key of a log with another master key. No record is rewritten.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RewrapKey {
     /// The name of the log.
     pub name: String,
-    /// The new master key.
+    /// The name of the new master key.
     pub master: String,
 }
 
-/// Asks whether a log is encrypted.
+/// Requests the wrapped key of a log, which shows whether the log is encrypted.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DescribeKey {
     /// The name of the log.
     pub name: String,
 }
 
-/// The answer to [`DescribeKey`].
+/// The response to [`DescribeKey`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct KeyDescription {
-    /// The log that has the name.
+    /// The id of the log with the requested name.
     pub log: LogId,
-    /// Its key, if it has one.
+    /// The log's wrapped key, or `None` if the log is not encrypted.
     pub key: Option<WrappedKey>,
 }
 
@@ -60,7 +61,7 @@ pub struct FetchEncrypted {
     pub partition: PartitionId,
     /// The first offset.
     pub from: Offset,
-    /// As in a [`Fetch`].
+    /// The maximum size of the payload in bytes, as in a [`Fetch`].
     pub bytes_max: u32,
 }
 

@@ -11,7 +11,7 @@ pub enum CatalogSection {
     Logs,
     /// All accounts with their password verifiers. Requires `admin:server`.
     Accounts,
-    /// The counters that a cluster has agreed on; none on a single server. Requires `read:counter:*`.
+    /// The counters that a cluster has agreed on. A single server has none. Requires `read:counter:*`.
     Counters,
 }
 
@@ -20,7 +20,7 @@ pub enum CatalogSection {
 pub struct ExportCatalog {
     /// The part to export.
     pub section: CatalogSection,
-    /// The page starts after this name; empty for the first page.
+    /// The name after which the page starts. It is empty for the first page.
     pub after: String,
 }
 
@@ -35,20 +35,21 @@ pub struct CatalogExport {
     pub accounts: Vec<ChangeAccount>,
     /// The counters.
     pub counters: Vec<ExportedCounter>,
-    /// The `after` of the next page; empty on the last page.
+    /// The `after` value for the next page. It is empty on the last page.
     pub next: String,
 }
 
 /// A log in a [`CatalogExport`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ExportedLog {
-    /// Its description, without the state of its partitions.
+    /// The description of the log, without the state of its partitions.
     pub description: LogDescription,
     /// Its configuration as a key-value space, if it is one.
     pub space: Option<SpaceConfig>,
-    /// The replicas that each partition has, or will get once a restored server has grown.
+    /// The number of replicas that each partition has, or will get once a restored server has been joined by more
+    /// nodes.
     pub replicas: u32,
-    /// The write quorum among them.
+    /// The write quorum among the replicas.
     pub quorum: u32,
     /// The partitions that have no replica on a live node.
     pub unavailable: Vec<u32>,
@@ -59,8 +60,8 @@ pub struct ExportedLog {
 pub struct ExportedCounter {
     /// Its name.
     pub name: String,
-    /// Its configuration.
+    /// The configuration of the counter.
     pub config: CounterConfig,
-    /// No higher number was reserved, as far as the node knows.
+    /// The highest number that was reserved, as far as the node knows.
     pub value: u64,
 }

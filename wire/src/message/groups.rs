@@ -1,45 +1,47 @@
-//! Messages of members of a consumer group in which the server assigns partitions.
+//! Messages for the members of a consumer group whose partitions the server assigns.
 
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::message::data::FetchFrom;
 
-/// Commits the positions of a member and keeps it in its group. The first one joins.
+/// Commits a member's offsets and keeps the member in its consumer group. The first heartbeat joins the group.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupHeartbeat {
     /// Name of the group.
     pub group: String,
     /// Name of the log that the member reads.
     pub name: String,
-    /// Its id, so that no position is committed for another log of this name.
+    /// The id of the log. It prevents committing offsets for a different log with the same name.
     pub log: LogId,
-    /// A random number that names the member. One that joins with 0 gets a number from the server.
+    /// A random number that identifies the member. If a member joins with 0, the server assigns a number.
     pub member: u64,
-    /// The epoch of the last answer; 0 to join.
+    /// The epoch from the last response, or 0 to join.
     pub epoch: u32,
-    /// What the member does next.
+    /// The member's next action.
     pub intent: MemberIntent,
-    /// Where a new group begins: earliest or latest. It counts if the member joins and gets only partitions without a position.
+    /// The start position of a new consumer group: earliest or latest. It applies if the member joins and gets only
+    /// partitions without a committed offset.
     pub from: FetchFrom,
-    /// Name of the program, for people.
+    /// The human-readable name of the client program.
     pub client: String,
-    /// Every partition of the last answer, with the offset up to which it is processed.
+    /// Every partition from the last response, with the offset up to which it has been processed.
     pub positions: Vec<GroupPosition>,
 }
 
-/// What a member does after a [`GroupHeartbeat`].
+/// The action that a member takes after a [`GroupHeartbeat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MemberIntent {
-    /// It processes nothing until the answer, and then reads what that names. The server may give its partitions to others.
+    /// The member processes nothing until the response, and then reads the partitions listed there. The server may
+    /// reassign its partitions to other members.
     Read,
-    /// It is still processing records, and keeps its partitions.
+    /// The member is still processing records, and keeps its partitions.
     Hold,
-    /// It leaves the group.
+    /// The member leaves the consumer group.
     Leave,
 }
 
-/// Where a group goes on in a partition.
+/// The offset at which a consumer group resumes reading a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupPosition {
     /// The partition.
@@ -48,15 +50,16 @@ pub struct GroupPosition {
     pub next: Offset,
 }
 
-/// The answer to a [`GroupHeartbeat`], whose positions are committed.
+/// The response to a [`GroupHeartbeat`]. It confirms that the heartbeat's offsets are committed.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupAssignment {
-    /// The number of the member.
+    /// The number that identifies the member.
     pub member: u64,
-    /// The epoch for its next heartbeat.
+    /// The epoch for the member's next heartbeat.
     pub epoch: u32,
-    /// Milliseconds until that is due.
+    /// Milliseconds until the next heartbeat is due.
     pub interval_ms: u32,
-    /// What the member reads from now on, ordered by partition. Empty unless it asked to [read](MemberIntent::Read).
+    /// The member's assigned partitions and start offsets, ordered by partition. It is empty unless the member's intent
+    /// was to [read](MemberIntent::Read).
     pub positions: Vec<GroupPosition>,
 }

@@ -1,4 +1,4 @@
-//! Messages with which nodes learn each other's condition and work around broken links.
+//! Messages with which nodes exchange their health and route around broken links.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -6,31 +6,32 @@ use rkyv::{Archive, Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DescribeHealth {}
 
-/// The condition of the members, as the responding node sees it.
+/// The health of the cluster's members, as the responding node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterHealth {
-    /// The random number that the node's process drew at its start.
+    /// The random id that the node's process chose at startup.
     pub life: u64,
-    /// Milliseconds that its last probe of the disk took, or that the current one has taken if that is longer.
+    /// The duration in milliseconds of the node's last disk probe, or of the current probe if that has taken longer.
     pub disk_latency_ms: u32,
-    /// A catalog with this version or a later one has the accounts that the node has.
+    /// A catalog version since which the node's accounts have not changed. A catalog of this or a later version
+    /// includes them.
     pub accounts_version: u64,
-    /// The members, the node itself included.
+    /// The members, including the responding node.
     pub members: Vec<MemberCondition>,
 }
 
-/// The condition of one member.
+/// The health of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct MemberCondition {
-    /// The member.
+    /// The node id of the member.
     pub node: u64,
-    /// Whether the responding node's heartbeats to it fail.
+    /// Whether the responding node's heartbeats to the member are failing.
     pub is_unreachable: bool,
-    /// The member through which the responding node reaches it, if the direct link is broken.
+    /// The node through which the responding node reaches the member, if the direct link is broken.
     pub relay: Option<u64>,
-    /// Why it is not fit to lead, such as `disk stalled`; empty if it is.
+    /// The reason why the member is unfit to lead, such as `disk stalled`. It is empty if the member is fit.
     pub problem: String,
-    /// Whether it has handed over what it leads because of that problem.
+    /// Whether the member has handed over its leaderships because of `problem`.
     pub is_standby: bool,
     /// The highest value of its disk clock that the responding node has seen. The clock advances with synced writes.
     pub disk_clock: u64,
@@ -39,21 +40,23 @@ pub struct MemberCondition {
 }
 
 impl ClusterHealth {
-    /// Returns the condition of a member.
+    /// Returns the health of a member.
     #[must_use]
     pub fn member(&self, node: u64) -> Option<&MemberCondition> {
         self.members.iter().find(|member| member.node == node)
     }
 }
 
-/// Has a node pass on all further requests of this connection. It is the first request, and others follow only after its response.
+/// Makes a node forward all further requests on this connection. It must be the first request, and others may follow
+/// only after its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Relay {
-    /// The member that gets them. With `None` they are authorized requests of clients, which the node routes like its own.
+    /// The member to forward the requests to. With `None`, they are client requests that are already authorized, and
+    /// the node routes them like its own.
     pub to: Option<u64>,
 }
 
-/// The response to a [`Relay`]: the target has responded to the relay.
+/// The response to a [`Relay`]. It confirms that the target has responded to the relaying node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Relaying {
     /// The number of cores of the target.

@@ -1,7 +1,8 @@
-//! How a new node and its cluster show each other that they know the token, without sending it.
+//! The proofs with which a joining node and its cluster show each other that they have the join token, without sending
+//! it.
 //!
-//! The new node asks over the port for clients, which is not encrypted. Who listens there learns no token, and who changes a
-//! message is found out: both carry a keyed hash of what they say about nodes.
+//! The joining node sends its request to the client port, which is not encrypted. Both messages carry a keyed hash of
+//! the node information in them, so an eavesdropper does not learn the token and tampering is detected.
 
 use blake3::{Hash, Hasher, derive_key};
 
@@ -11,14 +12,15 @@ const ASKS: &str = "pyralog cluster, version 1: a node asks to join";
 const ANSWERS: &str = "pyralog cluster, version 1: the members that a new node gets to know";
 
 impl JoinCluster {
-    /// The request of a new node. What else it can do is known when it has started.
+    /// Creates the join request of a new node. It has default capabilities, because the actual ones are known only
+    /// after the node has started.
     #[must_use]
     pub fn with_token(token: &str, node: ClusterNode) -> Self {
         let proof = hash(ASKS, token, [0; 3], [&node]).into();
         Self { proof, node, abilities: NodeAbilities::default() }
     }
 
-    /// Whether the node knows the token. A cluster without one takes no node.
+    /// Returns whether the request proves that the node has `token`. A cluster without a token accepts no node.
     #[must_use]
     pub fn knows(&self, token: &str) -> bool {
         !token.is_empty() && Hash::from(self.proof) == hash(ASKS, token, [0; 3], [&self.node])
@@ -26,7 +28,7 @@ impl JoinCluster {
 }
 
 impl ClusterJoined {
-    /// The same answer of a member that knows the token.
+    /// Returns this response with a proof that the responding member has `token`.
     #[must_use]
     pub fn with_token(self, token: &str) -> Self {
         Self { proof: hash(ANSWERS, token, self.numbers(), &self.members).into(), ..self }
@@ -36,16 +38,16 @@ impl ClusterJoined {
         [self.cluster, self.slot.into(), self.ids_after_unix_ms]
     }
 
-    /// Whether it is the answer to `node`, and of a member that knows the token.
+    /// Returns whether this response is meant for `node` and comes from a member that has `token`.
     #[must_use]
     pub fn knows(&self, token: &str, node: u64) -> bool {
-        // The answer to another node has a proof as well.
+        // A response to another node also has a valid proof, so check that `node` is listed.
         self.members.iter().any(|member| member.node == node)
             && Hash::from(self.proof) == hash(ANSWERS, token, self.numbers(), &self.members)
     }
 }
 
-/// Of everything that a node is known by. Hashes are compared in constant time.
+/// Returns a keyed hash of all fields that identify the nodes. `Hash` values are compared in constant time.
 fn hash<'a>(
     purpose: &str,
     token: &str,
@@ -83,7 +85,7 @@ mod tests {
             |node| node.node += 1,
             |node| node.key[31] ^= 1,
             |node| node.address.push('0'),
-            // The same bytes in a row.
+            // The concatenated bytes are the same, and only the field boundary moves.
             |node| (node.name, node.rack) = ("nr".into(), String::new()),
         ];
         for change in changes {
@@ -100,7 +102,7 @@ mod tests {
             ClusterJoined { cluster: 9, slot: 1, members, ids_after_unix_ms: 7, proof: [0; 32] };
         let mut joined = joined.with_token("secret");
         assert!(joined.knows("secret", 5) && !joined.knows("other", 5));
-        assert!(!joined.knows("secret", 6), "the answer to another node");
+        assert!(!joined.knows("secret", 6), "a response to another node is rejected");
         joined.members[0].key[0] ^= 1;
         assert!(!joined.knows("secret", 5));
     }

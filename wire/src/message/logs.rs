@@ -1,4 +1,4 @@
-//! Messages about logs: routing and administration.
+//! Messages for routing requests to logs and for administering logs.
 
 use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -6,30 +6,30 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::config::{LogChanges, LogConfig, LogOptions};
 use crate::message::handshake::ShardAddress;
 
-/// Asks where the partitions of logs live.
+/// Requests the owners of the partitions of the given logs.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Metadata {
     /// Names of the logs.
     pub names: Vec<String>,
 }
 
-/// The answer to a [`Metadata`].
+/// The response to a [`Metadata`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Routes {
-    /// Raised by every change of the catalog or of ownership; a lower one is older.
+    /// The version of the routes. It increases with every change to the catalog or to ownership.
     pub version: u64,
-    /// Where each shard listens, in order of index.
+    /// The listening address of each shard, in shard order.
     pub shards: Vec<ShardAddress>,
-    /// The logs that exist, in the order asked for.
+    /// The logs that exist, in request order.
     pub logs: Vec<LogRoute>,
-    /// The names of those that do not, in the order asked for.
+    /// The names of the logs that do not exist, in request order.
     pub unknown: Vec<String>,
 }
 
-/// Where the partitions of a log live.
+/// The owners of a log's partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogRoute {
-    /// Identity of the log: another one if a log of this name is deleted and created again.
+    /// The id of the log. A log that is deleted and recreated with the same name gets a new id.
     pub id: LogId,
     /// Its name.
     pub name: String,
@@ -39,7 +39,8 @@ pub struct LogRoute {
     pub shards: Vec<u16>,
 }
 
-/// Asks from which shards a partition can be read at a level that [any replica](crate::message::ReadLevel::is_for_replicas) serves.
+/// Requests the shards that can serve reads of a partition at a level that [any
+/// replica](crate::message::ReadLevel::is_for_replicas) may serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FindReplicas {
     /// The log.
@@ -48,100 +49,100 @@ pub struct FindReplicas {
     pub partition: PartitionId,
 }
 
-/// The answer to a [`FindReplicas`].
+/// The response to a [`FindReplicas`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicasFound {
     /// One shard of each node that has a replica.
     pub shards: Vec<u16>,
 }
 
-/// Asks which file of the server has a record, for a program on the same machine that reads it by itself.
+/// Requests the server's file that contains a record, so that a program on the same host can read the file directly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FindFile {
     /// The log.
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// The record.
+    /// The offset of the record.
     pub offset: Offset,
 }
 
-/// The answer to a [`FindFile`]: the file has the records up to `end`, which are final.
+/// The response to a [`FindFile`]. The file contains the records up to `end`, which are committed.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FileFound {
-    /// Where the file is on the machine of the server; empty if no file has the record.
+    /// The path of the file on the server's host. It is empty if no file contains the record.
     pub path: String,
-    /// What tells it from what the file was before or becomes, and from files of that path elsewhere: see
-    /// [`pyralog_formats::mark::StampKey::name`].
+    /// An id that distinguishes the file from its earlier and later uses, and from files with the same path on other
+    /// hosts. See [`pyralog_formats::mark::StampKey::name`].
     pub name: u64,
-    /// Where in the file to begin.
+    /// The byte position in the file at which to start reading.
     pub position: u64,
-    /// The offset that belongs there, at or before the one asked for.
+    /// The offset of the record at `position`. It is at or before the requested offset.
     pub offset: Offset,
     /// The offset after the last record to be read there.
     pub end: Offset,
 }
 
-/// Creates a log. Answered by its [`LogDescription`].
+/// Creates a log. The response is its [`LogDescription`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CreateLog {
-    /// Its name, see [`crate::name`].
+    /// The name of the log. See [`crate::name`] for the rules.
     pub name: String,
     /// Its configuration.
     pub config: LogConfig,
 }
 
-/// Creates a log of which only some settings are given. Answered by its [`LogDescription`].
+/// Creates a log from a partial configuration. The response is its [`LogDescription`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CreateLogWith {
-    /// Its name, see [`crate::name`].
+    /// The name of the log. See [`crate::name`] for the rules.
     pub name: String,
-    /// What its creator wants; the rest comes from the settings of the server.
+    /// The explicit settings. All other settings get the server's defaults.
     pub options: LogOptions,
 }
 
-/// Gives a log more partitions. Answered by its new [`LogDescription`].
+/// Adds partitions to a log. The response is its new [`LogDescription`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AddPartitions {
     /// Name of the log.
     pub name: String,
-    /// How many it shall have, the present ones included.
+    /// The new total number of partitions, including the existing ones.
     pub partitions: u32,
 }
 
-/// Asks for a [`LogDescription`].
+/// Requests a [`LogDescription`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DescribeLog {
     /// Name of the log.
     pub name: String,
 }
 
-/// Asks for a page of the logs, ordered by the bytes of their names.
+/// Requests a page of the logs, ordered bytewise by name.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ListLogs {
-    /// Only names that begin so; empty for all.
+    /// The prefix that names must have. It is empty to list all names.
     pub prefix: String,
-    /// Only names after this one; empty for the first page.
+    /// The name after which the page starts. It is empty for the first page.
     pub after: String,
-    /// Logs in the page, 1 to [`crate::limits::LIST_PAGE_LOGS_MAX`].
+    /// The page size, from 1 to [`crate::limits::LIST_PAGE_LOGS_MAX`] logs.
     pub limit: u32,
 }
 
-/// The answer to a [`ListLogs`].
+/// The response to a [`ListLogs`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogPage {
     /// The logs, ordered by name, without the state of their partitions.
     pub logs: Vec<LogDescription>,
-    /// Whether there are more after the last one.
+    /// Whether more entries follow this page.
     pub more: bool,
 }
 
-/// Changes a log. Answered by its new [`LogDescription`].
+/// Changes the configuration of a log. The response is its new [`LogDescription`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AlterLog {
     /// Name of the log.
     pub name: String,
-    /// What to change.
+    /// The changes to apply.
     pub changes: LogChanges,
 }
 
@@ -152,35 +153,36 @@ pub struct DeleteLog {
     pub name: String,
 }
 
-/// The answer to a [`DeleteLog`].
+/// The response to a [`DeleteLog`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Deleted {
-    /// Identity of the log that is gone.
+    /// The id of the deleted log.
     pub id: LogId,
 }
 
-/// Makes an offset the first of a partition; what lies before it is gone.
+/// Deletes the records of a partition before an offset, which becomes the partition's start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TruncateLog {
     /// The log.
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// The first offset that stays: at most the high watermark. Lower than the low watermark, nothing changes.
+    /// The first offset to keep. It must not exceed the high watermark. If it is below the low watermark, nothing
+    /// changes.
     pub before: Offset,
 }
 
-/// The answer to a [`TruncateLog`], when that is on stable storage.
+/// The response to a [`TruncateLog`]. It is sent once the truncation is on stable storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Truncated {
     /// Oldest offset of the partition.
     pub low: Offset,
 }
 
-/// A log: identity, configuration and state.
+/// The identity, configuration and state of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogDescription {
-    /// Identity of the log; never used again.
+    /// The id of the log, which is never reused.
     pub id: LogId,
     /// When it was created.
     pub created: Timestamp,
@@ -188,43 +190,44 @@ pub struct LogDescription {
     pub name: String,
     /// Its configuration.
     pub config: LogConfig,
-    /// Its partitions, ordered by number; empty in listings.
+    /// The log's partitions, ordered by number. The list is empty in listings.
     pub partitions: Vec<PartitionInfo>,
 }
 
-/// State of a partition when the answer was made.
+/// The state of a partition at the time of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionInfo {
     /// Its number within the log.
     pub partition: PartitionId,
-    /// The shard that owns it.
+    /// The index of the owning shard.
     pub shard: u16,
-    /// Whether its file failed: it can be read, appends are refused until the server restarts.
+    /// Whether the partition's file has failed. The partition is still readable, but rejects appends until the server
+    /// restarts.
     pub failed: bool,
-    /// Segments, 0 for a partition in memory.
+    /// The number of segments, or 0 for an in-memory partition.
     pub segments: u32,
     /// Oldest offset.
     pub low: Offset,
-    /// Offset after the last committed record: readers see up to here.
+    /// The offset after the last committed record. Readers see the records before it.
     pub high: Offset,
     /// Offset after the last record taken.
     pub end: Offset,
-    /// Bytes of its files, or of its batches in memory.
+    /// The size in bytes of the partition's files, or of its batches if it is in memory.
     pub bytes: u64,
-    /// Ranges that are known to be damaged: readers are told each, and go on behind it.
+    /// The number of known corrupt ranges. Readers are notified of each range, and resume after it.
     pub damaged_ranges: u32,
-    /// What compaction did, all zero if the log is not compacted.
+    /// The compaction statistics, which are all zero if the log is not compacted.
     pub compaction: CompactionInfo,
-    /// What is in the object store, all zero if the log is not tiered.
+    /// The object store statistics, which are all zero if the log is not tiered.
     pub store: StoreInfo,
-    /// How far its Merkle tree has come, if the log has proofs.
+    /// The progress of the partition's Merkle tree, if the log has proofs.
     pub tree: Option<TreeInfo>,
 }
 
-/// What compaction did to a partition since it was opened, and what there is to do.
+/// The compaction work done on a partition since it was opened, and the work that remains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CompactionInfo {
-    /// When the last run ended; 0 before the first. Outlives a restart.
+    /// The time at which the last compaction run ended, or 0 before the first. It persists across restarts.
     pub ran: Timestamp,
     /// The records below it are compacted.
     pub clean: Offset,
@@ -238,34 +241,34 @@ pub struct CompactionInfo {
     pub removed_tombstones: u64,
 }
 
-/// What a partition has in the object store.
+/// The object store statistics of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct StoreInfo {
-    /// Segments in the store.
+    /// The number of segments in the object store.
     pub segments: u32,
     /// Bytes of them.
     pub bytes: u64,
-    /// Segments among them whose file is gone.
+    /// The number of segments in the object store whose local file was deleted.
     pub remote_only_segments: u32,
     /// Bytes of those.
     pub remote_only_bytes: u64,
-    /// Closed segments that are not in the store yet.
+    /// The number of closed segments that have not been uploaded yet.
     pub waiting_segments: u32,
-    /// Bytes of those.
+    /// The total size in bytes of the segments that have not been uploaded yet.
     pub waiting_bytes: u64,
 }
 
-/// How far the Merkle tree of a partition has come.
+/// The progress of a partition's Merkle tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TreeInfo {
     /// Batches that were hashed.
     pub batches: u64,
     /// Records on stable storage that were not hashed yet.
     pub lag_records: u64,
-    /// Offset after the last record of the newest checkpoint; 0 if there is none.
+    /// The offset after the last record that the newest tree checkpoint covers, or 0 if there is no checkpoint.
     pub checkpoint_end: Offset,
-    /// When that was made; 0 if there is none.
+    /// The time at which the newest tree checkpoint was created, or 0 if there is no checkpoint.
     pub checkpoint_time: Timestamp,
-    /// Whether the tree stands still: `GetCheckpoint` says why.
+    /// Whether the tree has stopped advancing. `GetCheckpoint` returns the reason.
     pub is_failed: bool,
 }

@@ -1,63 +1,63 @@
-//! Messages about the node: liveness and counters.
+//! Messages about a node's liveness and statistics.
 
 use pyralog_formats::ids::Timestamp;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::message::ShardAddress;
 
-/// Asks for a sign of life.
+/// Checks that the server is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Ping {
-    /// Anything; comes back in the [`Pong`].
+    /// An arbitrary value, which the [`Pong`] echoes.
     pub token: u64,
 }
 
-/// The answer to a [`Ping`].
+/// The response to a [`Ping`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Pong {
     /// The token of the [`Ping`].
     pub token: u64,
-    /// The server's clock.
+    /// The server's current time.
     pub server_time: Timestamp,
 }
 
-/// Asks for the node's counters. Its body is empty.
+/// Requests the node's statistics. Its body is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Stats {}
 
-/// The answer to a [`Stats`]: counters since the node started.
+/// The response to a [`Stats`], with the statistics since the node started.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeStats {
     /// Identity of the node.
     pub node: u64,
-    /// The server's clock.
+    /// The server's current time.
     pub server_time: Timestamp,
     /// Milliseconds since the node started.
     pub uptime_ms: u64,
-    /// Logs in the catalog.
+    /// The number of logs in the catalog.
     pub logs: u32,
     /// Version of the server's program.
     pub server_version: String,
-    /// Per shard, in order of index.
+    /// The statistics of each shard, in shard order.
     pub shards: Vec<ShardStats>,
 }
 
-/// Counters of one shard since it started; gauges say so.
+/// The statistics of one shard. Counts are cumulative since the shard started, unless they are marked as gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ShardStats {
     /// Index of the shard.
     pub shard: u16,
-    /// Partitions that it owns (gauge).
+    /// Partitions that the shard owns (gauge).
     pub partitions: u32,
     /// Open connections (gauge).
     pub connections: u32,
-    /// Requests answered, refusals included.
+    /// Requests completed, including rejected ones.
     pub requests: u64,
-    /// Requests refused or failed.
+    /// Requests that were rejected or failed.
     pub refusals: u64,
-    /// Of these, refused as busy.
+    /// Requests that were rejected with `Busy`. They are included in `refusals`.
     pub busy_refusals: u64,
-    /// Requests handed to another shard.
+    /// Requests forwarded to another shard.
     pub forwarded: u64,
     /// Append requests acknowledged.
     pub appends: u64,
@@ -65,45 +65,46 @@ pub struct ShardStats {
     pub appended_records: u64,
     /// Bytes of batches appended.
     pub appended_bytes: u64,
-    /// Fetch requests answered.
+    /// Fetch requests completed.
     pub fetches: u64,
     /// Bytes of batches sent to readers.
     pub fetched_bytes: u64,
-    /// Bytes of request payloads in work (gauge).
+    /// Bytes of the payloads of requests in progress (gauge).
     pub in_flight_bytes: u64,
     /// Bytes of buffers in use (gauge).
     pub memory_bytes: u64,
-    /// The budget of buffers.
+    /// The memory budget for buffers, in bytes.
     pub memory_bytes_max: u64,
     /// Median time from an append's arrival to its acknowledgement, in microseconds.
     pub append_p50_us: u64,
-    /// 99th percentile of it.
+    /// 99th percentile of the append latency, in microseconds.
     pub append_p99_us: u64,
-    /// 99.9th percentile of it.
+    /// 99.9th percentile of the append latency, in microseconds.
     pub append_p999_us: u64,
-    /// Longest of it.
+    /// Maximum append latency, in microseconds.
     pub append_max_us: u64,
 }
 
-/// Asks what is wrong with the node. Its body is empty.
+/// Requests the node's current problems. Its body is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Health {}
 
-/// The answer to a [`Health`].
+/// The response to a [`Health`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeHealth {
-    /// What keeps the node from doing all that it should, a sentence each, with the way out; none if nothing does.
+    /// The problems that impair the node, each as one sentence with its remedy. The list is empty if the node is
+    /// healthy.
     pub problems: Vec<String>,
-    /// Numbers that newer servers may have more of.
+    /// Named measurements. Newer servers may report additional ones.
     pub gauges: Vec<Gauge>,
 }
 
-/// A number with a name, such as `write_budget_bytes`.
+/// A named measurement, such as `write_budget_bytes`.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Gauge {
-    /// What it counts, with its unit at the end.
+    /// The name of the measurement, which ends with its unit.
     pub name: String,
-    /// The number.
+    /// The measured value.
     pub value: u64,
 }
 
@@ -113,8 +114,8 @@ pub struct DescribeEndpoints {}
 
 /// The response to [`DescribeEndpoints`].
 ///
-/// Each list has one address per core if the cores have their own ports, and otherwise the shared one. It is empty if the listener
-/// is off, or if clients of other nodes cannot reach it.
+/// Each list has one address per core if the cores have their own ports, and otherwise the shared address. A list is
+/// empty if its listener is disabled, or if the clients of other nodes cannot reach it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeEndpoints {
     /// The addresses for Kafka clients.

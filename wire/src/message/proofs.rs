@@ -1,11 +1,12 @@
-//! Messages about what can be proven: checkpoints, proofs, nodes of the Merkle tree of a partition. The last ones are between nodes.
+//! Messages about the Merkle tree of a partition: its checkpoints, proofs and tree nodes. The last messages in this
+//! module are sent between cluster nodes.
 
 use core::fmt;
 
 use pyralog_formats::ids::{Epoch, LogId, Offset, PartitionId};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Asks for the newest checkpoint of a partition.
+/// Requests the newest Merkle tree checkpoint of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GetCheckpoint {
     /// The log.
@@ -14,83 +15,84 @@ pub struct GetCheckpoint {
     pub partition: PartitionId,
 }
 
-/// The answer to a [`GetCheckpoint`].
+/// The response to a [`GetCheckpoint`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CheckpointGot {
-    /// The checkpoint as `docs/reference/formats.md` has it: 224 bytes if it is signed, the 128 bytes of its statement if the log signs
-    /// none, empty if there is none yet.
+    /// The checkpoint in the format of `docs/reference/formats.md`. It has 224 bytes if it is signed, and only the
+    /// 128-byte statement if the log is not signed. It is empty if there is no checkpoint yet.
     pub checkpoint: Vec<u8>,
     /// Offset after the last record that was hashed.
     pub hashed: Offset,
     /// Records on stable storage that were not hashed yet.
     pub lag_records: u64,
-    /// Why the tree stands still; empty if it does not.
+    /// The reason why the tree has stopped advancing, or empty if it has not.
     pub fault: String,
 }
 
-/// Asks for the proof that the batch with an offset is in the tree of some size.
+/// Requests a proof that the batch containing an offset is included in the Merkle tree of a given size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ProveRecord {
     /// The log.
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// The offset, which may be that of any record of the batch.
+    /// The offset of any record in the batch.
     pub offset: Offset,
-    /// Batches of the tree: at most those of the newest checkpoint.
+    /// The size of the tree in batches. It must not exceed the size in the newest checkpoint.
     pub tree_size: u64,
 }
 
-/// Asks for the proof that the tree of one size is the beginning of that of another.
+/// Requests a proof that the Merkle tree of one size is a prefix of the tree of another size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ProveConsistency {
     /// The log.
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// Batches of the smaller tree.
+    /// The size of the smaller tree, in batches.
     pub first: u64,
-    /// Batches of the larger one: at most those of the newest checkpoint.
+    /// The size of the larger tree, in batches. It must not exceed the size in the newest checkpoint.
     pub second: u64,
 }
 
-/// The answer to a [`ProveRecord`] or a [`ProveConsistency`].
+/// The response to a [`ProveRecord`] or a [`ProveConsistency`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Proven {
-    /// The proof as `docs/reference/formats.md` has it.
+    /// The proof in the format of `docs/reference/formats.md`.
     pub proof: Vec<u8>,
 }
 
-/// Asks for nodes of the tree of a partition, in the order of their numbers.
+/// Requests consecutively numbered nodes of a partition's Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReadTree {
     /// The log.
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// Number of the first node.
+    /// The number of the first tree node.
     pub from_node: u64,
-    /// How many at most: 1 to [`pyralog_formats::limits::MERKLE_NODES_READ_MAX`].
+    /// The maximum number of tree nodes, from 1 to [`pyralog_formats::limits::MERKLE_NODES_READ_MAX`].
     pub count: u32,
 }
 
-/// The answer to a [`ReadTree`].
+/// The response to a [`ReadTree`].
 ///
-/// The payload is the nodes, 40 bytes each; fewer than were asked for at the end of the newest checkpoint's tree.
+/// The payload contains the tree nodes, 40 bytes each. It has fewer than requested if the tree of the newest checkpoint
+/// ends first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TreeRead {
     /// Batches of the newest checkpoint.
     pub tree_size: u64,
 }
 
-/// Asks for the key that the nodes of a cluster sign checkpoints with.
+/// Requests the key with which the nodes of a cluster sign checkpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct HandOverKey {}
 
-/// The answer to a [`HandOverKey`]. Prints without the key.
+/// The response to a [`HandOverKey`]. Its `Debug` output omits the key.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct KeyHandedOver {
-    /// The file `keys/node.ed25519` as `docs/reference/formats.md` has it.
+    /// The contents of `keys/node.ed25519`, in the format of `docs/reference/formats.md`.
     pub file: Vec<u8>,
 }
 
@@ -100,7 +102,8 @@ impl fmt::Debug for KeyHandedOver {
     }
 }
 
-/// Has a replica keep a checkpoint of the leader that it follows. Answered when it is on stable storage there.
+/// Makes a replica store a Merkle tree checkpoint from its leader. The response is sent once the checkpoint is on the
+/// replica's stable storage.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct KeepCheckpoint {
     /// The log.
@@ -109,33 +112,33 @@ pub struct KeepCheckpoint {
     pub partition: PartitionId,
     /// The epoch that the sender leads.
     pub epoch: Epoch,
-    /// The checkpoint as in a [`CheckpointGot`]; empty to ask for the newest that the replica keeps.
+    /// The checkpoint, encoded as in a [`CheckpointGot`]. An empty value only queries the replica's newest checkpoint.
     pub checkpoint: Vec<u8>,
 }
 
-/// The answer to a [`KeepCheckpoint`].
+/// The response to a [`KeepCheckpoint`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CheckpointKept {
-    /// The newest checkpoint that the replica keeps; empty if it keeps none.
+    /// The newest checkpoint that the replica stores, or empty if it has none.
     pub checkpoint: Vec<u8>,
 }
 
-/// Asks a replica for nodes of its tree, in the order of their numbers.
+/// Requests consecutively numbered nodes of a replica's Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CopyTree {
     /// The log.
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// Number of the first node.
+    /// The number of the first tree node.
     pub from_node: u64,
-    /// How many at most: 1 to [`pyralog_formats::limits::MERKLE_NODES_READ_MAX`].
+    /// The maximum number of tree nodes, from 1 to [`pyralog_formats::limits::MERKLE_NODES_READ_MAX`].
     pub count: u32,
 }
 
-/// The answer to a [`CopyTree`]. The payload is the nodes, as of a [`TreeRead`].
+/// The response to a [`CopyTree`]. The payload contains the tree nodes, as for a [`TreeRead`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TreeCopied {
-    /// The newest checkpoint that the replica keeps, to whose tree the nodes belong.
+    /// The newest checkpoint that the replica stores. The tree nodes in the payload belong to its tree.
     pub checkpoint: Vec<u8>,
 }

@@ -1,4 +1,4 @@
-//! Messages about key-value spaces. A space is a log of the same name that only the server writes to.
+//! Messages about key-value spaces. A space is backed by a log of the same name, which only the server writes to.
 
 use core::fmt;
 
@@ -11,25 +11,25 @@ use crate::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, TTL_MS_MAX};
 use crate::raw::Level;
 use crate::resp::Reply;
 
-/// Which keys go when a space is full.
+/// The policy that selects the keys to evict when a key-value space is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Eviction {
-    /// None: what needs more memory is refused.
+    /// Evicts nothing, and rejects commands that need more memory.
     #[default]
     Refuse,
-    /// Those that were not used for the longest time.
+    /// Evicts the least recently used keys.
     Lru,
-    /// Those that are used least often.
+    /// Evicts the least frequently used keys.
     Lfu,
-    /// Those that expire first; then as `Lru`.
+    /// Evicts the keys that expire soonest, and then falls back to `Lru`.
     Ttl,
 }
 
 impl Eviction {
-    /// Every one.
+    /// All eviction policies.
     pub const ALL: [Self; 4] = [Self::Refuse, Self::Lru, Self::Lfu, Self::Ttl];
 
-    /// The word for it in flags and settings.
+    /// Returns the name of the policy in flags and settings.
     #[must_use]
     pub const fn word(self) -> &'static str {
         ["refuse", "lru", "lfu", "ttl"][self as usize]
@@ -42,31 +42,31 @@ impl fmt::Display for Eviction {
     }
 }
 
-/// What can be changed about a space. The catalog stores this as it is.
+/// The changeable settings of a key-value space. The catalog stores this type unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SpaceConfig {
-    /// Memory of all its partitions together, which share it equally.
+    /// The total memory budget in bytes, which the partitions share equally.
     pub memory_bytes: u64,
-    /// Which keys go when that is used up.
+    /// The eviction policy that applies when the memory budget is used up.
     pub evict: Eviction,
-    /// Milliseconds after which a key expires that was written without a time of its own; 0 for never.
+    /// The default time to live in milliseconds, for keys written without their own expiry. 0 means no expiry.
     pub ttl_ms: u64,
-    /// The number by which clients of Redis select it.
+    /// The database number by which Redis clients select the space.
     pub database: Option<u16>,
 }
 
 impl Default for SpaceConfig {
-    /// A gibibyte, of which nothing goes by itself.
+    /// Returns a budget of 1 GiB, with no eviction and no default expiry.
     fn default() -> Self {
         Self { memory_bytes: 1 << 30, evict: Eviction::Refuse, ttl_ms: 0, database: None }
     }
 }
 
 impl SpaceConfig {
-    /// Whether it suits a space with so many partitions.
+    /// Checks that the configuration is valid for a space with `partitions` partitions.
     ///
     /// # Errors
-    /// The first field that does not.
+    /// Returns an error for the first invalid field.
     pub fn check(&self, partitions: u32) -> Result<(), ConfigError> {
         let least = MEMORY_BYTES_MIN * u64::from(partitions);
         range("memory_bytes", self.memory_bytes, least, MEMORY_BYTES_MAX)?;
@@ -74,24 +74,24 @@ impl SpaceConfig {
     }
 }
 
-/// Creates a space.
+/// Creates a key-value space.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CreateSpace {
     /// Its name.
     pub name: String,
-    /// How many partitions; 0 for one on each core.
+    /// The number of partitions. 0 creates one per core.
     pub partitions: u32,
-    /// What an acknowledgement means. With `memory` the space has no files.
+    /// The durability that an acknowledgement guarantees. With `memory` durability, the space has no files.
     #[rkyv(with = Level)]
     pub durability: Durability,
-    /// The master key, if its files are to be encrypted with another one than the server's default.
+    /// The name of the master key for encrypting the space's files, if it differs from the server's default.
     pub master: Option<String>,
-    /// The rest.
+    /// The settings that can be changed later.
     pub config: SpaceConfig,
 }
 
 impl CreateSpace {
-    /// A space in memory alone, with a partition on each core.
+    /// Creates a request for an in-memory space with one partition per core.
     #[must_use]
     pub fn new(name: &str, config: SpaceConfig) -> Self {
         let (name, durability) = (name.to_owned(), Durability::Memory);
@@ -99,84 +99,85 @@ impl CreateSpace {
     }
 }
 
-/// Gives a space another configuration.
+/// Replaces the configuration of a key-value space.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AlterSpace {
     /// Its name.
     pub name: String,
-    /// The whole new configuration.
+    /// The complete new configuration.
     pub config: SpaceConfig,
 }
 
-/// Asks for all spaces.
+/// Requests the list of all key-value spaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ListSpaces {}
 
-/// The answer to [`ListSpaces`].
+/// The response to [`ListSpaces`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SpaceList {
-    /// Oldest first.
+    /// The spaces, from oldest to newest.
     pub spaces: Vec<SpaceInfo>,
 }
 
-/// A space as the catalog knows it.
+/// The catalog entry of a key-value space.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SpaceInfo {
     /// Its name.
     pub name: String,
     /// Its log.
     pub log: LogId,
-    /// How many partitions.
+    /// The number of partitions.
     pub partitions: u32,
-    /// What an acknowledgement means.
+    /// The durability that an acknowledgement guarantees.
     #[rkyv(with = Level)]
     pub durability: Durability,
-    /// The rest.
+    /// The settings that can be changed later.
     pub config: SpaceConfig,
 }
 
-/// Has a partition of a space carry out the [commands](crate::resp) of the payload, in order.
+/// Executes the [commands](crate::resp) in the payload, in order, on one partition of a key-value space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AskSpace {
     /// The log of the space.
     pub log: LogId,
-    /// The partition that has the keys.
+    /// The partition that owns the keys.
     pub partition: PartitionId,
-    /// Names a client that waits for elements or messages; with 0, no command waits.
+    /// The id of a client that may block for elements or messages. With 0, no command blocks.
     pub client: u64,
-    /// Whether the commands may change something. That takes the permission to write.
+    /// Whether the commands may modify data. This requires the write permission.
     pub may_write: bool,
-    /// Whether replies are in version 3 of the protocol.
+    /// Whether replies are encoded in RESP3.
     pub is_resp3: bool,
 }
 
-/// The answer to an [`AskSpace`]. The payload has the replies. A long request is carried out in part: send the rest again.
+/// The response to an [`AskSpace`]. The payload contains the replies. A long request is executed only in part, and the
+/// caller must resend the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SpaceAnswered {
-    /// Commands that were carried out: at least one.
+    /// The number of executed commands, which is at least one.
     pub commands: u32,
-    /// Their bytes.
+    /// The size of the executed commands in bytes.
     pub bytes: u32,
 }
 
 macro_rules! stats {
     ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
-        /// The numbers of a space, or of one of its partitions since that was loaded.
+        /// The statistics of a key-value space, or of one of its partitions since the partition was loaded.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct SpaceStats { $($(#[doc = $doc])+ pub $name: u64,)+ }
 
         impl SpaceStats {
-            /// What each number is, in the order of [`Self::named`].
+            /// The description of each statistic, in the order of [`Self::named`].
             pub const MEANINGS: &[&str] = &[$(concat!($($doc),+)),+];
 
-            /// Each number with its name, in the order in which the command `STATS` replies them.
+            /// Returns each statistic with its name, in the order of the reply to the `STATS` command.
             #[must_use]
             pub fn named(&self) -> Vec<(&'static str, u64)> {
                 vec![$((stringify!($name), self.$name)),+]
             }
 
-            /// Adds what a partition has replied to `STATS`.
+            /// Adds the statistics in a partition's reply to `STATS`.
             pub fn add(&mut self, reply: &Reply) {
                 let Reply::List(numbers) = reply else { return };
                 let mut numbers = numbers.iter().map(|number| match number {
@@ -186,7 +187,7 @@ macro_rules! stats {
                 self.merge(&Self { $($name: numbers.next().unwrap_or(0)),+ });
             }
 
-            /// Adds those of another partition.
+            /// Adds the statistics of another partition.
             pub fn merge(&mut self, other: &Self) {
                 let longest_step_us = self.longest_step_us.max(other.longest_step_us);
                 *self = Self { $($name: self.$name.saturating_add(other.$name)),+ };
@@ -197,26 +198,26 @@ macro_rules! stats {
 }
 
 stats! {
-    /// Keys of a space.
+    /// Keys in the key-value space.
     keys,
-    /// Keys that will expire.
+    /// Keys that have an expiry time.
     expiring_keys,
     /// Bytes of memory that count against the budget.
     memory_bytes,
-    /// Commands carried out.
+    /// Commands executed.
     commands,
     /// Reads that found their key.
     hits,
-    /// Reads that did not find it.
+    /// Reads that did not find their key.
     misses,
-    /// Keys that went to make room.
+    /// Keys evicted to free memory.
     evicted_keys,
-    /// Keys that went because their time was up.
+    /// Keys removed because they expired.
     expired_keys,
-    /// Clients that wait for an element.
+    /// Clients that are blocked waiting for an element.
     blocked_clients,
-    /// The longest that the space has held a core at a time, in microseconds.
+    /// Longest time that the space has occupied a core without yielding, in microseconds.
     longest_step_us,
-    /// Partitions that are still being read from the log.
+    /// Partitions that are still being loaded from the log.
     loading_partitions,
 }

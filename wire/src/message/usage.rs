@@ -1,39 +1,40 @@
-//! Messages about how much logs hold, and how fast they grow.
+//! Messages about the size and growth rate of logs.
 
 use pyralog_formats::ids::{LogId, PartitionId};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Asks how much some logs hold.
+/// Requests the usage statistics of the given logs.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct MeasureLogs {
     /// Names of the logs.
     pub names: Vec<String>,
 }
 
-/// The answer to a [`MeasureLogs`].
+/// The response to a [`MeasureLogs`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogsMeasured {
-    /// How many of the names the answer is about, from the first on: ask again for the others.
+    /// The number of requested names that this response covers, counted from the first. Send another request for the
+    /// rest.
     pub names: u32,
-    /// The partitions of these logs, by id and number; none of logs that do not exist.
+    /// The partitions of the covered logs, ordered by log id and partition number. Logs that do not exist are omitted.
     pub partitions: Vec<PartitionUsage>,
 }
 
-/// How much a partition holds.
+/// The usage statistics of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionUsage {
     /// Its log.
     pub log: LogId,
     /// Its number within the log.
     pub partition: PartitionId,
-    /// Records that can be read.
+    /// The number of readable records.
     pub records: u64,
-    /// Whether there are exactly so many; otherwise at most, because compaction has not counted them yet.
+    /// Whether `records` is exact. Otherwise it is an upper bound, because compaction has not counted the records yet.
     pub is_exact: bool,
-    /// Bytes of them, in files, in memory and in the object store, each counted once.
+    /// The size of the records in bytes, across files, memory and the object store. Each record is counted once.
     pub bytes: u64,
-    /// Records appended per second, over the last rounds of housekeeping.
+    /// Records appended per second, averaged over the latest housekeeping rounds.
     pub records_per_second: u64,
-    /// Bytes appended per second, likewise.
+    /// Bytes appended per second, averaged over the latest housekeeping rounds.
     pub bytes_per_second: u64,
 }

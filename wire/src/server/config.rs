@@ -1,4 +1,4 @@
-//! What a server takes from and grants to each connection.
+//! The limits and credit that a server applies to each connection.
 
 use crate::config::ConfigError;
 use crate::limits::{
@@ -8,12 +8,12 @@ use crate::limits::{
 };
 use crate::message::ConnectionLimits;
 
-/// What a server takes from and grants to each connection.
+/// The limits and credit that a server applies to each connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerConfig {
-    /// What the client is told.
+    /// The limits that are announced to the client.
     pub limits: ConnectionLimits,
-    /// Bytes of replies that may wait for the client to read them.
+    /// The maximum bytes of replies that are buffered until the client reads them.
     pub outbox_bytes_max: u64,
 }
 
@@ -36,14 +36,14 @@ impl Default for ServerConfig {
 }
 
 impl ServerConfig {
-    /// Whether every number is in its range.
+    /// Checks that every value is in range.
     ///
     /// # Errors
-    /// The first that is not.
+    /// Returns an error for the first value that is out of range.
     pub fn check(&self) -> Result<(), ConfigError> {
         let limits = &self.limits;
-        // Room for the largest reply beside the small replies that all other requests keep, so that
-        // fetches waiting at the tail never keep another from its payload.
+        // The outbox must hold the largest reply plus the small reservations of all other requests, so that fetches
+        // waiting at the tail never block another fetch's payload.
         let small = u64::from(limits.credit_requests) * u64::from(SMALL_REPLY_BYTES_MAX);
         let outbox_bytes_min = u64::from(FRAME_BYTES_MAX) + small;
         for (field, value, min, max) in [

@@ -1,4 +1,5 @@
-//! Credit and outbox: properties against a model, with a polite client and with a rude one.
+//! Property tests that check credit and the outbox against a model, with one client that respects its credit and one
+//! that does not.
 
 use std::collections::VecDeque;
 
@@ -35,11 +36,11 @@ enum Step {
         bytes_max: u32,
     },
     Metadata,
-    /// The server works off one of its requests.
+    /// The server completes one of its requests.
     Answer {
         pick: u8,
     },
-    /// The client reads so much of what the server sent.
+    /// The client reads this many bytes of the server's output.
     Read {
         bytes: u32,
     },
@@ -110,8 +111,8 @@ fn response(request: &Request) -> Response {
     }
 }
 
-/// A server with its shell: unread input, requests in work, outbox of which only the frames are
-/// kept.
+/// A server connection with a simulated I/O layer: unread input, requests in progress, and an outbox that keeps only
+/// the frames.
 struct Shell {
     server: ServerConnection,
     config: ServerConfig,
@@ -128,7 +129,7 @@ impl Shell {
         Self { server, config, input, work, sent, pauses: 0, outbox_bytes: 0 }
     }
 
-    /// Takes all that the machine lets through, and checks what it promises.
+    /// Processes all input that the connection admits, and checks its invariants.
     fn take(&mut self) {
         while self.server.may_read() {
             let bytes: &[u8] = self.input.make_contiguous();
@@ -186,7 +187,7 @@ impl Shell {
         assert!(held <= self.config.outbox_bytes_max, "the outbox holds {held}");
     }
 
-    /// The reader reads again and the server works: everything must come to its end.
+    /// Lets the client read and the server work until every request has completed.
     fn finish(&mut self) {
         for round in 0..100_000_u32 {
             self.flush(u64::MAX);
@@ -211,7 +212,7 @@ fn a_polite_client_never_exceeds_its_credit_and_is_never_paused_for_it() {
         let mut shell = Shell::new(server, config);
         for step in steps {
             match (step, step.request()) {
-                (Step::Fetch { .. } | Step::Metadata, _) => continue, // for the outbox's property
+                (Step::Fetch { .. } | Step::Metadata, _) => continue, // The outbox property test covers these steps.
                 (Step::Answer { pick }, _) => shell.answer(pick),
                 (_, Some((request, payload_len))) => {
                     let mut frame = Vec::new();
@@ -340,7 +341,7 @@ fn bad_configurations_are_named() {
     assert_eq!(error.to_string(), "credit_requests is 0: allowed are 1 to 4096");
     let small = ServerConfig { outbox_bytes_max: 1, ..ServerConfig::default() };
     assert!(small.check().unwrap_err().to_string().starts_with("outbox_bytes_max is 1:"));
-    // The largest reply has room beside the small ones of all other requests.
+    // The outbox holds the largest reply in addition to the small replies of all other requests.
     let tight = config(8, 8192);
     assert_eq!(tight.check(), Ok(()));
     let outbox_bytes_max = tight.outbox_bytes_max - 1;

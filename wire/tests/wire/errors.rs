@@ -1,4 +1,4 @@
-//! Error codes and replies.
+//! Tests error codes and error replies.
 
 use pyralog_formats::ids::Offset;
 use pyralog_wire::frame::FrameError;
@@ -13,7 +13,7 @@ fn every_code_has_a_number_of_its_own_a_text_and_comes_back() {
         last = code.number();
         assert_eq!(ErrorCode::from_number(code.number()), Some(code));
         let reply = ErrorReply::from(code);
-        assert!(reply.message.len() > 20, "{code} says what to do");
+        assert!(reply.message.len() > 20, "the message of {code} includes a remedy");
         assert!(reply.is(code) && reply.code() == Some(code));
         assert_eq!(reply.retry, code.retryability());
     }

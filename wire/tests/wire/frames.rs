@@ -1,4 +1,4 @@
-//! Frames: round trips, incremental decoding, limits, damage.
+//! Tests frames: round trips, incremental decoding, limits and corruption.
 
 use pyralog_wire::frame::{Decoded, Frame, FrameDecoder, FrameError, FrameLimits, Head};
 use pyralog_wire::limits::{BODY_BYTES_MAX, HEADER_BYTES, PAYLOAD_BYTES_MAX};
@@ -74,7 +74,7 @@ fn payload_is_a_slice_of_the_receive_buffer() {
     assert_eq!(frame.payload.as_ptr(), bytes[frame.head.header.head_len()..].as_ptr());
 }
 
-/// Splits `stream` as a shell does whose socket delivers `chunk` bytes at a time.
+/// Splits `stream` into frames as if a socket delivered `chunk` bytes at a time.
 fn decode_in_chunks(stream: &[u8], chunk: usize) -> Vec<Vec<u8>> {
     let (mut buffer, mut frames) = (Vec::new(), Vec::new());
     for piece in stream.chunks(chunk) {
@@ -137,7 +137,7 @@ fn a_flipped_bit_in_the_head_never_passes() {
         let mut bytes = frame_of(&request.0, 77, &[]);
         let at = at % bytes.len();
         bytes[at] ^= 1 << (bit % 8);
-        // A length that grew asks for more bytes: they come.
+        // If the flipped bit increased a length, the decoder needs more bytes, so supply them.
         if let Decoded::NeedMore { at_least } = DECODER.next_head(&bytes) {
             bytes.resize(at_least, 0);
         }

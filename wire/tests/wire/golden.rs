@@ -1,7 +1,7 @@
-//! Golden files: the bytes of every message, the numbers of kinds and errors, the limits.
+//! Golden file tests for the bytes of every message, the numbers of kinds and errors, and the limits.
 //!
-//! `UPDATE_GOLDEN=1 cargo test -p pyralog-wire` rewrites them; read the diff. The bytes of a
-//! released version never change.
+//! `UPDATE_GOLDEN=1 cargo test -p pyralog-wire` rewrites the files. Review the diff, because the bytes of a released
+//! version must never change.
 
 use std::env;
 use std::fmt::Write as _;
@@ -124,7 +124,7 @@ fn check(name: &str, now: &str) {
     assert_eq!(now, read(name), "{name}: if that is meant, run with UPDATE_GOLDEN=1");
 }
 
-/// Sixteen bytes a line, each line with its offset.
+/// Formats a hex dump with 16 bytes per line, each line prefixed with its offset.
 fn hex(bytes: &[u8]) -> String {
     let mut text = String::new();
     for (index, line) in bytes.chunks(16).enumerate() {

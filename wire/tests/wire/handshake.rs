@@ -1,4 +1,4 @@
-//! The handshake, and what ends a connection.
+//! Tests the handshake and the errors that close a connection.
 
 use pyralog_wire::client::{ClientConnection, ClientStep, ConnectionError, SendError};
 use pyralog_wire::limits::fingerprint;
@@ -12,7 +12,7 @@ use pyralog_wire::{
 use crate::frames::whole;
 use crate::samples::{hello, welcome};
 
-/// Runs the handshake between the two machines.
+/// Runs the handshake between a client and a server state machine.
 pub(crate) fn open(config: ServerConfig) -> (ClientConnection, ServerConnection) {
     let mut client = ClientConnection::new("test", "0");
     let mut server = ServerConnection::new(config);
@@ -45,7 +45,7 @@ fn request(request: impl Into<Request>, correlation: u64) -> Vec<u8> {
     bytes
 }
 
-/// The error with which a server closes after these bytes.
+/// Returns the error with which the server closes the connection after receiving `bytes`.
 fn closes(server: &mut ServerConnection, bytes: &[u8]) -> (u16, u64, ErrorReply) {
     let mut out = Vec::new();
     assert_eq!(server.receive(bytes, &mut out), ServerStep::Close);
@@ -92,7 +92,7 @@ fn welcome_carries_version_limits_and_fingerprint() {
 
 #[test]
 fn versions_are_agreed_or_refused_with_the_range() {
-    // Offered range, whether it is accepted.
+    // Each row is an offered version range and whether the server accepts it.
     let table =
         [(1, 1, true), (1, 9, true), (0, 1, true), (0, 0, false), (3, 9, false), (3, 2, false)];
     for (min, max, accepted) in table {
@@ -244,7 +244,7 @@ fn a_client_trusts_no_reply_that_answers_nothing() {
     assert!(matches!(error, ConnectionError::VersionNotOffered { version: 3 }), "{error}");
     let mut client = open_client();
     let step = client.receive_head(&request(Ping { token: 1 }, 5)).is_failure();
-    assert!(step, "a request is no answer");
+    assert!(step, "a request is not accepted as a response");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Hostile bytes: random, mutated, truncated, with right and wrong checksums. Nothing panics, reads
-//! past what it was given, or claims to have consumed more.
+//! Tests hostile input: random, mutated and truncated bytes, with valid and invalid checksums. No code may panic, read
+//! past its input, or report more bytes consumed than it was given.
 
 use pyralog_wire::client::{ClientConnection, ClientStep};
 use pyralog_wire::frame::{Decoded, FLAG_ERROR, FLAG_RESPONSE};
@@ -15,7 +15,7 @@ use crate::frames::DECODER;
 use crate::handshake::{open_client, open_server};
 use crate::samples::{AnyRequest, AnyResponse, errors, welcome};
 
-/// Frames as a liar makes them: any field, right checksum.
+/// A forged frame, which has arbitrary fields and a valid checksum.
 #[derive(Clone, Debug)]
 struct Forged(Vec<u8>);
 
@@ -58,7 +58,7 @@ fn valid_frame(g: &mut Gen) -> Vec<u8> {
     frame
 }
 
-/// Some bytes changed, some cut off, some added.
+/// Returns `bytes` with some bytes randomly changed, truncated or added.
 fn mutated(mut bytes: Vec<u8>, g: &mut Gen) -> Vec<u8> {
     for _ in 0..u8::arbitrary(g) % 4 {
         if !bytes.is_empty() {
@@ -75,7 +75,7 @@ fn mutated(mut bytes: Vec<u8>, g: &mut Gen) -> Vec<u8> {
     bytes
 }
 
-/// Makes the length and checksum of a head right.
+/// Sets the correct body length and checksum in a frame header.
 fn seal(head: &mut [u8]) {
     let body_len = u32::try_from(head.len() - HEADER_BYTES).unwrap();
     head[12..16].copy_from_slice(&body_len.to_le_bytes());
@@ -83,7 +83,7 @@ fn seal(head: &mut [u8]) {
     head[20..24].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Feeds bytes to decoder, server and client, in every state a stranger can reach.
+/// Feeds bytes to the decoder, the server and the client, in every state that an untrusted peer can reach.
 fn feed_everybody(bytes: &[u8]) -> bool {
     for decoded in [DECODER.next_head(bytes).len(), DECODER.next(bytes).len()] {
         assert!(decoded <= bytes.len());
@@ -213,7 +213,7 @@ fn truncated_samples_never_read_as_something_else() {
     }
 }
 
-/// A small body must not unfold into much memory: strings that share their bytes are refused.
+/// A small body must not expand into a large allocation, so strings that share their bytes are rejected.
 #[test]
 fn strings_that_overlap_are_refused() {
     let names = vec!["x".repeat(100), "y".repeat(100)];
@@ -221,7 +221,7 @@ fn strings_that_overlap_are_refused() {
     encode_request(&mut frame, Correlation::new(1), &Metadata { names }.into(), 0).unwrap();
     let body = &mut frame[HEADER_BYTES..];
     assert!(Request::read(Kind::Metadata, body).is_ok());
-    // 200 bytes of text, two strings of 8 bytes (length, relative pointer), the root.
+    // The body is 200 bytes of text, two 8-byte string fields (length and relative pointer), and the root.
     let second = 208;
     let pointer = i32::from_le_bytes(body[second + 4..second + 8].try_into().unwrap());
     assert_eq!(pointer, 100 - 208, "the second string lies at 100");

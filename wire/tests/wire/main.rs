@@ -1,4 +1,4 @@
-//! Tests of the native protocol from outside: bytes, handshake, credit, hostile input.
+//! Black-box tests of the native protocol: encoding, handshake, credit and hostile input.
 #![expect(clippy::needless_pass_by_value, reason = "quickcheck passes values")]
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Pipelining: requests come out in the order sent, answers find their requests in any order.
+//! Tests pipelining. Requests are delivered in the order sent, and replies are matched to their requests in any order.
 
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::client::{ClientConnection, ClientStep};
@@ -80,7 +80,7 @@ fn a_token_answers_once() {
     assert!(server.refuse(first.token, &ErrorCode::Internal.into(), &mut down).is_err());
     assert!(server.reserve_reply(first.token, 1).is_err());
     assert_eq!(down.len(), len);
-    // The slot is used again; the old token must not answer the new request.
+    // The slot is reused, and the old token must not be able to reply to the new request.
     replies(&mut client, &down);
     up.clear();
     let again = client.send(&ping(2), 0, &mut up).unwrap();

@@ -1,5 +1,5 @@
-//! Requests that are refused while their connection stays: unknown kinds, broken bodies, fields out
-//! of range.
+//! Tests requests that are rejected without closing the connection: unknown kinds, malformed bodies and out-of-range
+//! fields.
 
 use pyralog_formats::durability::Durability;
 use pyralog_wire::config::{ConfigError, LogChanges, LogConfig, LogStorage};
@@ -13,7 +13,7 @@ use crate::frames::whole;
 use crate::handshake::open_server;
 use crate::samples;
 
-/// The error with which a server refuses these bytes and goes on.
+/// Returns the error with which the server rejects `bytes` while it keeps the connection open.
 fn refused(server: &mut ServerConnection, bytes: &[u8]) -> ErrorReply {
     let mut out = Vec::new();
     assert_eq!(server.receive(bytes, &mut out), ServerStep::Consumed(bytes.len()));
@@ -235,7 +235,7 @@ fn a_draining_server_refuses_new_requests_and_answers_old_ones() {
     assert!(!server.is_drained());
     server.flushed(refusals.len() as u64);
     server.refuse(admitted.token, &ErrorCode::Internal.into(), &mut out).unwrap();
-    assert!(!server.is_drained(), "the answer is not written yet");
+    assert!(!server.is_drained(), "the reply has not been written yet");
     server.flushed(out.len() as u64);
     assert!(server.is_drained());
 }

@@ -1,4 +1,4 @@
-//! A sample of every message, for golden files and properties.
+//! A sample of every message, for golden files and property tests.
 
 use pyralog_formats::durability::Durability;
 use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
@@ -16,7 +16,7 @@ mod spaces;
 pub(crate) const TIME: Timestamp = Timestamp::new(1_735_689_600_000_000);
 const LOG: LogId = LogId::new(7);
 const PARTITION: PartitionId = PartitionId::new(3);
-/// Half a second after the epoch of ids.
+/// A tick half a second after the epoch of Scarab ids.
 const TICK: u64 = 500 << 13;
 
 fn orders() -> String {
@@ -61,7 +61,7 @@ fn counter_info(problem: &str) -> CounterInfo {
     }
 }
 
-/// Every request, by the name of its golden file, with the length of its payload.
+/// Returns a sample of every request, with the name of its golden file and the length of its payload.
 pub(crate) fn requests() -> Vec<(&'static str, Request, u32)> {
     let name = || "access-log".to_owned();
     let (log, partition) = (LOG, PARTITION);
@@ -135,7 +135,7 @@ pub(crate) fn requests() -> Vec<(&'static str, Request, u32)> {
     .collect()
 }
 
-/// Requests with the field that version 2 adds.
+/// Returns sample requests that use the field added in protocol version 2.
 fn of_version_2() -> [(&'static str, Request, u32); 5] {
     let offset = Offset::new(1000);
     let at = |level| Fetch { level, ..fetch(FetchFrom::Offset(offset), 500) };
@@ -164,7 +164,7 @@ fn fetch_key(level: ReadLevel) -> FetchKey {
     FetchKey { log: LOG, partition: PARTITION, key: b"alice".to_vec(), level }
 }
 
-/// A checkpoint of a tree that stands still.
+/// Returns the checkpoint of a Merkle tree that has stopped advancing.
 fn checkpoint_got() -> CheckpointGot {
     CheckpointGot {
         checkpoint: vec![7; 128],
@@ -174,7 +174,7 @@ fn checkpoint_got() -> CheckpointGot {
     }
 }
 
-/// Every response, by the name of its golden file, with the length of its payload.
+/// Returns a sample of every response, with the name of its golden file and the length of its payload.
 pub(crate) fn responses() -> Vec<(&'static str, Response, u32)> {
     let offset = Offset::new;
     let appended = Appended {
@@ -252,7 +252,7 @@ fn file_found() -> FileFound {
     }
 }
 
-/// An error with each detail, by the name of its golden file, with the kind it answers.
+/// Returns a sample error for each detail, with the name of its golden file and the kind of its request.
 pub(crate) fn errors() -> Vec<(&'static str, u16, ErrorReply)> {
     let range = ErrorDetail::OffsetOutOfRange { low: Offset::new(10), high: Offset::new(20) };
     let damaged = ErrorDetail::DataDamaged { first: Offset::new(10), next: Offset::new(20) };
@@ -288,7 +288,8 @@ pub(crate) fn hello(protocol_min: u16, protocol_max: u16) -> Hello {
     }
 }
 
-/// As a shell makes it: protocol, limits and fingerprint are the machine's to fill in.
+/// Returns a Welcome as the caller builds it. The connection fills in the protocol version, the limits and the
+/// fingerprint.
 pub(crate) fn welcome() -> Welcome {
     Welcome {
         protocol: 1,
@@ -404,11 +405,11 @@ fn measured() -> LogsMeasured {
     LogsMeasured { names: 1, partitions: vec![usage] }
 }
 
-/// One of [`requests`]; damage and forgery bring other values into its fields.
+/// A random sample from [`requests`]. The corruption and forgery tests put other values into its fields.
 #[derive(Clone, Debug)]
 pub(crate) struct AnyRequest(pub(crate) Request);
 
-/// One of [`responses`].
+/// A random sample from [`responses`].
 #[derive(Clone, Debug)]
 pub(crate) struct AnyResponse(pub(crate) Response);
 

@@ -1,5 +1,5 @@
-//! A client written from `docs/reference/protocol.md` alone, without rkyv and without our structs: if it
-//! agrees with us byte for byte, the page is complete.
+//! A client written only from `docs/reference/protocol.md`, without rkyv or this crate's structs. If it matches the
+//! implementation byte for byte, the specification is complete.
 
 use std::mem::size_of;
 
@@ -28,12 +28,12 @@ use pyralog_wire::{Correlation, Kind, Request, encode_request, encode_response};
 
 use crate::samples;
 
-/// Writes a body as section 3 says: what is pointed to first, then the struct.
+/// Encodes a body as section 3 specifies: first the data that pointers refer to, then the struct.
 #[derive(Default)]
 struct Body {
     early: Vec<u8>,
     fields: Vec<u8>,
-    /// Where in `fields` a pointer belongs, and where in `early` it points.
+    /// For each pointer, its position in `fields` and its target in `early`.
     pointers: Vec<(usize, usize)>,
 }
 
@@ -59,7 +59,7 @@ impl Body {
 
     fn frame(mut self, kind: u16, correlation: u64) -> Vec<u8> {
         for (at, target) in self.pointers {
-            // The pointer is the second half of its field and relative to the first.
+            // The pointer is the second half of its field, and is relative to the start of the field.
             let here = self.early.len() + at - 4;
             let pointer = i32::try_from(target).unwrap() - i32::try_from(here).unwrap();
             self.fields[at..at + 4].copy_from_slice(&pointer.to_le_bytes());
@@ -113,14 +113,14 @@ fn hello_and_create_log_by_hand_are_ours_byte_for_byte() {
     assert_eq!(ping, ours(Ping { token: 7 }));
 }
 
-/// Reads fields as section 3 says.
+/// Decodes fields as section 3 specifies.
 struct Fields<'b> {
     body: &'b [u8],
     at: usize,
 }
 
 impl<'b> Fields<'b> {
-    /// The message of a frame: the last bytes of its body.
+    /// Starts reading the message struct of a frame, which is stored in the last bytes of the body.
     fn of_message(frame: &'b [u8], struct_bytes: usize) -> Self {
         let body = &frame[32..];
         Self { body, at: body.len() - struct_bytes }

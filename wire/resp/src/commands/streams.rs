@@ -40,7 +40,7 @@ fn number(text: &str) -> Result<u64, Refusal> {
     text.parse().ok().filter(|_| !text.starts_with('+')).ok_or(NO_ID)
 }
 
-/// An id; `missing` is its number if it has only milliseconds.
+/// Parses an entry id. `missing` is the sequence number to use if the id has only milliseconds.
 fn id_or(word: &[u8], missing: u64) -> Result<Id, Refusal> {
     let text = str::from_utf8(word).or(Err(NO_ID))?;
     match text.split_once('-') {
@@ -53,7 +53,7 @@ fn id(word: &[u8]) -> Result<Id, Refusal> {
     id_or(word, 0)
 }
 
-/// The first or last id of a range: also `-`, `+`, and one behind `(` that is left out.
+/// Parses the first or last id of a range. Also accepts `-`, `+`, and the prefix `(` for an exclusive bound.
 fn bound(word: &[u8], is_last: bool) -> Result<Id, Refusal> {
     let missing = if is_last { u64::MAX } else { 0 };
     let open = match word {
@@ -68,12 +68,13 @@ fn bound(word: &[u8], is_last: bool) -> Result<Id, Refusal> {
         .ok_or_else(|| Refusal::because(format_args!("invalid {which} ID for the interval")))
 }
 
-/// The ids from one to another; `None` if there are none, which a tree does not take.
+/// Returns the ids from `first` to `last`, or `None` if `first > last`, because `BTreeMap::range` panics on such a
+/// range.
 fn between(first: Id, last: Id) -> Option<RangeInclusive<Id>> {
     (first <= last).then_some(first..=last)
 }
 
-/// The ids behind one.
+/// Returns the range of all ids greater than `id`.
 fn behind(id: Id) -> Option<RangeInclusive<Id>> {
     id.0.checked_add(1).map(|next| Id(next)..=Id::MAX)
 }
@@ -86,7 +87,7 @@ fn entries(
     found.map(|(id, packed)| (*id, Some(&**packed)))
 }
 
-/// An entry that was deleted has no fields.
+/// Writes an entry to the reply. A deleted entry has null in place of its fields.
 fn reply_entry(out: &mut Out, (id, packed): (Id, Option<&[u8]>)) {
     out.list(2);
     out.shown(id);
@@ -104,18 +105,18 @@ fn reply<'s>(out: &mut Out, entries: impl Iterator<Item = (Id, Option<&'s [u8]>)
     }
 }
 
-/// Which of the oldest entries go.
+/// The trimming options, which select the oldest entries to remove.
 #[derive(Default)]
 struct Trim {
     len_max: Option<usize>,
     id_min: Option<Id>,
-    /// With `~` they go in runs, so that most additions remove none.
+    /// Whether `~` was given. Entries are then removed in batches, so most additions remove none.
     is_rough: bool,
     limit: Option<usize>,
 }
 
 impl Trim {
-    /// Takes the next option if it is about trimming.
+    /// Consumes the next option if it is a trimming option. Returns whether it was.
     fn take(&mut self, options: &mut Options<'_>) -> Result<bool, Refusal> {
         let positive = |word, name| {
             usize::try_from(integer(word)?)
@@ -159,7 +160,7 @@ impl Trim {
         }
     }
 
-    /// Returns how many went.
+    /// Trims the stream, and returns the number of removed entries.
     fn apply(&self, stream: &mut Stream, log: &mut Elements<'_>, run: usize) -> usize {
         let (ids, len) = (stream.entries().keys().copied(), stream.entries().len());
         let most = match self.limit {
@@ -181,7 +182,7 @@ impl Trim {
     }
 }
 
-/// The id of a new entry that a word asks for.
+/// Returns the id of a new entry, given the id argument of `XADD`.
 fn next_id(word: &[u8], last: Id, now: u64) -> Result<Id, Refusal> {
     let following = last.0.checked_add(1).map(Id);
     let id = match word {
@@ -341,11 +342,11 @@ fn set_last(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// What a command says that reads several streams.
+/// The parsed arguments of `XREAD` or `XREADGROUP`.
 struct Reading<'w> {
     count: usize,
     wait_ms: Option<u64>,
-    /// The group and the consumer.
+    /// The names of the consumer group and the consumer.
     member: Option<(&'w [u8], &'w [u8])>,
     needs_acknowledgement: bool,
     keys: Words<'w>,
@@ -391,7 +392,7 @@ impl<'w> Reading<'w> {
     }
 }
 
-/// What is read of several streams: the entries of each that has some.
+/// The reply to `XREAD` or `XREADGROUP` while it is built: the encoded entries per stream, and the number of streams.
 struct Found(Out, usize);
 
 impl Found {
@@ -444,7 +445,7 @@ fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
     }
     if let (0, Some(ms)) = (found.1, wait_ms) {
         call.wait(keys, Some(Streams::NAME), ms);
-        // `$` is what was last when it began to wait.
+        // Retries use the resolved ids, because `$` means the last id at the time when the command started to block.
         let fixed = words[..words.len() - ids.len()]
             .iter()
             .copied()

@@ -12,7 +12,7 @@ use crate::words::{
 };
 
 const PAIRS: Keys = Keys::At(1, -1, 2);
-/// Cells of the table by which two strings are compared: some milliseconds.
+/// The maximum number of cells in the comparison table of `LCS`. Filling it takes a few milliseconds.
 const COMPARISON_MAX: usize = 1 << 22;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -61,7 +61,7 @@ fn store(call: &mut Call<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
     }
 }
 
-/// The time that follows an option such as `EX`, if this is one.
+/// Parses the time after the option `name`, which must be `EX`, `PX`, `EXAT` or `PXAT`.
 fn expiry(
     call: &Call<'_>,
     name: &[u8],
@@ -76,7 +76,7 @@ fn expiry(
         _ => return Err(SYNTAX),
     };
     let word = options.value()?;
-    // What is not above zero is refused as what overflows.
+    // A time of zero or less is rejected with the same error as a time that overflows.
     let time = Some(integer(word)?).filter(|time| *time > 0).unwrap_or(i64::MAX);
     let unit = if time == i64::MAX { Unit::Seconds } else { unit };
     Ok(Expiry::At(deadline(call, time, unit, command)?.unsigned_abs()))
@@ -148,7 +148,7 @@ fn get_all(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// The keys and values behind the name.
+/// Returns the key-value pairs that follow the command name.
 fn pairs<'w>(words: Words<'w>, name: &str) -> Result<&'w [[&'w [u8]; 2]], Refusal> {
     match words[1..].as_chunks() {
         (pairs, []) => Ok(pairs),
@@ -174,7 +174,7 @@ fn set_all_new(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// `GETVER key`: the value and its version; null and 0 without the key.
+/// Executes `GETVER key`, which replies with the value and its version, or with null and 0 if the key does not exist.
 fn get_version(call: &mut Call<'_>, words: Words<'_>) -> Done {
     call.out.list(2);
     get(call, words)?;
@@ -183,7 +183,8 @@ fn get_version(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// `SETVER key version value [EX seconds | PX ms | …]`: sets a key that still has this version, and replies the new one; else null.
+/// Executes `SETVER key version value [EX seconds | PX ms | …]`. If the key still has `version`, sets it and replies
+/// with the new version. Otherwise replies with null.
 fn set_version(call: &mut Call<'_>, words: Words<'_>) -> Done {
     let (key, version, mut options) = (words[1], integer(words[2])?, Options(&words[4..]));
     let expires =
@@ -203,7 +204,7 @@ fn length(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// The string of a key, at least so long.
+/// Returns the string at `key`, padded with zeros to at least `len` bytes.
 fn padded(call: &mut Call<'_>, key: &[u8], len: usize) -> Result<Vec<u8>, Refusal> {
     let mut text = call.table.text(key)?.unwrap_or_default().to_vec();
     check_value(len)?;
@@ -225,7 +226,8 @@ fn append(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// Unlike in a list, an end before the beginning of a string is its first place.
+/// Converts inclusive indexes to a range. Unlike for lists, an end index before the start of the string is clamped
+/// to 0.
 fn part(first: i64, last: i64, len: usize) -> Range<usize> {
     let is_before = last < 0 && size(last) > len && (first >= 0 || first <= last);
     span(first, if is_before { 0 } else { last }, len)
@@ -267,7 +269,7 @@ fn add_float(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// The byte that a bit is in, and its mask there.
+/// Parses a bit offset. Returns the index of the byte that contains the bit, and the bit's mask.
 fn bit(word: &[u8]) -> Result<(usize, u8), Refusal> {
     let problem = "bit offset is not an integer or out of range";
     match at_least(word, 0, problem)? {
@@ -319,7 +321,7 @@ fn count_bits(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// `LCS`: the longest sequence that two strings have in common.
+/// Executes `LCS`, which finds the longest common subsequence of two strings.
 fn common_part(call: &mut Call<'_>, words: Words<'_>) -> Done {
     let (mut options, mut least) = (Options(&words[3..]), 0);
     let (mut wants_len, mut wants_places, mut wants_lens) = (false, false, false);
@@ -370,12 +372,13 @@ fn common_part(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// The runs of that sequence, the last first: where each begins in both strings, and its length.
+/// Returns the contiguous runs of the longest common subsequence, from last to first. Each run is its start in `first`,
+/// its start in `second`, and its length.
 fn common_runs(first: &[u8], second: &[u8]) -> Result<Vec<(usize, usize, usize)>, Refusal> {
     let width = second.len() + 1;
     if (first.len() + 1) * width > COMPARISON_MAX {
         return exceed(format_args!(
-            "the product of the lengths of the strings may be {COMPARISON_MAX}"
+            "the product of the string lengths must not exceed {COMPARISON_MAX}"
         ));
     }
     let mut longest = vec![0_u16; (first.len() + 1) * width];

@@ -7,8 +7,9 @@ use crate::limits::{REPLY_BYTES_MAX, TRANSACTION_BYTES_MAX};
 use crate::words::{Cause, Refusal, Words, exceed};
 
 impl Call<'_> {
-    /// Executes `run`, and rolls back its changes and messages if it exceeds a [limit](Cause::Limit). After any other error they stay, as
-    /// in Redis. A nested call is part of the outer one, which its caller must fail with the same limit.
+    /// Executes `run`, and rolls back its changes and messages if it exceeds a [limit](Cause::Limit). After any other
+    /// error they are kept, as in Redis. A nested call is part of the outer call, so if it exceeds a limit, the caller
+    /// must fail the outer call with the same limit.
     pub(crate) fn atomically(&mut self, words: Words<'_>, run: Run) -> Done {
         if self.table.is_in_transaction() {
             return run(self, words);
@@ -40,14 +41,15 @@ impl Call<'_> {
         }
         if self.out.is_too_long() {
             return exceed(format_args!(
-                "the reply is longer than {REPLY_BYTES_MAX} bytes: ask for a range, or scan"
+                "the reply is longer than {REPLY_BYTES_MAX} bytes: request a range, or use a scan \
+                 command"
             ));
         }
         if let Some(deferred) = &self.channels.deferred
             && deferred.bytes + self.table.staged_bytes() > TRANSACTION_BYTES_MAX
         {
             return exceed(format_args!(
-                "a transaction or script may write and publish {TRANSACTION_BYTES_MAX} bytes: split it"
+                "a transaction or script may write and publish at most {TRANSACTION_BYTES_MAX} bytes: split it"
             ));
         }
         done

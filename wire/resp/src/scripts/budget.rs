@@ -7,7 +7,7 @@ use crate::commands::Done;
 use crate::limits::{SCRIPT_BYTES_MAX, SCRIPT_TIME_MAX};
 use crate::words::Refusal;
 
-/// The time left to the scripts of the current command or transaction, and the first limit that they have exceeded.
+/// The remaining time for the scripts of the current command or transaction, and the first limit that they exceeded.
 pub(crate) struct ScriptBudget {
     pub(crate) clock: fn() -> Duration,
     deadline: Cell<Option<Duration>>,
@@ -19,14 +19,14 @@ impl ScriptBudget {
         Self { clock, deadline: Cell::new(None), exceeded: RefCell::new(None) }
     }
 
-    /// Prepares for the next command of a client.
+    /// Resets the budget for the next client command.
     pub(crate) fn reset(&self) {
         if self.deadline.take().is_some() {
             self.exceeded.take();
         }
     }
 
-    /// Starts the clock, unless an earlier script of the transaction has.
+    /// Starts the timer, unless an earlier script in the transaction has started it.
     pub(super) fn start(&self) {
         self.deadline
             .update(|deadline| deadline.or_else(|| Some((self.clock)() + SCRIPT_TIME_MAX)));
@@ -38,11 +38,11 @@ impl ScriptBudget {
         mlua::Error::runtime("a limit was exceeded")
     }
 
-    /// Fails once the script has to stop.
+    /// Fails if the script has run out of time or exceeded another limit.
     pub(super) fn check(&self) -> mlua::Result<()> {
         let is_late = self.deadline.get().is_some_and(|deadline| (self.clock)() > deadline);
         if is_late || self.exceeded.borrow().is_some() {
-            let text = format_args!("the script was ended after {SCRIPT_TIME_MAX:?}");
+            let text = format_args!("the script was ended after reaching its time limit of {SCRIPT_TIME_MAX:?}");
             return Err(self.exceed(Refusal::exceeded(text)));
         }
         Ok(())
@@ -53,7 +53,8 @@ impl ScriptBudget {
         self.exceeded.borrow().clone().map_or(Ok(()), Err)
     }
 
-    /// Inspects an error that a script has caught or ended with: Lua reports a failed allocation as an ordinary error.
+    /// Records an exceeded memory limit if `error`, which a script caught or ended with, is an allocation failure. Lua
+    /// reports that as an ordinary error.
     pub(super) fn inspect(&self, error: &mlua::Value) {
         let is_memory = match error {
             mlua::Value::String(text) => *text.as_bytes() == *b"not enough memory",

@@ -1,4 +1,5 @@
-//! `cjson`, `cmsgpack` and `bit`, as far as scripts use them. Both encodings go by way of one tree of values.
+//! The subset of `cjson`, `cmsgpack` and `bit` that scripts use. JSON and `MessagePack` are both converted through the
+//! same value tree.
 
 use std::io::Read;
 use std::rc::Rc;
@@ -12,12 +13,12 @@ use super::budget::ScriptBudget;
 use crate::limits::{SCRIPT_VALUES_MAX, VALUE_BYTES_MAX};
 use crate::words::Refusal;
 
-/// Values that one call can return: the size of Lua's C stack in Redis.
+/// The maximum number of values that one call can return. It is the size of Lua's C stack in Redis.
 const UNPACKED_MAX: usize = 8000;
 
 type Fold = fn(i32, i32) -> i32;
 
-/// The remaining budget of one conversion. Its tree is outside the interpreter's memory limit.
+/// The remaining budget of one conversion. The interpreter's memory limit does not cover the value tree.
 struct Allowance<'b> {
     budget: &'b ScriptBudget,
     bytes: usize,
@@ -37,12 +38,14 @@ impl<'b> Allowance<'b> {
 
     fn exceed(&self) -> Error {
         self.budget.exceed(Refusal::exceeded(format_args!(
-            "cjson and cmsgpack take {VALUE_BYTES_MAX} bytes, {SCRIPT_VALUES_MAX} values and {DEPTH_MAX} levels of nesting"
+            "cjson and cmsgpack accept at most {VALUE_BYTES_MAX} bytes, {SCRIPT_VALUES_MAX} \
+             values and {DEPTH_MAX} levels of nesting"
         )))
     }
 }
 
-/// Input of the `MessagePack` decoder, which reads the type of each value as a single byte.
+/// The input of the `MessagePack` decoder. The decoder reads each value's type as a single byte, so one-byte reads
+/// count the values.
 struct Packed<'p, 'b>(&'p [u8], Allowance<'b>);
 
 impl Read for Packed<'_, '_> {
@@ -53,12 +56,12 @@ impl Read for Packed<'_, '_> {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "a fraction is cut off, as in Redis")]
+#[expect(clippy::cast_possible_truncation, reason = "the fraction is truncated, as in Redis")]
 pub(super) fn whole(number: f64) -> i64 {
     number as i64
 }
 
-/// A table with all of them.
+/// Returns a Lua table that contains `cjson`, `cmsgpack` and `bit`.
 pub(super) fn all(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table> {
     let (cjson, cmsgpack, bit) = (lua.create_table()?, lua.create_table()?, lua.create_table()?);
     cjson.set("null", Value::NULL)?;
@@ -72,7 +75,7 @@ pub(super) fn all(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table> {
     cmsgpack
         .set("unpack", lua.create_function(move |lua, text| unpack(lua, &text, &unpacking))?)?;
     let word = |number: f64| {
-        i32::from_le_bytes(*whole(number).to_le_bytes().first_chunk().expect("it has eight"))
+        i32::from_le_bytes(*whole(number).to_le_bytes().first_chunk().expect("an i64 has eight bytes"))
     };
     let folds: [(&str, Fold); 7] = [
         ("tobit", |a, _| a),
@@ -142,7 +145,8 @@ fn unpack(lua: &Lua, packed: &LuaString, budget: &ScriptBudget) -> Result<Variad
     Ok(values)
 }
 
-/// Converts a value. A table may contain itself, or another table many times.
+/// Converts a Lua value to a value tree. The conversion is limited, because a table may contain itself, or contain
+/// another table many times.
 fn tree(value: &Value, depth: usize, room: &mut Allowance<'_>) -> Result<Tree> {
     room.spend(1, value.as_string().map_or(1, |text| text.as_bytes().len() + 1))?;
     let depth = depth.checked_sub(1).ok_or_else(|| room.exceed())?;
@@ -157,7 +161,7 @@ fn tree(value: &Value, depth: usize, room: &mut Allowance<'_>) -> Result<Tree> {
             let mut pairs = Vec::new();
             for pair in table.pairs::<Value, Value>() {
                 let (key, value) = pair?;
-                // The index of an array is not a value of the document.
+                // An array index does not count as a value of the document.
                 let key = match key {
                     Value::Integer(index) => Tree::from(index),
                     key => tree(&key, depth, room)?,
@@ -202,11 +206,11 @@ fn json(tree: Tree) -> Result<Json> {
         Tree::Integer(number) => number.as_i64().into(),
         Tree::F64(number) if number.is_finite() => number.into(),
         Tree::String(text) => text.into_str().into(),
-        // An empty table is an object, as in Redis.
+        // An empty table is encoded as an object, as in Redis.
         Tree::Array(items) if items.is_empty() => Json::Object(serde_json::Map::new()),
         Tree::Array(items) => Json::Array(items.into_iter().map(json).collect::<Result<_>>()?),
         Tree::Map(pairs) => Json::Object(pairs.into_iter().map(pair).collect::<Result<_>>()?),
-        _ => return Err(Error::runtime("JSON has only text and finite numbers")),
+        _ => return Err(Error::runtime("JSON supports only UTF-8 strings and finite numbers")),
     })
 }
 

@@ -1,24 +1,26 @@
-//! Whether Lua's matcher ends soon. It backtracks, and nothing can stop it once it runs, so its search is first made here, and counted.
+//! Checks that a Lua pattern match terminates quickly. Lua's matcher backtracks and cannot be interrupted, so the
+//! search is first simulated here with a step limit.
 
-/// Steps of a search: about 0.2 s.
+/// The maximum number of steps in a search. They take about 0.2 s.
 const STEPS_MAX: u64 = 50_000_000;
 
-/// Steps between two checks of the time of the script.
+/// The number of steps between two checks of the script's deadline.
 const STEPS_PER_CHECK: u64 = 1 << 16;
 
-/// The search takes too long.
+/// The error for a search that takes too long.
 struct Endless;
 
-/// What a pattern consists of. Captures cost nothing, and are left out.
+/// One element of a pattern. Captures cost no steps, so they are omitted.
 #[derive(Clone, Copy)]
 enum Item<'p> {
-    /// A byte of a class such as `%d` or `[^,]`, and the sign behind it that repeats it.
+    /// One byte from a class such as `%d` or `[^,]`, with the optional quantifier that follows it.
     Bytes(&'p [u8], Option<u8>),
-    /// `%b()`
+    /// A balanced match, such as `%b()`.
     Balanced(u8, u8),
-    /// `%f[…]`
+    /// A frontier pattern, `%f[…]`.
     Frontier(&'p [u8]),
-    /// `%1`. What it matches is not known here, so all lengths are tried, and none counts as a match.
+    /// A back-reference, such as `%1`. The captured text is unknown here, so every length is tried and none counts as a
+    /// match.
     Again,
     End,
 }
@@ -48,12 +50,12 @@ fn items(mut pattern: &[u8]) -> Vec<Item<'_>> {
     }
 }
 
-/// The class at the beginning of a pattern, and the rest.
+/// Splits `pattern` into its leading character class and the rest.
 fn class(pattern: &[u8]) -> (&[u8], &[u8]) {
     let mut len = if pattern.starts_with(b"%") { 2 } else { 1 };
     if pattern.starts_with(b"[") {
         len += usize::from(pattern.starts_with(b"[^"));
-        // Its first member may be `]`.
+        // The first member of a set may be `]`.
         while {
             len += if pattern.get(len) == Some(&b'%') { 2 } else { 1 };
             pattern.get(len).is_some_and(|byte| *byte != b']')
@@ -121,7 +123,7 @@ impl Search<'_> {
         }
     }
 
-    /// Where a match of these items ends that begins at `at`.
+    /// Matches `items` starting at offset `at`. Returns the end offset of the match, if there is one.
     fn end(&mut self, items: &[Item<'_>], at: usize) -> Result<Option<usize>, Endless> {
         let (Some((item, others)), rest) = (items.split_first(), &self.text[at..]) else {
             return Ok(Some(at));
@@ -183,7 +185,8 @@ impl Search<'_> {
     }
 }
 
-/// Returns whether the search of a string `function` from `at` on ends soon. `gsub` and `gmatch` repeat it, and `gmatch` has no anchor.
+/// Returns whether the search that the Lua string function `function` starts at offset `at` terminates quickly. `gsub`
+/// and `gmatch` repeat the search, and `gmatch` does not support anchors.
 pub(super) fn ends_soon(
     text: &[u8],
     pattern: &[u8],
@@ -193,7 +196,7 @@ pub(super) fn ends_soon(
 ) -> bool {
     let is_repeated = function.starts_with('g');
     let may_be_anchored = function == "gsub" || !is_repeated;
-    // For Lua a pattern ends at a zero.
+    // Lua ends a pattern at the first zero byte.
     let pattern = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
     let anchored = pattern.strip_prefix(b"^").filter(|_| may_be_anchored);
     let (items, mut search) =

@@ -1,4 +1,4 @@
-//! What libraries ask when they start: about the server, its commands, and the connection.
+//! Commands that client libraries send at startup to inspect the server, its commands and the connection.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use crate::commands::{self, Command, Done, Effect, Keys, server};
 use crate::reply::Out;
 use crate::words::{Options, Refusal, SYNTAX, Words, integer, lower, refuse, shown};
 
-/// The release of Redis whose commands these are. Libraries choose commands by it.
+/// The Redis version whose commands are implemented. Client libraries use it to choose which commands to send.
 const REDIS_VERSION: &str = "7.2.0";
 
 impl Session {
@@ -43,7 +43,8 @@ impl Session {
             }
             ("acl", ..) => {
                 return refuse(
-                    "ACL has only WHOAMI: `pyralog user` and `pyralog grant` manage accounts",
+                    "ACL supports only WHOAMI: manage accounts with `pyralog user` and `pyralog \
+                     grant`",
                 );
             }
             ("command", b"", _) => {
@@ -112,7 +113,8 @@ impl Session {
         Ok(())
     }
 
-    /// The replies of all partitions of the space, if there is one that the client may read.
+    /// Sends a command to every partition of the selected space, and returns the replies. Returns no replies if the
+    /// space does not exist or the client may not read it.
     async fn ask_all(&mut self, words: Words<'_>) -> Result<Vec<Reply>, Refusal> {
         self.open(&*self.core.rights()?);
         let mut replies = Vec::new();
@@ -134,7 +136,7 @@ impl Session {
         Ok(())
     }
 
-    /// Of the space that is selected.
+    /// Executes `INFO`, which reports the statistics of the selected space.
     async fn info(&mut self) -> Done {
         let mut stats = SpaceStats::default();
         let replies = self.ask_all(&[b"stats"]).await?;

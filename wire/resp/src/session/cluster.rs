@@ -1,6 +1,7 @@
 //! The `CLUSTER` command, which lets Redis Cluster clients go straight to the leader of a key and find other nodes when one fails.
 //!
-//! Every node executes every command and forwards it if necessary, so there are no redirections, and an outdated map only costs a hop.
+//! Every node accepts every command and forwards it if necessary. So there are no redirections, and an outdated slot
+//! map only costs an extra hop.
 
 use std::fmt::Write as _;
 
@@ -11,29 +12,29 @@ use crate::commands::Done;
 use crate::reply::Out;
 use crate::words::{Refusal, Words, lower};
 
-/// The servers of a space, as the nodes of a Redis Cluster.
+/// The servers of a key-value space, presented as the nodes of a Redis Cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topology {
-    /// Each server, or each core if the cores have their own ports.
+    /// One node per server, or one per core if each core has its own port.
     pub nodes: Vec<RedisNode>,
     /// The index of the node that the client is connected to.
     pub myself: usize,
-    /// By partition, the indexes of its replicas. The first one is alive and takes the commands.
+    /// The indexes in `nodes` of each partition's replicas. The first replica is alive and receives the commands.
     pub partitions: Vec<Vec<usize>>,
 }
 
 /// A node of a [`Topology`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedisNode {
-    /// The id of its server.
+    /// The id of the node's server.
     pub server: u64,
-    /// Its core, or 0 if the cores share a port.
+    /// The node's core, or 0 if the cores share a port.
     pub core: usize,
-    /// The IP address or DNS name at which clients reach it.
+    /// The IP address or DNS name at which clients reach the node.
     pub host: String,
-    /// Its port.
+    /// The port at which clients reach the node.
     pub port: u16,
-    /// Whether it responds.
+    /// Whether the node is responsive.
     pub is_alive: bool,
 }
 
@@ -57,7 +58,8 @@ impl Topology {
         self.ranges().filter(move |(_, nodes)| nodes[0] == node)
     }
 
-    /// Returns the master of a node that leads nothing. Redis gives a node one role, although ours may lead one partition and follow another.
+    /// Returns the master to report for a node that leads no partition. Redis gives each node one role, whereas a
+    /// Pyralog node may lead one partition and follow another.
     fn master_of(&self, node: usize) -> Option<usize> {
         let followed = self.partitions.iter().find(|nodes| nodes.contains(&node));
         followed.filter(|_| self.led_by(node).next().is_none()).map(|nodes| nodes[0])
@@ -113,7 +115,7 @@ impl Topology {
         out.verbatim(&text);
     }
 
-    /// Writes a shard for each master: its slots, and the nodes that have replicas of all of them.
+    /// Writes one shard per master: its slots, and the nodes that replicate all of these slots.
     fn write_shards(&self, out: &mut Out) {
         out.list(self.masters().count());
         for master in self.masters() {

@@ -1,4 +1,5 @@
-//! Commands that came together: those of each partition go there in one request, and the replies are put back in order.
+//! Batches pipelined commands. The commands for each partition are sent in one request, and the replies are put back in
+//! command order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -12,25 +13,25 @@ use crate::commands::Merge;
 use crate::reply::{Out, split_off};
 use crate::words::Refusal;
 
-/// Buffers that are kept for the next round.
+/// The maximum capacity of the buffers that are kept for reuse in the next round.
 const KEPT_BYTES: usize = 16 << 10;
 
-/// Where the next replies come from.
+/// The source of the next replies, in command order.
 enum Turn {
     Here(Vec<u8>),
-    /// So many of a partition.
+    /// The given number of replies from one partition.
     There(u32, usize),
-    /// One of each of these, which become one.
+    /// One reply from each of the given partitions, merged into a single reply.
     Merged(Merge, Vec<u32>),
 }
 
-/// The commands for a partition.
+/// The queued commands and received replies of one partition.
 struct Group {
     asked: AskSpace,
-    /// Those that have yet to be carried out, and how many they are.
+    /// The encoded commands that have not been executed yet. `unsent` is their number.
     commands: Rc<Vec<u8>>,
     unsent: usize,
-    /// The replies from `taken` on have yet to be passed on, and are so many.
+    /// The received replies. `ready` replies, starting at offset `taken`, have not been passed on yet.
     replies: Vec<u8>,
     taken: usize,
     ready: usize,
@@ -44,7 +45,7 @@ pub(super) struct Round {
 }
 
 impl Group {
-    /// Has more commands carried out, unless replies are left.
+    /// Sends the remaining commands for execution, unless received replies are still waiting to be passed on.
     async fn fill(&mut self, core: &Rc<dyn Core>) {
         if self.ready > 0 || self.unsent == 0 {
             return;
@@ -65,7 +66,7 @@ impl Group {
         (self.unsent, self.taken) = (self.unsent - self.ready, 0);
     }
 
-    /// Up to so many replies, and how many they are.
+    /// Takes up to `most` replies. Returns their bytes and their number.
     fn take(&mut self, most: usize) -> (&[u8], usize) {
         let (all, count) = (&self.replies[self.taken..], most.min(self.ready));
         let mut rest = all;
@@ -86,7 +87,7 @@ impl Round {
         self.len
     }
 
-    /// The next reply is known already.
+    /// Queues a reply that is produced locally, without a request to a partition.
     pub(super) fn here(&mut self, is_resp3: bool, write: impl FnOnce(&mut Out)) {
         let mut out = Out::new(is_resp3);
         write(&mut out);
@@ -120,7 +121,8 @@ impl Round {
         self.turns.push_back(Turn::Merged(merge, partitions));
     }
 
-    /// Writes the replies. `false` if so many were written that they have to be sent before the others.
+    /// Writes the replies to `out`. Returns `false` if `out` is full and must be sent before the remaining replies are
+    /// written.
     pub(super) async fn finish(&mut self, core: &Rc<dyn Core>, out: &mut Out) -> bool {
         if self.groups.len() > 1 {
             Box::pin(join_all(self.groups.values_mut().map(|group| group.fill(core)))).await;
@@ -131,7 +133,7 @@ impl Round {
             match turn {
                 Turn::Here(reply) => out.bytes.extend_from_slice(&reply),
                 Turn::There(partition, count) => {
-                    let group = self.groups.get_mut(&partition).expect("it has commands");
+                    let group = self.groups.get_mut(&partition).expect("the partition has queued commands");
                     group.fill(core).await;
                     let (replies, taken) = group.take(count);
                     out.bytes.extend_from_slice(replies);
@@ -145,7 +147,7 @@ impl Round {
             }
         }
         if self.turns.is_empty() {
-            // Most connections ask one partition again and again.
+            // Most connections use the same partition repeatedly, so its buffers are kept if they are small.
             let is_small =
                 |it: &Group| it.commands.capacity() + it.replies.capacity() <= KEPT_BYTES;
             if self.groups.len() > 1 || !self.groups.values().all(is_small) {
@@ -165,7 +167,7 @@ impl Round {
         let (mut merged, mut sum, mut error) = (Out::default(), 0, None);
         let mut has_success = false;
         for partition in partitions {
-            let group = self.groups.get_mut(partition).expect("it has commands");
+            let group = self.groups.get_mut(partition).expect("the partition has queued commands");
             group.fill(core).await;
             let reply = group.take(1).0;
             let mut rest = reply;
@@ -183,7 +185,7 @@ impl Round {
                 out.error(&format!("{error}; other partitions have executed their part"));
             }
             (Some(error), _) => out.error(&error),
-            _ if merged.is_too_long() => out.error("ERR the reply is too long: ask for fewer keys"),
+            _ if merged.is_too_long() => out.error("ERR the reply is too long: request fewer keys"),
             (None, Merge::Sum) => out.integer(sum),
             (None, Merge::Join) => {
                 out.list(partitions.len());

@@ -1,4 +1,4 @@
-//! What a connection has subscribed to, and its question for [mail](crate::channels).
+//! The subscriptions of a connection, and its long poll for [messages](crate::channels).
 
 use std::collections::BTreeSet;
 use std::task::{Context, Poll, ready};
@@ -17,7 +17,7 @@ use crate::words::{Words, refuse};
 pub(super) struct Subscriber {
     names: [BTreeSet<Vec<u8>>; 3],
     bytes: usize,
-    /// The partition that has its mailbox, while it has one.
+    /// The partition that holds the connection's mailbox, while the mailbox exists.
     pub(super) hub: Option<AskSpace>,
     listening: Option<LocalBoxFuture<'static, Replies>>,
 }
@@ -27,7 +27,8 @@ impl Subscriber {
         self.hub.is_some()
     }
 
-    /// In version 2 a reply could not be told from a message.
+    /// Rejects most commands while a RESP2 connection is subscribed, because the client could not distinguish a reply
+    /// from a message.
     pub(super) fn permit(&self, name: &str, is_resp3: bool) -> Done {
         if !self.is_active()
             || is_resp3
@@ -43,7 +44,7 @@ impl Subscriber {
 }
 
 impl Session {
-    /// Passes mail on. A subscriber that may have missed some is disconnected.
+    /// Forwards messages to the client. A subscriber that may have missed messages is disconnected.
     fn pass_on(&mut self, replies: Replies) {
         match replies.ok().and_then(|(_, replies)| Reply::read(&mut &replies[..])) {
             Some(Reply::Bytes(mail)) => self.out.bytes.extend(mail),
@@ -51,7 +52,7 @@ impl Session {
         }
     }
 
-    /// Ready when mail was passed on; never without a subscription.
+    /// Returns `Ready` once messages have been forwarded. Always returns `Pending` if there is no subscription.
     pub(super) fn poll_mail(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(hub) = self.subscriber.hub else { return Poll::Pending };
         let ask = || Box::pin(send(&self.core, hub, command(&["listen"]))) as _;
@@ -62,11 +63,11 @@ impl Session {
         Poll::Ready(())
     }
 
-    /// Any of the commands that subscribe or unsubscribe.
+    /// Executes any of the subscribe and unsubscribe commands.
     pub(super) async fn subscribe(&mut self, name: &str, wanted: Words<'_>) -> Done {
         let joins = !name.ends_with("unsubscribe");
         let prefix = name.trim_end_matches("unsubscribe").trim_end_matches("subscribe");
-        let kind = KINDS.iter().position(|kind| *kind == prefix).expect("it is such a command");
+        let kind = KINDS.iter().position(|kind| *kind == prefix).expect("the command is a subscribe or unsubscribe command");
         let mut names: Vec<_> = wanted.iter().map(|name| name.to_vec()).collect();
         if names.is_empty() {
             names.extend(self.subscriber.names[kind].iter().cloned());

@@ -1,4 +1,4 @@
-//! `MULTI`, `WATCH` and `EXEC`. The connection collects the commands, and one partition carries them out as one.
+//! `MULTI`, `WATCH` and `EXEC`. The connection queues the commands, and one partition executes them atomically.
 
 use pyralog_wire::resp::{Reply, partition_of};
 
@@ -7,7 +7,7 @@ use crate::commands::{Command, Done, SPREAD};
 use crate::limits::COMMAND_BYTES_MAX;
 use crate::words::{Refusal, Words, refuse};
 
-/// Commands between `MULTI` and `EXEC`.
+/// The commands queued between `MULTI` and `EXEC`.
 #[derive(Default)]
 pub(super) struct Transaction {
     commands: Vec<u8>,
@@ -18,7 +18,7 @@ pub(super) struct Transaction {
 impl Session {
     pub(super) fn queue(&mut self, command: &Command, bytes: &[u8], words: Words<'_>) -> Done {
         let partition = command.partition(words, self.partitions())?;
-        let transaction = self.transaction.as_mut().expect("there is one");
+        let transaction = self.transaction.as_mut().expect("a transaction is open");
         if command.run.is_none() {
             return refuse("Command not allowed inside a transaction");
         }
@@ -28,7 +28,7 @@ impl Session {
             return Err(SPREAD);
         }
         if transaction.commands.len() + bytes.len() > COMMAND_BYTES_MAX / 2 {
-            return refuse(format_args!("a transaction may have {} bytes", COMMAND_BYTES_MAX / 2));
+            return refuse(format_args!("a transaction must not exceed {} bytes", COMMAND_BYTES_MAX / 2));
         }
         transaction.commands.extend_from_slice(bytes);
         self.round.here(self.out.is_resp3, |out| out.status("QUEUED"));

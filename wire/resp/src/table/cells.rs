@@ -1,6 +1,7 @@
-//! Where keys lie: in cells of some sizes, without a gap between them.
+//! Stores keys in densely packed cells, which are grouped into size classes.
 //!
-//! The last cell of a size moves into the place of one that goes. So memory does not fragment, and a random number names a key.
+//! When a cell is removed, the last cell of its size class moves into the gap. So memory does not fragment, and a
+//! random number can select a key.
 //!
 //! ```text
 //! 0 version u56 | 7 expiry in ms, u48, or 0 | 13 last use u24 | 16 uses u8 | 17 lengths of key and value, u12 each | 20 key | value
@@ -12,21 +13,21 @@ use crate::limits::KEYS_MAX;
 
 const PAGE_BYTES: usize = 8 << 10;
 const HEAD_BYTES: usize = 20;
-/// Most bytes of key and value in a cell.
+/// The maximum combined size of the key and the value in a cell.
 pub(super) const CONTENT_BYTES_MAX: usize = 1024 - HEAD_BYTES;
-/// In the place of a key's length: the value is the number of an object, which has the key.
+/// A marker in the key length field. The cell's value is then the number of an object, and the object holds the key.
 const IS_OBJECT: usize = 0xFFF;
-/// The latest expiry, in the year 10889.
+/// The latest expiry time that a cell can store, which is in the year 10889.
 const EXPIRY_MAX: u64 = (1 << 48) - 1;
-/// What the allocator and the list of pages add to a page.
+/// The memory used by a page, including the overhead of the allocator and the page list.
 const PAGE_COST: usize = PAGE_BYTES + 48;
 const NUMBER_BITS: u32 = KEYS_MAX.count_ones();
 
-/// Names a cell until one of its size goes.
+/// The address of a cell. It is valid until a cell of the same size class is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place(u32);
 
-/// What a cell says about its key.
+/// The header of a cell, which holds the metadata of its key.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Head {
     pub(super) version: u64,
@@ -35,19 +36,20 @@ pub(super) struct Head {
     pub(super) uses: u8,
 }
 
-/// What a cell has.
+/// The content of a cell: an inline key and string, or the number of an object.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Content<'c> {
     Text { key: &'c [u8], value: &'c [u8] },
     Object(usize),
 }
 
-/// The cells of one size.
+/// The cells of one size class.
 #[derive(Debug)]
 struct Class {
     size: usize,
     per_page: usize,
-    /// 2^40 divided by that, rounded up: a division would take longer than the rest of a lookup.
+    /// 2^40 divided by `per_page`, rounded up. It replaces a division, which would take longer than the rest of a
+    /// lookup.
     inverse: usize,
     len: usize,
     pages: Vec<Box<[u8]>>,
@@ -62,7 +64,7 @@ pub(super) struct Cells {
 
 impl Place {
     fn new(class: usize, number: usize) -> Self {
-        Self(u32::try_from(class << NUMBER_BITS | number).expect("there are fewer than 64 sizes"))
+        Self(u32::try_from(class << NUMBER_BITS | number).expect("there are fewer than 64 size classes"))
     }
 
     fn parts(self) -> (usize, usize) {
@@ -71,7 +73,7 @@ impl Place {
 }
 
 impl Content<'_> {
-    /// Sizes go in steps of 8 bytes up to 256, and of 32 from there.
+    /// Returns the size class. Sizes increase in steps of 8 bytes up to 256 bytes, and in steps of 32 bytes above that.
     fn class(self) -> usize {
         match HEAD_BYTES + self.len() {
             len @ ..=256 => len.div_ceil(8) - 3,
@@ -88,14 +90,15 @@ impl Content<'_> {
 }
 
 impl Class {
-    /// The page of a cell, and its bytes there.
+    /// Returns the page that contains a cell, and the cell's byte range in that page.
     fn locate(&self, number: usize) -> (usize, Range<usize>) {
         let page = (number * self.inverse) >> 40;
         let start = (number - page * self.per_page) * self.size;
         (page, start..start + self.size)
     }
 
-    /// What a cell costs. The page that is not full counts as a whole beside.
+    /// Returns the memory accounted to one cell. The first cell also accounts for a whole page, to cover the partly
+    /// filled page.
     fn cost(&self) -> usize {
         PAGE_COST.div_ceil(self.per_page) + if self.len == 1 { PAGE_COST } else { 0 }
     }
@@ -118,12 +121,12 @@ impl Cells {
         self.len
     }
 
-    /// At least the memory that they take.
+    /// Returns an upper bound on the memory that the cells use.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The cell with this number among all, which is below their count.
+    /// Returns the cell at index `number` across all size classes. `number` must be less than the number of cells.
     pub(super) fn nth(&self, mut number: usize) -> Place {
         for (index, class) in self.classes.iter().enumerate() {
             if number < class.len {
@@ -131,7 +134,7 @@ impl Cells {
             }
             number -= class.len;
         }
-        unreachable!("there are more cells than that")
+        unreachable!("the index is less than the number of cells")
     }
 
     pub(super) fn size(&self, place: Place) -> usize {
@@ -150,7 +153,7 @@ impl Cells {
         &mut self.classes[class].pages[page][bytes]
     }
 
-    /// Has the processor fetch the beginning of a cell.
+    /// Prefetches the start of a cell into the CPU cache.
     pub(super) fn warm(&self, place: Place) {
         let cell = self.cell(place);
         std::hint::black_box([0, 64, 128].map(|at| cell[at.min(cell.len() - 1)]));
@@ -158,7 +161,7 @@ impl Cells {
 
     pub(super) fn head(&self, place: Place) -> Head {
         let cell = self.cell(place);
-        let word = |at: usize| u64::from_le_bytes(*cell[at..].first_chunk().expect("in the head"));
+        let word = |at: usize| u64::from_le_bytes(*cell[at..].first_chunk().expect("the field is within the cell header"));
         Head {
             version: word(0) & u64::MAX >> 8,
             expiry: word(7) & EXPIRY_MAX,
@@ -187,7 +190,7 @@ impl Cells {
         Content::Text { key: &rest[..key_len], value: &rest[key_len..][..value_len] }
     }
 
-    /// Gives a cell other content. `false` if that needs a cell of another size.
+    /// Replaces the content of a cell. Returns `false` if the new content needs a different size class.
     pub(super) fn overwrite(&mut self, place: Place, content: Content<'_>) -> bool {
         if content.class() != place.parts().0 {
             return false;
@@ -208,7 +211,7 @@ impl Cells {
         true
     }
 
-    /// A new cell, whose head has yet to be set.
+    /// Adds a cell. The caller must then set its header.
     pub(super) fn add(&mut self, content: Content<'_>) -> Place {
         let class = &mut self.classes[content.class()];
         if class.len == class.pages.len() * class.per_page {
@@ -222,7 +225,7 @@ impl Cells {
         place
     }
 
-    /// Removes a cell. If another one has moved into its place, returns where that was.
+    /// Removes a cell. If another cell was moved into the gap, returns that cell's previous address.
     pub(super) fn remove(&mut self, place: Place) -> Option<Place> {
         let index = place.parts().0;
         let last = Place::new(index, self.classes[index].len - 1);
@@ -239,7 +242,7 @@ impl Cells {
         (last != place).then_some(last)
     }
 
-    /// Frees up to so many pages of cells that are of no use any more. `false` if there were none.
+    /// Frees up to `most` pages of a discarded set of cells. Returns `false` if no pages were left.
     pub(super) fn shed(&mut self, most: usize) -> bool {
         let Some(class) = self.classes.iter_mut().find(|class| !class.pages.is_empty()) else {
             return false;

@@ -1,18 +1,18 @@
-//! A hash; with empty values, a set.
+//! The fields of a Redis hash. A set is stored as a hash with empty values.
 
 use indexmap::IndexMap;
 
 use super::journal::Elements;
 use super::value::{Collection, Each, Stored, allocated};
 
-/// Up to so many fields stay in the order in which they came, which programs have come to rely on.
+/// The number of fields up to which a hash keeps insertion order. Applications rely on this order.
 pub(crate) const ORDERED_MAX: usize = 128;
 
-/// A field never moves to a higher number, so a scan from the last to the first misses none.
+/// The fields of a hash or set. A field never moves to a higher index, so a scan from last to first misses no field.
 #[derive(Clone, Default)]
 pub(crate) struct Fields {
     map: IndexMap<Box<[u8]>, Box<[u8]>>,
-    /// Of fields and values.
+    /// The memory allocated for the field names and values.
     bytes: usize,
 }
 
@@ -29,9 +29,9 @@ impl Fields {
         self.map.contains_key(field)
     }
 
-    /// The field with this number, and its value.
+    /// Returns the field at index `number`, and its value.
     pub(crate) fn nth(&self, number: usize) -> (&[u8], &[u8]) {
-        let (field, value) = self.map.get_index(number).expect("there are so many");
+        let (field, value) = self.map.get_index(number).expect("the index is in range");
         (field, value)
     }
 
@@ -39,7 +39,7 @@ impl Fields {
         self.map.iter().map(|(field, value)| (&**field, &**value))
     }
 
-    /// Returns whether the field is new.
+    /// Sets a field. Returns whether the field is new.
     pub(crate) fn set(&mut self, log: &mut Elements<'_>, field: &[u8], value: &[u8]) -> bool {
         log.set(&[field], Some(value));
         if let Some(inverses) = log.inverses() {
@@ -64,7 +64,7 @@ impl Fields {
         true
     }
 
-    /// Returns whether the field was there.
+    /// Removes a field. Returns whether it existed.
     pub(crate) fn remove(&mut self, log: &mut Elements<'_>, field: &[u8]) -> bool {
         let map = &mut self.map;
         let (len, is_ordered) = (map.len(), map.len() <= ORDERED_MAX);

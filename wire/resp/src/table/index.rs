@@ -1,15 +1,16 @@
-//! From the hash of a key to its cell.
+//! The index that maps the hash of a key to its cell.
 //!
-//! Many small tables, each for a run of hashes, so that none takes long to grow. They keep the hash, so growing reads no cell. A scan
-//! goes through the hashes in their order, which no change of the tables disturbs.
+//! The index consists of many small hash tables, each for a range of hashes, so that no resize takes long. The tables
+//! store the hashes, so resizing reads no cell. A scan proceeds in hash order, which changes to the tables do not
+//! affect.
 
 use hashbrown::HashTable;
 
 use super::cells::Place;
 
-/// Bits of a hash. A scan is at one of these.
+/// The number of bits in a hash. A scan cursor is a hash value.
 pub(crate) const HASH_BITS: u32 = pyralog_wire::resp::CURSOR_BITS;
-/// Those that choose the table.
+/// The number of high bits of a hash that select the table.
 const TABLE_BITS: u32 = HASH_BITS - 32;
 
 #[derive(Clone, Copy, Debug)]
@@ -32,11 +33,11 @@ impl Default for Index {
 }
 
 fn split(hash: u64) -> (usize, u32) {
-    let low = u32::try_from(hash & u64::from(u32::MAX)).expect("it has 32 bits");
+    let low = u32::try_from(hash & u64::from(u32::MAX)).expect("the value was masked to 32 bits");
     ((hash >> 32) as usize, low)
 }
 
-/// A table looks at both ends of a hash.
+/// Copies 32 hash bits into both halves of a `u64`, because `HashTable` uses both the high and the low bits.
 fn widen(low: u32) -> u64 {
     u64::from(low) << 32 | u64::from(low)
 }
@@ -60,7 +61,7 @@ impl Index {
         self.tables[table].insert_unique(widen(low), Slot { low, place }, |it| widen(it.low));
     }
 
-    /// The key with this hash has another cell now, or none.
+    /// Updates the entry of a key that has moved from cell `from` to cell `to`. Removes the entry if `to` is `None`.
     pub(super) fn change(&mut self, hash: u64, from: Place, to: Option<Place>) {
         let (index, low) = split(hash);
         let table = &mut self.tables[index];
@@ -76,7 +77,8 @@ impl Index {
         }
     }
 
-    /// Makes a table anew, with some room. Left to itself, one that is half full would double when keys come and go.
+    /// Rebuilds a table with a little spare capacity. Otherwise a half-full table would double in size as keys are
+    /// added and removed.
     fn rebuild(&mut self, index: usize) {
         let old = &mut self.tables[index];
         let mut new = HashTable::with_capacity(old.len() + old.len() / 16 + 1);
@@ -87,7 +89,7 @@ impl Index {
         *old = new;
     }
 
-    /// About `count` cells with hashes from `cursor` on, and the hash to go on at, if any.
+    /// Returns about `count` cells whose hashes are at least `cursor`, and the next cursor if the scan is not finished.
     pub(super) fn scan(&self, mut cursor: u64, count: usize) -> (Vec<Place>, Option<u64>) {
         let mut found = Vec::new();
         while cursor < 1 << HASH_BITS && found.len() < count {
@@ -102,7 +104,7 @@ impl Index {
         (found, (cursor < 1 << HASH_BITS).then_some(cursor))
     }
 
-    /// Frees a table of an index that is of no use any more. `false` if there was none.
+    /// Frees one table of a discarded index. Returns `false` if no table was left.
     pub(super) fn shed(&mut self) -> bool {
         self.tables.pop().inspect(|table| self.bytes -= table.allocation_size()).is_some()
     }

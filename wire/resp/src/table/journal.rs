@@ -1,17 +1,19 @@
-//! The changes of a table as records of its log, of which the newest with each key counts.
+//! Encodes the changes of a table as log records. The newest record with each key is the current one.
 //!
-//! | what | key of the record | value | headers |
+//! | item | record key | value | headers |
 //! |---|---|---|---|
 //! | a string | the key | the string | `expires` |
 //! | a collection | the key | its id, 16 hex digits | `type`, `expires` |
-//! | an element of one | `FF 'e'`, the id, the element's name | the element | `stream`, `id` for an entry |
-//! | all keys are gone | `FF 'f'` | empty | |
+//! | an element of a collection | `FF 'e'`, the id, the element's name | the element | `stream`, `id` for a stream entry |
+//! | a flush of all keys | `FF 'f'` | empty | |
 //!
-//! A key that begins with `FF`, as no text does, has `FF 'k'` in front. Elements belong to an id, so renaming or deleting a collection is
-//! one record; the tombstones of its elements follow at leisure.
+//! A key that starts with the byte `FF`, which UTF-8 text never does, is prefixed with `FF 'k'`. Elements are stored
+//! under the collection's id, so renaming or deleting a collection does not rewrite them. The tombstones for the
+//! elements of a deleted collection are written later.
 //!
-//! A crash keeps all of a batch or none. The records of a command that fill more than one batch are written as a transaction of the log:
-//! transactional batches, then a commit marker. Readers and compaction ignore them without the marker.
+//! A crash preserves either all of a batch or none of it. If the records of a command fill more than one batch, they
+//! are written as a log transaction: transactional batches followed by a commit marker. Readers and compaction ignore
+//! these batches if the marker is missing.
 
 use std::collections::VecDeque;
 
@@ -27,31 +29,32 @@ use super::undo::{CHANGE_OVERHEAD_BYTES, Inverses, Staged};
 pub(super) const EXPIRES: &str = "expires";
 pub(super) const TYPE: &str = "type";
 
-/// Room for a small batch, so that it need not grow.
+/// The capacity reserved for a new batch, so that a small batch needs no reallocation.
 const SMALL_BATCH_BYTES: usize = 4 << 10;
 
-/// With one more key, this is less than the small log of a space in memory takes at once.
+/// The size at which a batch of changed keys is closed. Even with one more key, the batch fits into one append to the
+/// small log of an in-memory space.
 const KEYS_BATCH_BYTES: usize = 128 << 10;
 
 type Headers<'h> = &'h [(&'static str, Option<&'h [u8]>)];
 
-/// What is written down.
+/// The level of detail that the journal records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keeps {
     Nothing,
-    /// Which keys have changed, for those who watch a space in memory.
+    /// Only the names of changed keys, for clients that watch an in-memory space.
     Keys,
     Everything,
 }
 
-/// Records that are to be appended.
+/// A batch of records to append to the log.
 #[derive(Debug)]
 pub struct Changes {
-    /// One batch.
+    /// The encoded batch.
     pub batch: Vec<u8>,
-    /// With it, the log has all changes up to this version.
+    /// The version up to which the log contains all changes once this batch is appended.
     pub version: u64,
-    /// Whether it says that all keys are gone, so that no record before that is needed.
+    /// Whether the batch records a flush of all keys, which makes all records before the flush obsolete.
     pub has_flush: bool,
     /// Whether the batch is a transaction marker. It takes effect only when it is synced.
     pub is_marker: bool,
@@ -69,19 +72,19 @@ impl Changes {
 
 pub(crate) struct Journal {
     pub(crate) keeps: Keeps,
-    /// That of the last change.
+    /// The version of the latest change.
     pub(crate) version: u64,
-    /// That at the end of the last command.
+    /// The version at the end of the last completed command.
     settled: u64,
     pub(super) now: Timestamp,
     builder: RowsBuilder,
     has_flush: bool,
     full: VecDeque<Changes>,
-    /// Of those.
+    /// The total size of the batches in `full`.
     pub(crate) waiting_bytes: usize,
-    /// Present during a transaction or script, whose records wait here.
+    /// The uncommitted records of the current transaction or script, if one is running.
     pub(super) staged: Option<Staged>,
-    /// Whether every node that may load the log reads transactional batches.
+    /// Whether every node that may load the log supports transactional batches.
     pub(crate) may_use_markers: bool,
     /// The producer session of the next transactional batch.
     session: Session,
@@ -89,7 +92,7 @@ pub(crate) struct Journal {
     needs_marker: bool,
 }
 
-/// Where a collection says what it has changed.
+/// The journal writer through which a collection records changes to its elements.
 pub(crate) struct Elements<'j> {
     journal: &'j mut Journal,
     key: &'j [u8],
@@ -117,7 +120,8 @@ impl Journal {
         }
     }
 
-    /// A key has a value now, of a collection with its type, or none. Returns the version of that.
+    /// Records the new value of a key, with the type name if it is a collection. `None` records a deletion. Returns the
+    /// version of the change.
     pub(super) fn key(
         &mut self,
         key: &[u8],
@@ -139,7 +143,7 @@ impl Journal {
         self.version
     }
 
-    /// All keys are gone. Returns the version of that.
+    /// Records that all keys were deleted. Returns the version of the change.
     pub(super) fn flush(&mut self) -> u64 {
         self.version += 1;
         if self.keeps != Keeps::Nothing {
@@ -168,7 +172,7 @@ impl Journal {
             self.cut_within_command();
             pushed = self.builder.push(&record);
         }
-        pushed.expect("commands refuse what no record takes");
+        pushed.expect("commands reject data that does not fit into a record");
         self.has_flush |= key == FLUSH_KEY && self.keeps == Keeps::Everything;
     }
 
@@ -184,7 +188,8 @@ impl Journal {
         }
     }
 
-    /// Ends a batch that must not count without the rest of the current command. Earlier commands in it wait for the marker too.
+    /// Closes a batch that must not take effect without the rest of the current command. Earlier commands in the batch
+    /// also wait for the commit marker.
     fn cut_within_command(&mut self) {
         if !self.may_use_markers || self.keeps != Keeps::Everything {
             return self.cut();
@@ -198,7 +203,8 @@ impl Journal {
         }
     }
 
-    /// A command has ended. Batches end here if they can, because a crash takes all of one or nothing.
+    /// Marks the end of a command. Batches are closed here if possible, because a crash preserves either all of a batch
+    /// or none of it.
     pub(crate) fn settle(&mut self) {
         self.settled = self.version;
         if self.needs_marker {
@@ -216,12 +222,12 @@ impl Journal {
         self.full.is_empty() && self.builder.is_empty()
     }
 
-    /// Whether more waits than the next append takes.
+    /// Returns whether closed batches are queued, so that the next append cannot write all waiting changes.
     pub(crate) fn is_behind(&self) -> bool {
         !self.full.is_empty()
     }
 
-    /// The oldest records, between two commands.
+    /// Removes and returns the oldest batch. It must be called between commands.
     pub(crate) fn take(&mut self) -> Option<Changes> {
         self.settle();
         if self.full.is_empty() {
@@ -232,18 +238,19 @@ impl Journal {
 }
 
 impl Elements<'_> {
-    /// The element whose name has these parts has a value now, or is gone.
+    /// Records the new value of an element, or its deletion if `value` is `None`. The element's name is the
+    /// concatenation of `name`.
     pub(crate) fn set(&mut self, name: &[&[u8]], value: Option<&[u8]>) {
         self.write(name, value, &[]);
     }
 
-    /// Returns where to register the inverse of a change, if a rollback would need it.
+    /// Returns the collector for the inverse of a change, or `None` if a rollback would not need the inverse.
     pub(super) fn inverses(&mut self) -> Option<Inverses<'_>> {
         let staged = self.journal.staged.as_mut().filter(|it| it.existing.contains(&self.id));
         staged.map(|staged| Inverses(staged, self.id))
     }
 
-    /// An element has another name now. Both records are in one batch.
+    /// Records that an element was renamed. Both records are written to the same batch.
     pub(super) fn rename(&mut self, old: &[u8], new: &[u8], value: &[u8]) {
         let is_full =
             self.journal.builder.bytes() + value.len() + SMALL_BATCH_BYTES > BATCH_BYTES_MAX;
@@ -254,7 +261,7 @@ impl Elements<'_> {
         self.set(&[old], None);
     }
 
-    /// A stream has a new entry. `readable` gives its id as text, and its value.
+    /// Records a new stream entry. `readable` returns the entry's id as text, and its record value.
     pub(super) fn entry(&mut self, name: &[&[u8]], readable: impl FnOnce() -> (String, Vec<u8>)) {
         if self.journal.keeps == Keeps::Everything {
             let (id, value) = readable();

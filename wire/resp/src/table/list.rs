@@ -1,4 +1,5 @@
-//! A list. Its elements have rising labels with room in between, so that adding or removing one anywhere is one record.
+//! A Redis list. Its elements have increasing numeric labels with gaps between them, so an insertion or removal at any
+//! position writes one record.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -6,16 +7,17 @@ use std::ops::Range;
 use super::journal::Elements;
 use super::value::{Collection, Each, Stored, allocated};
 
-/// Between the labels of neighbours: 16 elements fit at one place, and 2^47 at each end.
+/// The gap between the labels of adjacent elements. It allows 16 insertions at one position, and 2^47 at each end.
 const GAP: u64 = 1 << 16;
 const FIRST_LABEL: u64 = 1 << 63;
-/// More than any list is pushed up at once.
+/// The label range that must be free above the last element. It exceeds the distance by which one relabeling can shift
+/// a list.
 const ROOM_ABOVE: u64 = 1 << 48;
 
 #[derive(Clone, Default)]
 pub(crate) struct List {
     elements: VecDeque<(u64, Box<[u8]>)>,
-    /// Of their values.
+    /// The memory allocated for the element values.
     bytes: usize,
 }
 
@@ -35,11 +37,11 @@ impl List {
         self.range(0..self.len())
     }
 
-    /// Adds an element in front of the one with this number, or at the end.
+    /// Inserts an element before index `at`, or at the end if `at` is the length.
     pub(crate) fn insert(&mut self, log: &mut Elements<'_>, at: usize, value: &[u8]) {
         let label = self.free_label(at).unwrap_or_else(|| {
             self.make_way(log, at);
-            self.free_label(at).expect("there is room again")
+            self.free_label(at).expect("relabeling has freed a label")
         });
         log.set(&[&label.to_be_bytes()], Some(value));
         self.bytes += allocated(value.len());
@@ -59,7 +61,8 @@ impl List {
         }
     }
 
-    /// Pushes the elements from `at` on up, as far as they are in the way. At the end of all labels, puts the list in their middle.
+    /// Frees a label at index `at` by raising the labels of as many following elements as necessary. If the list has
+    /// reached either end of the label range, relabels it from the middle of the range.
     fn make_way(&mut self, log: &mut Elements<'_>, at: usize) {
         let before = at.checked_sub(1).map(|before| self.elements[before].0);
         let has_room = self.elements.back().is_some_and(|(last, _)| *last < u64::MAX - ROOM_ABOVE);
@@ -72,7 +75,8 @@ impl List {
             }
             None => (0, (0..self.len() as u64).map(|number| FIRST_LABEL + number * GAP).collect()),
         };
-        // In this order none passes another, so the list is whole after each, wherever a crash cuts the records.
+        // In this order no element overtakes another, so the list is valid after each record, wherever a crash
+        // truncates the log.
         let (down, up): (Vec<_>, Vec<_>) =
             (from..).zip(labels).partition(|(at, new)| *new < self.elements[*at].0);
         for (at, new) in down.into_iter().chain(up.into_iter().rev()) {
@@ -98,7 +102,7 @@ impl List {
     }
 
     pub(crate) fn remove(&mut self, log: &mut Elements<'_>, at: usize) -> Box<[u8]> {
-        let (label, value) = self.elements.remove(at).expect("there are so many");
+        let (label, value) = self.elements.remove(at).expect("the index is in range");
         if self.len() * 8 + 16 < self.elements.capacity() {
             self.elements.shrink_to(self.len() * 2);
         }
@@ -114,7 +118,7 @@ impl List {
         value
     }
 
-    /// Removes those with these numbers, which rise, in one pass.
+    /// Removes the elements at the indexes `numbers` in one pass. The indexes must be in ascending order.
     pub(crate) fn remove_all(&mut self, log: &mut Elements<'_>, numbers: &[usize]) {
         if let [only] = numbers {
             return drop(self.remove(log, *only));

@@ -1,7 +1,8 @@
-//! How a table comes back from the records of its log, and serves strings meanwhile.
+//! Rebuilds a table from the records of its log, and serves string keys during the replay.
 //!
-//! Records are replayed from the oldest on. A command need not wait for that: the newest record of each of its keys is looked up and
-//! *settles* the key, whose other records are then passed over. Collections are whole only at the end.
+//! Records are replayed from oldest to newest. A command does not have to wait for the replay: the newest record of
+//! each of its keys is looked up and applied early. Such a key is *settled*, and the replay skips its records.
+//! Collections are complete only when the replay ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,15 +18,15 @@ use super::journal::{EXPIRES, TYPE};
 use super::store::{New, Object};
 use super::value::{Collection as _, Stored, Value};
 
-/// The log has what no table of this release writes.
+/// The error for a log that contains data which this release never writes for a key-value space.
 #[derive(Debug)]
 pub struct Foreign(Option<Offset>);
 
 impl fmt::Display for Foreign {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(offset) => write!(f, "the record at offset {offset} is none of a space")?,
-            None => f.write_str("a collection has elements of another type")?,
+            Some(offset) => write!(f, "the record at offset {offset} is not a valid key-value record")?,
+            None => f.write_str("a collection contains elements of another type")?,
         }
         f.write_str(": run the release that wrote it")
     }
@@ -34,12 +35,12 @@ impl fmt::Display for Foreign {
 impl std::error::Error for Foreign {}
 
 pub(super) struct Loading {
-    /// That of every key that is loaded.
+    /// The version assigned to every loaded key.
     version: u64,
     settled: BTreeSet<Box<[u8]>>,
-    /// By the id of their collection.
+    /// The elements replayed so far, by collection id.
     elements: BTreeMap<u64, Stored>,
-    /// Objects that have got their elements.
+    /// The number of objects whose elements have been restored.
     filled: usize,
 }
 
@@ -54,12 +55,13 @@ impl Table {
         self.loading.is_some()
     }
 
-    /// Whether commands may use a key.
+    /// Returns whether commands may use a key, because it was loaded early or loading has finished.
     pub(crate) fn is_settled(&self, key: &[u8]) -> bool {
         self.loading.as_ref().is_none_or(|loading| loading.settled.contains(key))
     }
 
-    /// Takes the newest record of a key, or that it has none. That of a collection settles nothing.
+    /// Loads a key ahead of the replay from its newest record, or from `None` if it has no record. Does nothing if the
+    /// key holds a collection.
     pub(crate) fn settle(
         &mut self,
         key: &[u8],
@@ -71,7 +73,7 @@ impl Table {
         }
         match newest {
             Some(record) => self.replay(record)?,
-            // Compaction has removed its tombstone after an older record was replayed.
+            // Compaction removed the key's tombstone after an older record was replayed.
             None => drop(self.store.find(key).map(|place| self.store.remove(place))),
         }
         if let Some(loading) = &mut self.loading {
@@ -80,7 +82,7 @@ impl Table {
         Ok(())
     }
 
-    /// Takes the next record.
+    /// Applies the next record of the log.
     pub(crate) fn replay(&mut self, record: &RecordView<'_>) -> Result<(), Foreign> {
         self.try_replay(record).ok_or(Foreign(Some(record.offset)))
     }
@@ -126,12 +128,13 @@ impl Table {
         Some(())
     }
 
-    /// After the last record: gives a collection its elements. Returns whether more is left to do.
+    /// Restores the elements of one collection, after the last record has been replayed. Returns whether more work
+    /// remains.
     pub(crate) fn finish_loading(&mut self) -> Result<bool, Foreign> {
         let Some(loading) = &mut self.loading else { return Ok(false) };
         let number = loading.filled;
         let Some(object) = self.store.nth_object(number) else {
-            // What is left belongs to collections that were deleted, or never got their key.
+            // The remaining elements belong to collections that were deleted, or whose key record was never written.
             let Some((id, elements)) = loading.elements.pop_last() else {
                 self.loading = None;
                 return Ok(false);
@@ -146,7 +149,7 @@ impl Table {
             let whole = Value::restore(value.name().as_bytes(), elements).ok_or(Foreign(None))?;
             self.store.change_object(number, |object| object.value = whole);
         } else if value.is_gone() {
-            // A crash came between the batches of a command that removed all its elements.
+            // A crash occurred between the batches of a command that removed all elements of this collection.
             self.remove(&key.clone());
         }
         Ok(true)

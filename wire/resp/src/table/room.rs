@@ -1,4 +1,4 @@
-//! How a table gets its memory back: from keys that expire, keys that are evicted, and what is freed a little at a time.
+//! Memory reclamation for a table: key expiry, eviction, and incremental freeing.
 
 use pyralog_wire::message::Eviction;
 
@@ -8,23 +8,24 @@ use super::value::Value;
 use super::{Fate, Table};
 use crate::limits::{KEYS_MAX, STEP_KEYS_MAX};
 
-/// Keys of which the worst is evicted.
+/// The number of keys sampled per eviction. The least valuable of them is evicted.
 const SAMPLES: usize = 10;
-/// Uses of keys in a tick of the clock by which they age. Its 24 bits go round in a billion uses.
+/// The number of key accesses per tick of the logical clock that measures key age. The 24-bit clock wraps after a
+/// billion accesses.
 const USES_PER_TICK: u32 = 64;
 const TICK_MASK: u32 = (1 << 24) - 1;
-/// The count of a key's uses is halved when the table was used so often for each of its keys.
+/// The half-life of a key's access count, measured in table accesses per key in the table.
 const HALF_LIFE_USES: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Room {
     uses: u32,
-    /// The number of the cell that is looked at next for its expiry.
+    /// The position of the expiry sweep, as a cell index.
     swept: usize,
-    /// Collections without a key. Their elements have yet to get tombstones.
+    /// Collections that no longer have a key. Tombstones must still be written for their elements.
     orphans: Vec<Object>,
     flushed: Vec<Store>,
-    /// Of both.
+    /// The memory used by `orphans` and `flushed`.
     bytes: usize,
 }
 
@@ -41,16 +42,17 @@ impl Table {
         (self.room.uses / USES_PER_TICK).wrapping_sub(head.last_use) & TICK_MASK
     }
 
-    /// How often a key was used lately.
+    /// Returns the access count of a key, decayed by its age.
     fn uses(&self, head: Head) -> u8 {
         let half_life = self.store.cells.len() * HALF_LIFE_USES / USES_PER_TICK as usize + 1;
-        // By the periods of the table's clock, so that a key which is used now and then ages too.
+        // Count the half-life boundaries of the table's clock, so that the count of an occasionally used key also
+        // decays.
         let now = (self.room.uses / USES_PER_TICK) as usize;
         let halvings = (self.age(head) as usize + half_life - 1 - now % half_life) / half_life;
         head.uses.unbounded_shr(u32::try_from(halvings).unwrap_or(u32::MAX))
     }
 
-    /// The head of a key that is used now.
+    /// Returns `head` updated for an access to its key.
     pub(super) fn used(&mut self, head: Head) -> Head {
         let uses = if self.evict == Eviction::Lfu { self.uses(head).saturating_add(1) } else { 0 };
         self.room.uses = self.room.uses.wrapping_add(1);
@@ -67,7 +69,7 @@ impl Table {
         self.discard(object);
     }
 
-    /// Frees what a key had, a large collection later.
+    /// Frees the former value of a key. A large collection is freed incrementally.
     pub(super) fn discard(&mut self, object: Option<Box<Object>>) {
         let Some(object) = object.filter(|it| !matches!(it.value, Value::Text(_))) else { return };
         if let Some(undo) = &mut self.undo {
@@ -78,18 +80,19 @@ impl Table {
         self.shed_orphan();
     }
 
-    /// Frees a store without keys, a little at a time.
+    /// Frees a discarded store incrementally.
     pub(super) fn discard_store(&mut self, store: Store) {
         self.room.bytes += store.bytes();
         self.room.flushed.push(store);
         self.shed();
     }
 
-    /// `false` if there was none.
+    /// Frees some elements of an orphaned collection, and writes their tombstones. Returns `false` if there is no
+    /// orphan.
     fn shed_orphan(&mut self) -> bool {
         let Some(mut object) = self.room.orphans.pop() else { return false };
         self.room.bytes -= object.bytes();
-        // An orphan is older than any open transaction, so its tombstones are not part of that.
+        // An orphan predates any open transaction, so its tombstones are not part of the transaction.
         let staged = self.journal.staged.take();
         let mut log = self.journal.elements(&[], object.id);
         if (0..STEP_KEYS_MAX).all(|_| object.value.shed(&mut |name, _| log.set(name, None))) {
@@ -100,7 +103,7 @@ impl Table {
         true
     }
 
-    /// Frees a little of what no key has. `false` if there was nothing.
+    /// Frees part of a flushed store or an orphaned collection. Returns `false` if there was nothing to free.
     fn shed(&mut self) -> bool {
         let Some(mut store) = self.room.flushed.pop() else { return self.shed_orphan() };
         self.room.bytes -= store.bytes();
@@ -122,7 +125,8 @@ impl Table {
         }
     }
 
-    /// Makes room for so many more bytes. `false` if that cannot be. After the budget was lowered, it frees only its share.
+    /// Frees memory for `wanted` more bytes. Returns `false` if that is impossible. After the budget has been lowered,
+    /// each call frees only an amount proportional to `wanted`.
     pub(crate) fn make_room(&mut self, wanted: usize) -> bool {
         let enough =
             self.budget.saturating_sub(wanted).max(self.bytes().saturating_sub(2 * wanted + 4096));
@@ -134,7 +138,8 @@ impl Table {
         self.evict != Eviction::Refuse || self.bytes() + wanted <= self.budget
     }
 
-    /// `false` if no key may go. While the table loads, a key may have a newer record that eviction would overwrite.
+    /// Evicts one key. Returns `false` if no key may be evicted. Nothing is evicted during loading, because the
+    /// eviction could overwrite a newer record of the key.
     fn evict_one(&mut self) -> bool {
         let len = self.store.cells.len();
         if len == 0 || self.evict == Eviction::Refuse || self.is_loading() {
@@ -150,12 +155,12 @@ impl Table {
             _ => u64::MAX,
         };
         let worst = heads.into_iter().min_by_key(|(_, head)| (worth(*head), !self.age(*head)));
-        let (place, head) = worst.expect("there are samples");
+        let (place, head) = worst.expect("the sample is not empty");
         self.let_go(place, if self.is_expired(head) { Fate::Expired } else { Fate::Evicted });
         true
     }
 
-    /// A step of what is due without a command. Returns whether the next one should come soon.
+    /// Runs one step of background freeing, eviction or expiry. Returns whether the next step should run soon.
     pub(crate) fn tidy(&mut self) -> bool {
         if self.is_frozen || self.is_loading() {
             return false;
@@ -165,14 +170,14 @@ impl Table {
             || self.sweep()
     }
 
-    /// Looks at some keys for their expiry. Returns whether many had expired.
+    /// Checks some keys and removes the expired ones. Returns whether many had expired.
     fn sweep(&mut self) -> bool {
         let mut expired = 0;
         for _ in 0..self.store.cells.len().min(4 * STEP_KEYS_MAX) {
             if self.store.expiring == 0 || expired == STEP_KEYS_MAX / 2 {
                 break;
             }
-            // Downwards: what moves into the place of a key comes from above.
+            // Sweep downwards, because the cell that replaces a removed cell comes from a higher index.
             let len = self.store.cells.len();
             self.room.swept = self.room.swept.min(len).checked_sub(1).unwrap_or(len - 1);
             let place = self.store.cells.nth(self.room.swept);

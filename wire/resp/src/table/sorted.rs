@@ -1,4 +1,5 @@
-//! A sorted set: members by name, and in blocks by score and name. A rank costs a search and a sum over the blocks.
+//! A sorted set. Members are indexed by name, and also kept in blocks ordered by score and name. Computing a rank costs
+//! a search and a sum over the blocks.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -8,18 +9,18 @@ use indexmap::IndexMap;
 use super::journal::Elements;
 use super::value::{Collection, Each, Stored, allocated};
 
-/// A longer block is split.
+/// The maximum number of members in a block. A longer block is split.
 const BLOCK_MAX: usize = 256;
 
 type Ranked = (f64, Rc<[u8]>);
 
-/// Invariant: both have the same members, no block is empty, and no score is NaN.
+/// A sorted set. Invariant: `scores` and `blocks` have the same members, no block is empty, and no score is NaN.
 #[derive(Clone, Default)]
 pub(crate) struct Sorted {
-    /// As in [`Fields`](super::Fields), a member never moves to a higher number.
+    /// The score of each member. As in [`Fields`](super::Fields), a member never moves to a higher index.
     scores: IndexMap<Rc<[u8]>, f64>,
     blocks: Vec<Vec<Ranked>>,
-    /// Of the members, and their places in blocks that are half full.
+    /// The memory used by the members and their block slots, assuming that blocks are half full.
     bytes: usize,
 }
 
@@ -36,13 +37,13 @@ impl Sorted {
         self.scores.get(member).copied()
     }
 
-    /// The member with this number, which is not its rank.
+    /// Returns the member at index `number` of `scores`, with its score. The index is not the member's rank.
     pub(crate) fn nth(&self, number: usize) -> (&[u8], f64) {
-        let (member, score) = self.scores.get_index(number).expect("there are so many");
+        let (member, score) = self.scores.get_index(number).expect("the index is in range");
         (member, *score)
     }
 
-    /// The block and the place in it of the first member that is not `before`.
+    /// Returns the block, and the index within it, of the first member for which `before` is false.
     fn locate(&self, before: impl Fn(f64, &[u8]) -> bool) -> (usize, usize) {
         let before = |(score, member): &Ranked| before(*score, member);
         let block = self.blocks.partition_point(|block| block.last().is_some_and(before));
@@ -50,7 +51,7 @@ impl Sorted {
         (block, self.blocks.get(block).map_or(0, |block| block.partition_point(before)))
     }
 
-    /// How many members are `before`, which holds of the first ones only.
+    /// Returns the number of members for which `before` is true. These members must form a prefix of the sorted order.
     pub(crate) fn count(&self, before: impl Fn(f64, &[u8]) -> bool) -> usize {
         let (block, at) = self.locate(before);
         self.blocks[..block].iter().map(Vec::len).sum::<usize>() + at
@@ -61,7 +62,7 @@ impl Sorted {
         Some(self.count(|score, member| (score, member) < own))
     }
 
-    /// The members with these ranks, and their scores.
+    /// Returns the members whose ranks are in `ranks`, with their scores.
     pub(crate) fn range(
         &self,
         ranks: Range<usize>,
@@ -124,7 +125,7 @@ impl Sorted {
         shared
     }
 
-    /// Returns whether it was a member.
+    /// Removes a member. Returns whether it existed.
     pub(crate) fn remove(&mut self, log: &mut Elements<'_>, member: &[u8]) -> bool {
         let Some((index, name, score)) = self.scores.swap_remove_full(member) else { return false };
         if self.len() * 8 + 16 < self.scores.capacity() {
@@ -154,7 +155,7 @@ impl Collection for Sorted {
 
     fn shed(&mut self, each: Each<'_>) -> bool {
         let Some((member, score)) = self.scores.pop() else { return false };
-        // Some other member: it is not asked for ranks any more.
+        // This may remove a different member. That is harmless, because a set that is being freed gets no rank queries.
         self.blocks.last_mut().and_then(Vec::pop);
         self.blocks.pop_if(|block| block.is_empty());
         self.bytes -= cost(&member);

@@ -1,4 +1,4 @@
-//! Keys with their values and heads. It knows neither time nor the journal.
+//! Stores keys with their values and cell headers. This layer is independent of time and of the journal.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -7,30 +7,31 @@ use super::index::{HASH_BITS, Index};
 use super::value::{Value, allocated};
 use crate::limits::STEP_KEYS_MAX;
 
-/// A key whose value is too large for a cell.
+/// A key and its value, stored separately because the value is too large for a cell.
 pub(super) struct Object {
     pub(super) key: Box<[u8]>,
-    /// What the elements of a collection belong to.
+    /// The collection id, under which the elements are stored in the log.
     pub(super) id: u64,
     pub(super) value: Value,
 }
 
-/// What a key is given.
+/// A new value for a key.
 pub(super) enum New<'n> {
     Text(&'n [u8]),
     Collection(u64, Value),
 }
 
-/// Invariant: the index names every cell, and one cell every object.
+/// The keys and values of a table. Invariant: the index refers to every cell, and exactly one cell refers to each
+/// object.
 pub(super) struct Store {
     seed: u64,
     pub(super) cells: Cells,
     pub(super) index: Index,
     objects: Vec<Option<Box<Object>>>,
-    /// Numbers without an object.
+    /// The indexes of the unused slots in `objects`.
     free: Vec<usize>,
     object_bytes: usize,
-    /// Keys with an expiry.
+    /// The number of keys that have an expiry.
     pub(super) expiring: usize,
 }
 
@@ -58,7 +59,8 @@ impl Store {
         self.index.find(self.hash(key), |place| self.key(place) == key)
     }
 
-    /// Has the processor fetch what it needs for these keys. Side by side, its waits for memory overlap.
+    /// Prefetches the index entries and cells of `keys` into the CPU cache. Fetching them together overlaps the memory
+    /// latencies.
     pub(super) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let hashes: Vec<_> = keys.map(|key| self.hash(key)).collect();
         for hashes in hashes.chunks(16) {
@@ -77,7 +79,7 @@ impl Store {
         }
     }
 
-    /// The string in a cell, or the number of its collection.
+    /// Returns the string value of a cell, or `Err` with the object number if the value is a collection.
     pub(super) fn value(&self, place: Place) -> Result<&[u8], usize> {
         match self.cells.content(place) {
             Content::Text { value, .. } => Ok(value),
@@ -89,10 +91,10 @@ impl Store {
     }
 
     pub(super) fn object(&self, number: usize) -> &Object {
-        self.objects[number].as_ref().expect("a cell names it")
+        self.objects[number].as_ref().expect("a cell refers to this object")
     }
 
-    /// The object with this number, if there is one; `None` beyond the last.
+    /// Returns the object in slot `number`: `Some(Err(()))` if the slot is unused, and `None` past the last slot.
     pub(super) fn nth_object(&self, number: usize) -> Option<Result<&Object, ()>> {
         self.objects.get(number).map(|object| object.as_deref().ok_or(()))
     }
@@ -102,7 +104,7 @@ impl Store {
         number: usize,
         change: impl FnOnce(&mut Object) -> R,
     ) -> R {
-        let object = self.objects[number].as_mut().expect("a cell names it");
+        let object = self.objects[number].as_mut().expect("a cell refers to this object");
         self.object_bytes -= object.bytes();
         let result = change(object);
         self.object_bytes += object.bytes();
@@ -115,7 +117,7 @@ impl Store {
         self.cells.set_head(place, head);
     }
 
-    /// Gives a key a value. `old` is its cell, if it has one. Returns the object that it had.
+    /// Sets the value of a key. `old` is the key's current cell, if any. Returns the key's previous object, if any.
     pub(super) fn put(
         &mut self,
         old: Option<Place>,
@@ -156,7 +158,7 @@ impl Store {
         Content::Object(number)
     }
 
-    /// Removes a key, and returns its object. Other keys may move.
+    /// Removes a key, and returns its object if it has one. The cells of other keys may move.
     pub(super) fn remove(&mut self, place: Place) -> Option<Box<Object>> {
         self.index.change(self.hash(self.key(place)), place, None);
         self.expiring -= usize::from(self.cells.head(place).expiry > 0);
@@ -174,7 +176,7 @@ impl Store {
         object
     }
 
-    /// Frees a little of a store that is of no use any more. `false` if nothing was left.
+    /// Frees part of a discarded store. Returns `false` if nothing was left.
     pub(super) fn shed(&mut self) -> bool {
         if self.objects.is_empty() {
             return self.cells.shed(32) || (0..16).all(|_| self.index.shed());

@@ -1,14 +1,14 @@
-//! A stream: entries by id, and groups that keep track of what their consumers have got.
+//! A Redis stream: entries ordered by id, and consumer groups that track the deliveries to their consumers.
 //!
 //! | element | name | value |
 //! |---|---|---|
-//! | a consumer | `c`, group, consumer | when it was seen, and last got something |
-//! | an entry | `e`, id | its fields as a JSON object; if one is no text, as a command |
-//! | a group | `G`, group | its last id, and how many entries it has read |
-//! | the stream | `m` | its last id, its highest deleted id, and how many entries were added |
-//! | what is pending | `p`, group, id | when and how often it was delivered, and to whom |
+//! | a consumer | `c`, group, consumer | the times of its last request and its last delivery |
+//! | an entry | `e`, id | its fields as a JSON object, or as a RESP array if any of them is not UTF-8 |
+//! | a consumer group | `G`, group | its last delivered id, and the number of entries it has read |
+//! | the stream | `m` | its last id, its highest deleted id, and the number of entries ever added |
+//! | a pending entry | `p`, group, id | its delivery time, delivery count and consumer |
 //!
-//! A group's name has its length in front. Numbers are big-endian, so that records are in the order of their ids.
+//! A group name is prefixed with its length. Numbers are big-endian, so that records sort in id order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,12 +22,12 @@ use super::journal::Elements;
 use super::value::{Collection, Each, Stored, allocated};
 use crate::limits::VALUE_BYTES_MAX;
 
-/// About what trees that are half full take for an entry, for one that is pending, and for a group or consumer.
+/// The approximate memory, in half-full B-trees, of an entry, a pending entry, and a consumer group or consumer.
 const ENTRY_COST: usize = 64;
 const PENDING_COST: usize = 128;
 const MEMBER_COST: usize = 1024;
 
-/// Milliseconds in the upper half, and a number in the lower.
+/// The id of a stream entry: milliseconds in the upper 64 bits, and a sequence number in the lower 64 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Id(pub(crate) u128);
 
@@ -40,7 +40,7 @@ pub(crate) struct Counts {
 
 #[derive(Clone, Default)]
 pub(crate) struct Stream {
-    /// The fields and values of each, as they are replied.
+    /// The fields and values of each entry, already encoded as a reply.
     entries: BTreeMap<Id, Box<[u8]>>,
     groups: BTreeMap<Box<[u8]>, Group>,
     counts: Counts,
@@ -50,7 +50,7 @@ pub(crate) struct Stream {
 #[derive(Clone, Default)]
 pub(crate) struct Group {
     pub(crate) last: Id,
-    /// How many entries were added up to that one, if that is known.
+    /// The number of entries added up to and including `last`, if known.
     pub(crate) read: Option<u64>,
     pub(crate) pending: BTreeMap<Id, Pending>,
     pub(crate) consumers: BTreeMap<Rc<[u8]>, Consumer>,
@@ -66,7 +66,7 @@ pub(crate) struct Pending {
 #[derive(Clone, Default)]
 pub(crate) struct Consumer {
     pub(crate) seen: u64,
-    /// When it last got an entry; 0 for never.
+    /// The time of the last delivery to the consumer, or 0 if there was none.
     pub(crate) active: u64,
     pub(crate) pending: BTreeSet<Id>,
 }
@@ -126,7 +126,7 @@ impl Consumer {
     }
 }
 
-/// The name of an element of a group.
+/// Returns the element name of an item that belongs to a consumer group.
 fn name(kind: u8, group: &[u8], rest: &[u8]) -> Vec<u8> {
     [&[kind], &group.len().to_le_bytes()[..2], group, rest].concat()
 }
@@ -152,7 +152,7 @@ impl Stream {
         log.set(&[b"m"], Some(&counts.value()));
     }
 
-    /// Adds an entry behind all others. `packed` are its `fields` and values as a command.
+    /// Appends an entry. `packed` is `fields`, the field names and values, encoded as a RESP array.
     pub(crate) fn add(
         &mut self,
         log: &mut Elements<'_>,
@@ -175,7 +175,7 @@ impl Stream {
         self.entries.insert(id, packed.into());
     }
 
-    /// Returns whether the entry was there.
+    /// Removes an entry. Returns whether it existed.
     pub(crate) fn remove(&mut self, log: &mut Elements<'_>, id: Id) -> bool {
         let Some(packed) = self.entries.remove(&id) else { return false };
         self.bytes -= ENTRY_COST + allocated(packed.len());
@@ -194,7 +194,7 @@ impl Stream {
         self.groups.get_mut(group).expect("it was just added")
     }
 
-    /// Says how far a group is, and makes it if it is new.
+    /// Sets the last delivered id and the read count of a consumer group. Creates the group if necessary.
     pub(crate) fn position(
         &mut self,
         log: &mut Elements<'_>,
@@ -215,7 +215,7 @@ impl Stream {
         log.set(&[&name(b'G', group, &[])], Some(&found.value()));
     }
 
-    /// Returns whether the group was there.
+    /// Removes a consumer group. Returns whether it existed.
     pub(crate) fn remove_group(&mut self, log: &mut Elements<'_>, group: &[u8]) -> bool {
         let was_there = self.groups.contains_key(group);
         if let (Some(inverses), Some(old)) = (log.inverses(), self.groups.get(group)) {
@@ -245,7 +245,8 @@ impl Stream {
         true
     }
 
-    /// A consumer has asked at `now`, and has got something or not. Returns whether it is new. Asking in vain writes nothing.
+    /// Records that a consumer made a request at `now`, and whether it received entries. Returns whether the consumer
+    /// is new. If an existing consumer received nothing, no record is written.
     pub(crate) fn meet(
         &mut self,
         log: &mut Elements<'_>,
@@ -266,7 +267,8 @@ impl Stream {
         is_new
     }
 
-    /// Has a rollback restore the times `seen` and `active` of a consumer, or remove one that had none.
+    /// Registers an inverse that restores a consumer's `seen` and `active` times on rollback, or removes the consumer
+    /// if `old` is `None`.
     fn save_consumer(
         log: &mut Elements<'_>,
         (group, consumer): (&[u8], &[u8]),
@@ -283,7 +285,7 @@ impl Stream {
         });
     }
 
-    /// Has a rollback restore whether and with which consumer an entry is pending.
+    /// Registers an inverse that restores an entry's pending state and consumer on rollback.
     fn save_pending(&self, log: &mut Elements<'_>, group: &[u8], id: Id) {
         let Some(inverses) = log.inverses() else { return };
         let old = self.groups.get(group).and_then(|it| it.pending.get(&id)).cloned();
@@ -294,7 +296,7 @@ impl Stream {
         });
     }
 
-    /// Returns how many entries were pending with the consumer, if it was there.
+    /// Removes a consumer. Returns the number of entries that were pending for it, or `None` if it did not exist.
     pub(crate) fn remove_consumer(
         &mut self,
         log: &mut Elements<'_>,
@@ -310,7 +312,7 @@ impl Stream {
         Some(pending.len())
     }
 
-    /// An entry is pending with a consumer that [was met](Self::meet).
+    /// Marks an entry as pending for a consumer, which must already be [registered](Self::meet).
     pub(crate) fn assign(
         &mut self,
         log: &mut Elements<'_>,
@@ -325,7 +327,7 @@ impl Stream {
         }
     }
 
-    /// Returns whether the entry was pending.
+    /// Acknowledges an entry. Returns whether it was pending.
     pub(crate) fn acknowledge(&mut self, log: &mut Elements<'_>, group: &[u8], id: Id) -> bool {
         self.save_pending(log, group, id);
         let was_pending = self.groups.get_mut(group).is_some_and(|group| group.release(id));
@@ -336,7 +338,7 @@ impl Stream {
         was_pending
     }
 
-    /// Takes an element of a group.
+    /// Restores one stored element of a consumer group: the group itself, a consumer or a pending entry.
     fn restore_of_group(&mut self, kind: u8, mut name: &[u8], mut value: &[u8]) -> Option<()> {
         let len = u16::from_le_bytes(take(&mut name)?);
         let group = self.group(name.split_off(..usize::from(len))?);
@@ -376,7 +378,7 @@ impl Collection for Stream {
         self.bytes + if self.entries.is_empty() { 0 } else { 6 * ENTRY_COST }
     }
 
-    /// One without entries stays.
+    /// Returns `false`, because an empty stream keeps its key.
     fn is_gone(&self) -> bool {
         false
     }
@@ -413,7 +415,8 @@ impl Collection for Stream {
     }
 }
 
-/// Fields and values as an object that SQL can read, if all are text.
+/// Encodes fields and values as a JSON object that SQL can query. Returns `None` unless they are all UTF-8 and the
+/// object fits into a record.
 fn as_json(fields: &[&[u8]]) -> Option<Vec<u8>> {
     let texts: Vec<&str> =
         fields.iter().map(|it| str::from_utf8(it).ok()).collect::<Option<_>>()?;
@@ -423,16 +426,16 @@ fn as_json(fields: &[&[u8]]) -> Option<Vec<u8>> {
     (json.len() <= VALUE_BYTES_MAX).then_some(json)
 }
 
-/// The value of an entry's record as a command.
+/// Converts the value of an entry's record to a RESP array.
 fn packed(value: Vec<u8>) -> Option<Vec<u8>> {
-    /// Keeps the order of the fields, and those that come twice.
+    /// A JSON visitor that preserves the order of the fields, and duplicate fields.
     struct Fields;
 
     impl<'j> Visitor<'j> for Fields {
         type Value = Vec<String>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object of texts")
+            f.write_str("an object with string values")
         }
 
         fn visit_map<M: MapAccess<'j>>(self, mut map: M) -> Result<Vec<String>, M::Error> {

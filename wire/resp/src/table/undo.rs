@@ -1,8 +1,9 @@
-//! The undo log, which lets a table roll back a transaction or script that runs into a limit.
+//! The undo log, which lets a table roll back a transaction or script that exceeds a limit.
 //!
-//! Commands change the table in place. The first change of a key saves its head and its string, or the id of its collection. Each change
-//! of an element saves its inverse, so the cost follows what a transaction changes and not the size of a collection. Collections that
-//! lose their key are kept until the end. Records are [staged](Staged), and reach the journal only at the commit.
+//! Commands change the table in place. The first change to a key saves its cell header and either its string or its
+//! collection id. Each change to an element saves its inverse, so the cost depends on the amount changed and not on the
+//! size of the collection. Collections that lose their key are kept until the transaction ends. Records are
+//! [staged](Staged), and reach the journal only on commit.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,18 +17,20 @@ use super::value::Value;
 /// Approximate memory that a staged record or an inverse needs in addition to its payload.
 pub(super) const CHANGE_OVERHEAD_BYTES: usize = 128;
 
-/// A string of this size is staged only once per key. Setting one bit rewrites the whole string.
+/// The size from which only the latest string value of a key stays staged. This matters because setting one bit
+/// rewrites the whole string.
 const COALESCED_BYTES_MIN: usize = 1 << 10;
 
 type Inverse = Box<dyn FnOnce(&mut dyn Any, &mut Elements<'_>)>;
 
 /// The state that a table returns to on rollback.
 pub(super) struct UndoLog {
-    /// The changed keys; `None` for a key that did not exist.
+    /// The original state of each changed key, or `None` for a key that did not exist.
     keys: BTreeMap<Box<[u8]>, Option<(Head, SavedValue)>>,
     /// Collections that were deleted or replaced.
     pub(super) detached: Vec<Object>,
-    /// The keys before the first flush. Later changes need no undo, because a rollback discards their store.
+    /// The store as it was before the first flush. Later changes need no undo, because a rollback discards the new
+    /// store.
     pub(super) flushed: Option<Store>,
     version: u64,
     last_removal: u64,
@@ -41,7 +44,7 @@ enum SavedValue {
 /// The uncommitted part of a journal.
 #[derive(Default)]
 pub(super) struct Staged {
-    /// In order; `None` where a later record has superseded one.
+    /// The staged records in order. A record is `None` if a later record has superseded it.
     records: Vec<Option<StagedRecord>>,
     /// The index in `records` of each large string.
     large: BTreeMap<Box<[u8]>, usize>,
@@ -85,7 +88,8 @@ impl Staged {
         }));
     }
 
-    /// Accounts for the record of a key that is pushed next, and drops a large one that it supersedes.
+    /// Accounts for the size of the record that is about to be pushed for `key`. If its value is large, drops the
+    /// previous large record of that key.
     pub(super) fn supersede(&mut self, key: &[u8], value_bytes: usize) {
         self.bytes += key.len() + value_bytes + CHANGE_OVERHEAD_BYTES;
         if value_bytes >= COALESCED_BYTES_MIN
@@ -120,7 +124,7 @@ impl Table {
         self.journal.staged = Some(Staged::default());
     }
 
-    /// Must precede every change of a key.
+    /// Saves the original state of a key for rollback. It must be called before every change to a key.
     #[inline]
     pub(super) fn save(&mut self, key: &[u8]) {
         let (Some(undo), Some(staged)) = (&mut self.undo, &mut self.journal.staged) else { return };
@@ -160,14 +164,14 @@ impl Table {
         }
     }
 
-    /// Restores every key with its version and expiry. Nothing of the transaction reaches the log.
+    /// Restores every key with its version and expiry. No record of the transaction reaches the log.
     pub(crate) fn roll_back(&mut self) {
         let (undo, staged) = self.end();
         if let Some(store) = undo.flushed {
             let abandoned = std::mem::replace(&mut self.store, store);
             self.discard_store(abandoned);
         }
-        // By id, because a collection may have been renamed.
+        // Collections are looked up by id, because they may have been renamed.
         let current = undo.keys.keys().filter_map(|key| {
             self.store.find(key).and_then(|place| self.store.remove(place)).map(|object| *object)
         });
@@ -176,7 +180,7 @@ impl Table {
         let keeps = std::mem::replace(&mut self.journal.keeps, Keeps::Nothing);
         for (id, inverse) in staged.inverses.into_iter().rev() {
             let collection =
-                collections.get_mut(&id).expect("no collection is freed before the end");
+                collections.get_mut(&id).expect("no collection is freed before the transaction ends");
             inverse(collection.as_any(), &mut self.journal.elements(&[], id));
         }
         self.journal.keeps = keeps;
@@ -185,12 +189,13 @@ impl Table {
             let new = match &value {
                 SavedValue::Text(text) => New::Text(text),
                 SavedValue::Collection(id) => {
-                    New::Collection(*id, collections.remove(id).expect("one key had it"))
+                    New::Collection(*id, collections.remove(id).expect("each collection belonged to exactly one key"))
                 }
             };
             self.store.put(None, &key, new, head);
         }
-        // The error may depend on any earlier change, but must not wait for a version that no record will have.
+        // The error reply may depend on any earlier change, but it must not wait for a version that no record will
+        // have.
         (self.journal.version, self.seen) = (undo.version, undo.version);
         self.last_removal = undo.last_removal;
         self.fates.iter_mut().for_each(Vec::clear);

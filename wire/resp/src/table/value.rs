@@ -1,4 +1,4 @@
-//! The types of values, and what a table does with any of them.
+//! The value types, and the operations that a table needs from all of them.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -8,33 +8,33 @@ use super::list::List;
 use super::sorted::Sorted;
 use super::stream::Stream;
 
-/// The elements of a collection as its records have them: names and values.
+/// The element names and values of a collection, as stored in its records.
 pub(super) type Stored = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Takes an element as its record has it: the parts of its name, and its value.
+/// A callback that receives an element as stored in its record: the parts of its name, and its value.
 pub(super) type Each<'e> = &'e mut dyn FnMut(&[&[u8]], &[u8]);
 
-/// What the allocator takes for so many bytes.
+/// Returns the memory that the allocator uses for an allocation of `len` bytes.
 pub(super) fn allocated(len: usize) -> usize {
     if len == 0 { 0 } else { (len + 8).next_multiple_of(16).max(32) }
 }
 
-/// What has elements.
+/// A value that consists of elements: a hash, set, list, sorted set or stream.
 pub(crate) trait Collection: Default {
-    /// About the memory that it takes.
+    /// Returns the approximate memory usage in bytes.
     fn bytes(&self) -> usize;
 
-    /// Whether its key goes.
+    /// Returns whether the collection's key must be deleted because the collection is empty.
     fn is_gone(&self) -> bool;
 
-    /// Gives one element up, for good. `false` if there was none.
+    /// Permanently removes one element and passes it to `each`. Returns `false` if no element was left.
     fn shed(&mut self, each: Each<'_>) -> bool;
 
-    /// The collection of these elements; `None` if they are none of this type.
+    /// Builds a collection from stored elements. Returns `None` if they are not valid for this type.
     fn restore(elements: Stored) -> Option<Self>;
 }
 
-/// A type of collections, as commands ask for it.
+/// A marker type by which commands request a specific kind of collection.
 pub(crate) trait Type {
     type Of: Collection;
     const NAME: &'static str;
@@ -45,7 +45,7 @@ pub(crate) trait Type {
 
 macro_rules! types {
     ($($type:ident = $name:literal, $of:ident;)+) => {
-        /// What is too large for a cell.
+        /// A value that is stored outside a cell: a large string or a collection.
         #[derive(Clone)]
         pub(crate) enum Value { Text(Box<[u8]>), $($type($of),)+ }
 
@@ -70,7 +70,7 @@ macro_rules! types {
                 match self { Self::Text(_) => false, $(Self::$type(it) => it.shed(each),)+ }
             }
 
-            /// The collection of the type with this name.
+            /// Builds a collection of the type called `name` from stored elements.
             pub(super) fn restore(name: &[u8], elements: Stored) -> Option<Self> {
                 match str::from_utf8(name).ok()? { $($name => $of::restore(elements).map(Self::$type),)+ _ => None }
             }

@@ -1,4 +1,4 @@
-//! A command, transaction or script is all or nothing with respect to limits and crashes.
+//! Tests that a command, transaction or script is atomic with respect to limits and crashes.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ fn assert_rolled_back(reply: &Reply, reason: &str) {
     assert!(text.contains(reason) && text.ends_with("nothing was changed"), "{reason}: {text}");
 }
 
-/// Returns the contents, and what a restart does not keep: versions, the order of fields and when consumers were seen.
+/// Returns the contents, plus the state that a restart does not preserve: versions, field order and the seen times of
+/// consumers.
 fn snapshot(partition: &mut Partition) -> Vec<Reply> {
     let mut replies = contents(partition);
     for query in ["version K", "hgetall K", "smembers K", "zscan K 0", "xinfo stream K full"] {
@@ -75,7 +76,7 @@ fn a_rollback_restores_large_collections_in_order() {
         partition.line(&format!("rpush b {}", number % 7));
     }
     let before = snapshot(&mut partition);
-    // The insertions exhaust the labels between two neighbours.
+    // The insertions exhaust the labels between two adjacent elements.
     let lines = ["hdel a 3 150 7", "lrem b 0 4"].into_iter().chain(["linsert b after 0 x"; 20]);
     let commands: Vec<_> = lines.chain(["rename b c", "pfadd k v"]).map(split).collect();
     assert_rolled_back(&exec(&mut partition, &commands), "pfadd");

@@ -1,4 +1,5 @@
-//! A partition of a space without a server: whatever commands it gets, it answers, keeps its budget, and comes back from its log.
+//! Tests a partition of a key-value space without a server. For any commands, it must reply, stay within its memory
+//! budget, and recover from its log.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -24,7 +25,7 @@ fn clock() -> Duration {
     ELAPSED.replace(ELAPSED.get() + TICK.get())
 }
 
-/// An owner, its clock, and its log.
+/// An `Owner` with its clock and its log.
 struct Partition {
     owner: Owner,
     config: SpaceConfig,
@@ -39,7 +40,7 @@ impl Partition {
 
     fn with_log(config: SpaceConfig, is_lasting: bool, ms: i64, log: Vec<Vec<u8>>) -> Self {
         let (place, now) = (Place { partition: 0, partitions: 1 }, Timestamp::new(ms * 1000));
-        // Each start needs a seed of its own: ids of collections come from it.
+        // Each start needs a different seed, because collection ids are derived from it.
         let mut owner = Owner::new(place, is_lasting, (now, log.len() as u64), clock);
         owner.prepare(config, now, false);
         Self { owner, config, ms, log }
@@ -50,7 +51,7 @@ impl Partition {
         self.owner.prepare(self.config, Timestamp::new(self.ms * 1000), false);
     }
 
-    /// A step of what is due without a command. Returns whether more is.
+    /// Runs one step of background maintenance. Returns whether another step is due.
     fn tidy(&mut self) -> bool {
         let next = self.owner.tidy(|_| false);
         self.append();
@@ -82,7 +83,7 @@ impl Partition {
 
 const NOW_MS: i64 = 1_800_000_000_000;
 
-/// How many seeds a test tries; `PYRALOG_SEEDS` hunts longer.
+/// Returns the seeds that a test tries. Set `PYRALOG_SEEDS` for a longer seed search.
 fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("PYRALOG_SEEDS").map_or(12, |seeds| seeds.parse().unwrap())
 }

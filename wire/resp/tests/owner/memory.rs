@@ -1,4 +1,4 @@
-//! The budget, eviction and expiry.
+//! Tests the memory budget, eviction and expiry.
 
 use fastrand::Rng;
 use pyralog_resp::limits::STEP_KEYS_MAX;
@@ -17,7 +17,7 @@ fn cache(evict: Eviction) -> Partition {
     )
 }
 
-/// Reads a key, and writes it if it is not there. Returns whether it was.
+/// Reads a key, and writes it on a miss. Returns whether the read was a hit.
 fn read_through(cache: &mut Partition, key: &str) -> bool {
     let is_hit = cache.run(&["get", key]) != Reply::Null;
     if !is_hit {
@@ -48,7 +48,7 @@ fn the_budget_holds_while_the_sizes_of_values_change() {
             };
             let is_full = matches!(&reply, Reply::Error(text) if text.starts_with("OOM"));
             assert!(evict == Eviction::Refuse || !is_full);
-            // A command may open a page, and double a collection.
+            // A command may exceed the budget by allocating a page and doubling the capacity of a collection.
             assert!(cache.owner.stats().memory_bytes <= BUDGET + BUDGET / 50, "{evict} at {step}");
         }
         let stats = cache.owner.stats();

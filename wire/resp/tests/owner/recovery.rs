@@ -1,4 +1,4 @@
-//! What is loaded from the log is what was there.
+//! Tests that the state loaded from the log equals the state before the restart.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use pyralog_wire::resp::{FLUSH_KEY, Reply};
 
 use super::{NOW_MS, Partition, seeds};
 
-/// A line of commands for each type. A capital letter stands for a word that [`word`] chooses.
+/// Command templates, one line per value type. A capital letter is a placeholder that [`word`] fills in.
 const COMMANDS: &str = include_str!("../commands.txt");
 pub(super) const KEYS: [&[u8]; 6] = [b"a", b"b", b"c", b"", b"\xFFe", b"\xFFf"];
 const ODD: &str = "-9223372036854775808 9223372036854775807 18446744073709551615-18446744073709551615 4294967296 -1 0 inf -inf nan 1e308 ( [ (1 * ~ $ > + - 0-* \
@@ -31,7 +31,7 @@ fn word(pattern: &str, rng: &mut Rng, step: usize) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Mostly of one type for a while, so that collections grow.
+/// Returns a random command. Consecutive steps mostly use the same value type, so that collections grow.
 pub(super) fn command(rng: &mut Rng, step: usize) -> Vec<Vec<u8>> {
     let types: Vec<_> = COMMANDS.lines().collect();
     let line = if rng.u8(..8) == 0 { rng.usize(..2) } else { step / 150 % types.len() };
@@ -39,7 +39,7 @@ pub(super) fn command(rng: &mut Rng, step: usize) -> Vec<Vec<u8>> {
     pattern.split(' ').map(|pattern| word(pattern, rng, step)).collect()
 }
 
-/// A consumer that asks in vain is seen, and nothing is written for that.
+/// Removes `seen-time` values from a reply. A read that delivers nothing updates this time without writing a record.
 fn forget_when_seen(reply: &mut Reply) {
     let Reply::List(all) = reply else { return };
     if let Some(at) = all.iter().position(|it| *it == Reply::Bytes(b"seen-time".to_vec())) {
@@ -48,7 +48,7 @@ fn forget_when_seen(reply: &mut Reply) {
     all.iter_mut().for_each(forget_when_seen);
 }
 
-/// Everything that commands can tell of the keys.
+/// Returns all state of the keys that commands can observe.
 pub(super) fn contents(partition: &mut Partition) -> Vec<Reply> {
     let questions = "pexpiretime K|get K|hgetall K|smembers K|lrange K 0 -1|zrange K 0 -1 withscores|xinfo stream K full count 0";
     let mut replies = Vec::new();
@@ -58,7 +58,7 @@ pub(super) fn contents(partition: &mut Partition) -> Vec<Reply> {
         let mut reply = partition.run(&words.collect::<Vec<_>>());
         forget_when_seen(&mut reply);
         if let Reply::List(all) = &mut reply {
-            // Elements of these have no order.
+            // Hashes and sets are unordered, so their elements are sorted for the comparison.
             let width =
                 if question.starts_with('h') { 2 } else { usize::from(question.starts_with('s')) };
             if width > 0 {
@@ -75,7 +75,7 @@ pub(super) fn contents(partition: &mut Partition) -> Vec<Reply> {
 fn records(log: &[Vec<u8>], mut each: impl FnMut(usize, &RecordView<'_>)) {
     let (mut decoder, mut number) = (Decoder::new(), 0);
     let batches: Vec<_> = log.iter().map(|batch| Batch::parse(batch).unwrap()).collect();
-    // A transaction without a marker can only be at the end.
+    // A transaction without a marker can occur only at the end of the log.
     let committed = batches.iter().rposition(|it| it.header().flags != Flags::TRANSACTIONAL);
     let batches = &batches[..committed.map_or(0, |last| last + 1)];
     for batch in batches.iter().filter(|it| it.header().outcome().is_none()) {
@@ -86,7 +86,7 @@ fn records(log: &[Vec<u8>], mut each: impl FnMut(usize, &RecordView<'_>)) {
     }
 }
 
-/// The partition after a restart. With `is_compacted` its log has only the newest record of each key.
+/// Returns the partition as it is after a restart. With `is_compacted`, only the newest record of each key is replayed.
 pub(super) fn loaded(old: &Partition, is_compacted: bool) -> Partition {
     let (mut newest, mut new) =
         (BTreeMap::new(), Partition::with_log(old.config, true, old.ms, old.log.clone()));

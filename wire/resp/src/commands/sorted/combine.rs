@@ -16,7 +16,7 @@ enum Source<'t> {
     Sorted(&'t Sorted),
 }
 
-/// What a command says beside its keys.
+/// The `WEIGHTS`, `AGGREGATE` and `WITHSCORES` options of a command.
 struct Recipe {
     weights: Vec<f64>,
     join: fn(f64, f64) -> f64,
@@ -49,7 +49,7 @@ impl<'t> Source<'t> {
     }
 }
 
-/// The sets that the words name from their number on, and the words behind them.
+/// Parses `numkeys` and the keys that follow it. Returns the sets at these keys and the remaining arguments.
 fn sources<'t, 'w>(
     table: &'t mut Table,
     name: &[u8],
@@ -109,7 +109,7 @@ impl Recipe {
         Ok(recipe)
     }
 
-    /// The members that count, in their order.
+    /// Combines the sources, and returns the members of the result in sorted order.
     fn apply<'t>(&self, sources: &[Source<'t>], how: Combine) -> Vec<(&'t [u8], f64)> {
         let weighed = || sources.iter().zip(&self.weights);
         let mut members: Vec<_> = match how {

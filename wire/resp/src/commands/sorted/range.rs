@@ -1,4 +1,4 @@
-//! Runs of a sorted set: by rank, by score, or by name.
+//! Range queries on a sorted set: by rank, by score, or lexicographically by member name.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ pub(super) enum By {
     Name,
 }
 
-/// A place between members: before those that are equal to it, or behind them.
+/// One bound of a range. The flag is `true` if the bound comes after the members that equal it, and `false` if before.
 enum Cut<'w> {
     Score(f64, bool),
     Name(&'w [u8], bool),
@@ -76,10 +76,11 @@ impl<'w> Bounds<'w> {
     }
 }
 
-/// Members with their scores, and whether those are wanted.
+/// The selected members with their scores, and whether the reply includes the scores.
 type Chosen<'t> = (Vec<(&'t [u8], f64)>, bool);
 
-/// What the words from the key on ask for. `fixed` is what the name of the command says: by what, and whether from the top.
+/// Selects the members of a range. `words` starts at the key. `fixed` is set if the command name implies the kind of
+/// range and whether the order is reversed.
 fn choose<'t>(
     table: &'t mut Table,
     words: Words<'_>,

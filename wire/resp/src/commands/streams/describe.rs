@@ -1,4 +1,4 @@
-//! What is told about a stream, its groups, and what is pending.
+//! `XPENDING` and `XINFO`, which describe a stream, its consumer groups and their pending entries.
 
 use super::groups::{find, lag, no_group};
 use super::{between, bound, entries, reply, reply_entry};
@@ -109,12 +109,13 @@ fn progress(out: &mut Out, stream: &Stream, group: &Group) {
     out.field("lag").optional_integer(lag(stream, group));
 }
 
-/// With a count: so many entries, and as many of what is pending.
+/// Writes the reply to `XINFO STREAM`. With a `count`, writes the `FULL` form, limited to `count` entries and as many
+/// pending entries per list.
 fn describe(out: &mut Out, stream: &Stream, count: Option<usize>) {
     let (counts, all) = (stream.counts(), || entries(stream, Some(Id(0)..=Id::MAX)));
     out.map(if count.is_some() { 9 } else { 10 });
     out.field("length").integer(stream.entries().len());
-    // Libraries look these up. There is no such tree: it would have a node for each hundred entries.
+    // Client libraries read these fields. Pyralog has no radix tree, so it reports one node per 100 entries.
     let nodes = stream.entries().len().div_ceil(100);
     out.field("radix-tree-keys").integer(nodes);
     out.field("radix-tree-nodes").integer(nodes);

@@ -1,4 +1,4 @@
-//! Groups that share the entries of a stream out among their consumers.
+//! Consumer groups, which distribute the entries of a stream among their consumers.
 
 use std::rc::Rc;
 
@@ -13,10 +13,10 @@ use crate::words::{
     Options, Refusal, SYNTAX, Words, at_least, exceed, integer, lower, refuse, shown,
 };
 
-/// A group and one of its consumers.
+/// The names of a consumer group and one of its consumers.
 type Member<'w> = (&'w [u8], &'w [u8]);
 
-/// The stream of a key and a group of it. `more` ends the error.
+/// Returns the stream at `key` and its consumer group `group`. `more` is appended to the error message.
 pub(super) fn find<'t>(
     table: &'t mut Table,
     key: &[u8],
@@ -39,19 +39,19 @@ pub(super) fn no_group(key: &[u8], group: &[u8]) -> Refusal {
 fn check((group, consumer): Member<'_>) -> Done {
     if group.len() + consumer.len() > KEY_BYTES_MAX {
         return exceed(format_args!(
-            "the names of a group and a consumer may have {KEY_BYTES_MAX} bytes together"
+            "the names of a group and a consumer must not exceed {KEY_BYTES_MAX} bytes in total"
         ));
     }
     Ok(())
 }
 
-/// Whether entries from this id on may have been deleted.
+/// Returns whether any entry at or after `from` may have been deleted.
 fn has_gaps(stream: &Stream, from: Id) -> bool {
     let deleted = stream.counts().last_deleted;
     stream.entries().keys().next().is_some_and(|first| deleted >= from.max(*first))
 }
 
-/// How many entries were added up to an id, if that can be told without counting.
+/// Returns the number of entries added up to and including `id`, if it can be derived without counting them.
 fn added_up_to(stream: &Stream, id: Id) -> Option<u64> {
     let counts = stream.counts();
     let first = stream.entries().keys().next().copied();
@@ -62,7 +62,7 @@ fn added_up_to(stream: &Stream, id: Id) -> Option<u64> {
     Some(counts.added.saturating_sub(stream.entries().len() as u64) + u64::from(id == first))
 }
 
-/// How many entries a group has yet to get, if that is known.
+/// Returns the number of entries not yet delivered to a consumer group, if it is known.
 pub(super) fn lag(stream: &Stream, group: &Group) -> Option<u64> {
     let is_behind_all = stream.entries().keys().next().is_none_or(|first| group.last < *first);
     let counted = group.read.filter(|_| !is_behind_all && !has_gaps(stream, group.last));
@@ -70,7 +70,7 @@ pub(super) fn lag(stream: &Stream, group: &Group) -> Option<u64> {
     read.map(|read| stream.counts().added.saturating_sub(read))
 }
 
-/// Notes that a consumer has asked, and makes it if it is new. Returns whether it is.
+/// Records a request from a consumer, and creates the consumer if necessary. Returns whether it was created.
 fn meet(
     call: &mut Call<'_>,
     key: &[u8],
@@ -147,7 +147,7 @@ pub(super) fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// Has a group go on behind the id that the words begin with.
+/// Sets the last delivered id of a consumer group to the id in `words[0]`, so that delivery continues after it.
 fn position(
     call: &mut Call<'_>,
     (key, group): (&[u8], &[u8]),
@@ -170,7 +170,7 @@ fn position(
     call.make_room(group.len())?;
     call.table.change::<Streams, _>(key, |stream, log| {
         let counts = stream.counts();
-        stream.set_counts(log, counts); // Of a stream that is new.
+        stream.set_counts(log, counts); // Persists the counts if the stream is new.
         stream.position(log, group, last.unwrap_or(counts.last), read);
     })?;
     call.tell(b't', event, key);
@@ -210,7 +210,7 @@ pub(super) fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
                     .collect()
             }
         };
-        // What is handed out must fit into the reply, behind what it has.
+        // The delivered entries must fit into the reply, together with the entries that it already contains.
         let parts = chosen.iter().map(|(_, packed)| packed.unwrap_or_default());
         let chosen =
             &chosen[..fitting(POP_BYTES_MAX, [&found.0.bytes[..]].into_iter().chain(parts))
@@ -234,7 +234,8 @@ pub(super) fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// A consumer has got these entries: again, or for the first time and then as pending or not.
+/// Records the delivery of entries to a consumer. `are_pending` is `None` for a redelivery. For a first delivery, it
+/// specifies whether the entries become pending.
 fn deliver(
     call: &mut Call<'_>,
     (key, member): (&[u8], Member<'_>),
@@ -281,12 +282,12 @@ pub(super) fn acknowledge(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-/// How pending entries go to another consumer.
+/// The options of `XCLAIM` and `XAUTOCLAIM`, which transfer pending entries to another consumer.
 struct Claim {
     idle_min: u64,
     time: u64,
     deliveries: Option<u64>,
-    /// Whether also those go that are pending with no consumer.
+    /// Whether to also claim entries that are not pending for any consumer (`FORCE`).
     is_forced: bool,
     only_ids: bool,
 }
@@ -299,7 +300,8 @@ impl Claim {
         Ok(Self { idle_min, time, deliveries: None, is_forced: false, only_ids: false })
     }
 
-    /// Tries these ids until so many are claimed or found deleted. Returns both, and how many were tried.
+    /// Tries `ids` in order until `most` entries are claimed or found to be deleted. Returns the claimed ids, the
+    /// deleted ids and the number of ids tried.
     fn apply(
         &self,
         call: &mut Call<'_>,
@@ -381,7 +383,7 @@ pub(super) fn claim(call: &mut Call<'_>, words: Words<'_>) -> Done {
 }
 
 pub(super) fn claim_idle(call: &mut Call<'_>, words: Words<'_>) -> Done {
-    /// Pending entries that are looked at for each that is wanted.
+    /// The number of pending entries to examine per requested entry.
     const TRIES: usize = 10;
     let (mut claim, first) = (Claim::new(call, words, "XAUTOCLAIM")?, bound(words[5], false)?);
     let (mut options, mut count) = (Options(&words[6..]), 100);
@@ -393,7 +395,7 @@ pub(super) fn claim_idle(call: &mut Call<'_>, words: Words<'_>) -> Done {
         }
     }
     let tries =
-        count.checked_mul(TRIES).ok_or(Refusal::of("ERR COUNT must be > 0, and not so large"))?;
+        count.checked_mul(TRIES).ok_or(Refusal::of("ERR COUNT must be > 0, and this value is too large"))?;
     let (_, group) = find(call.table, words[1], words[2], "")?;
     let ids: Vec<_> = group.pending.range(first..).take(tries + 1).map(|(id, _)| *id).collect();
     let ([claimed, deleted], next) =
