@@ -1,10 +1,9 @@
-//! The client for programs without an async runtime: the same machine and the same tasks, on one
-//! background thread of its own.
+//! The blocking client, for programs without an async runtime. It runs the async client on one background thread.
 //!
-//! Every method does what the async one of the same name does and waits for it. None may be called
-//! on a thread of a Tokio runtime, which it would block: they return [`ClientError::InsideRuntime`]
-//! there. The background thread lives as long as the client or anything made from it; when the last
-//! is dropped, what is in flight is abandoned. So [`Producer::close`] or [`Producer::flush`] first.
+//! Each method calls the async method of the same name and waits for the result. On a thread of a Tokio runtime,
+//! methods that wait return [`ClientError::InsideRuntime`] instead of blocking the thread. The background thread runs
+//! until the client and everything created from it are dropped. Requests that are then in flight are abandoned, so call
+//! [`Producer::close`] or [`Producer::flush`] first.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -35,10 +34,10 @@ use crate::{
     RecordMetadata, Rights, Security, ServerInfo, SessionToken, Stored, Verifier, WrappedKey,
 };
 
-/// The background thread.
+/// The Tokio runtime that runs the client's tasks on the background thread.
 #[derive(Debug)]
 struct Engine {
-    /// `None` only while it is dropped.
+    /// `None` only during `drop`.
     runtime: Option<Runtime>,
 }
 
@@ -54,7 +53,7 @@ impl Engine {
         Ok(Arc::new(Self { runtime: Some(runtime) }))
     }
 
-    /// Waits for `work`, on this thread.
+    /// Blocks the calling thread until `work` completes.
     fn wait<T>(
         &self,
         work: impl Future<Output = Result<T, ClientError>>,
@@ -63,7 +62,7 @@ impl Engine {
         self.runtime.as_ref().ok_or(ClientError::Closed)?.block_on(work)
     }
 
-    /// The same, no longer than `after`.
+    /// Blocks the calling thread until `work` completes, for at most `after`.
     fn wait_timeout<T>(
         &self,
         operation: &'static str,
@@ -78,7 +77,7 @@ impl Engine {
 }
 
 impl Drop for Engine {
-    /// Without waiting: the last handle may be dropped on a thread that must not block.
+    /// Shuts the runtime down without waiting, because the last handle may be dropped on a thread that must not block.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -86,12 +85,12 @@ impl Drop for Engine {
     }
 }
 
-/// Refuses to block a thread of a runtime.
+/// Returns an error if the calling thread belongs to a Tokio runtime and so must not block.
 fn outside() -> Result<(), ClientError> {
     if Handle::try_current().is_ok() { Err(ClientError::InsideRuntime) } else { Ok(()) }
 }
 
-/// Types that hold an async one and the thread that it lives on.
+/// Defines wrapper types that hold an async value and the runtime that it runs on.
 macro_rules! types {
     ($($(#[$attribute:meta])* $name:ident;)*) => {$(
         #[doc = concat!("See [`crate::", stringify!($name), "`].")]
@@ -104,14 +103,14 @@ macro_rules! types {
     )*};
 }
 
-/// Methods that wait for the async ones of their names.
+/// Defines methods that block on the async methods of the same names.
 macro_rules! waits {
     ($type:ident(&mut $this:ident) { $(
         $(#[$attribute:meta])*
         $name:ident($($argument:ident: $of:ty),*) -> $result:ty $(as $wrapped:ident)?;
     )* }) => {
         impl $type {$(
-            #[doc = concat!("See [`crate::", stringify!($type), "::", stringify!($name), "`].\n\n# Errors\nAs there.")]
+            #[doc = concat!("See [`crate::", stringify!($type), "::", stringify!($name), "`].\n\n# Errors\nFails if the async method fails.")]
             $(#[$attribute])*
             pub fn $name(&mut $this, $($argument: $of),*) -> Result<$result, ClientError> {
                 waits!(@made $this, $this.engine.wait($this.inner.$name($($argument),*)) $(, $wrapped)?)
@@ -123,7 +122,7 @@ macro_rules! waits {
         $name:ident($($argument:ident: $of:ty),*) -> $result:ty $(as $wrapped:ident)?;
     )* }) => {
         impl $type {$(
-            #[doc = concat!("See [`crate::", stringify!($type), "::", stringify!($name), "`].\n\n# Errors\nAs there.")]
+            #[doc = concat!("See [`crate::", stringify!($type), "::", stringify!($name), "`].\n\n# Errors\nFails if the async method fails.")]
             $(#[$attribute])*
             pub fn $name(&$this, $($argument: $of),*) -> Result<$result, ClientError> {
                 waits!(@made $this, $this.engine.wait($this.inner.$name($($argument),*)) $(, $wrapped)?)
@@ -131,13 +130,13 @@ macro_rules! waits {
         )*}
     };
     (@made $this:ident, $waited:expr) => { $waited };
-    // What was made lives on the same thread.
+    // The returned handle shares the background thread.
     (@made $this:ident, $waited:expr, $wrapped:ident) => {
         $waited.map(|inner| $wrapped { inner, engine: Arc::clone(&$this.engine) })
     };
 }
 
-/// Methods that do not wait.
+/// Defines methods that forward to the wrapped value without blocking.
 macro_rules! tells {
     ($type:ident(&$this:ident) { $($name:ident() -> $result:ty;)* }) => {
         impl $type {$(
@@ -150,7 +149,7 @@ macro_rules! tells {
     };
 }
 
-// Behind the macros, which it uses.
+// This module is declared after the macros because it uses them.
 mod spaces;
 pub use spaces::{KeyWatcher, Space};
 
@@ -158,14 +157,14 @@ types! {
     #[derive(Clone)]
     Client;
     Producer;
-    #[must_use = "the outcome of the record is known only here and to `flush`"]
+    #[must_use = "only this `Delivery` and `flush` report the outcome of the record"]
     Delivery;
     Consumer;
     StoredReader;
     KeyReader;
     GroupMember;
     GroupConsumer;
-    /// One per program, cloned for every thread that mints.
+    /// Create one source per program, and clone it for each thread that generates ids.
     #[derive(Clone)]
     IdSource;
     Counter;
@@ -236,7 +235,7 @@ impl Client {
     /// See [`crate::Client::connect`].
     ///
     /// # Errors
-    /// As there, and [`ClientError::InsideRuntime`], as for every method here that waits.
+    /// Returns the errors of the async method, or [`ClientError::InsideRuntime`] like every method that blocks.
     pub fn connect<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         config: ClientConfig,
@@ -247,7 +246,7 @@ impl Client {
     /// See [`crate::Client::connect_with`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the async method fails.
     pub fn connect_with<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         config: ClientConfig,
@@ -285,7 +284,7 @@ impl Client {
     /// See [`crate::Client::measure_logs`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the async method fails.
     pub fn measure_logs<N: AsRef<str>>(
         &self,
         logs: &[N],
@@ -309,12 +308,12 @@ tells! { Producer(&self) {
     payload_delivered() -> u64;
 } }
 
-/// Batches go out by the background thread while this one fills others.
+/// The background thread sends batches while the calling thread fills the next ones.
 impl Producer {
     /// See [`crate::Producer::send`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the async method fails.
     pub fn send(&mut self, record: Record<'_>) -> Result<Delivery, ClientError> {
         loop {
             match self.inner.try_send(record) {
@@ -328,7 +327,7 @@ impl Producer {
     /// See [`crate::Producer::send_detached`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the async method fails.
     pub fn send_detached(&mut self, record: Record<'_>) -> Result<(), ClientError> {
         loop {
             match self.inner.try_send_detached(record) {
@@ -338,10 +337,10 @@ impl Producer {
         }
     }
 
-    /// See [`crate::Producer::try_send_detached`]: never waits.
+    /// See [`crate::Producer::try_send_detached`]. Never blocks.
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the async producer's method fails.
     pub fn try_send_detached(&mut self, record: Record<'_>) -> Result<(), ClientError> {
         self.inner.try_send_detached(record)
     }
@@ -349,7 +348,7 @@ impl Producer {
     /// See [`crate::Producer::send_all`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the async method fails.
     pub fn send_all<'r>(
         &mut self,
         records: impl IntoIterator<Item = Record<'r>>,
@@ -357,10 +356,10 @@ impl Producer {
         records.into_iter().try_for_each(|record| self.send_detached(record))
     }
 
-    /// See [`crate::Producer::flush`]. Waits no longer than `after`; the next call goes on from there.
+    /// See [`crate::Producer::flush`]. Waits for at most `after`. After a timeout, the next call resumes the flush.
     ///
     /// # Errors
-    /// As there, and [`ClientError::Timeout`].
+    /// Returns the errors of the async method, or [`ClientError::Timeout`] if `after` elapses.
     pub fn flush_timeout(&mut self, after: Duration) -> Result<(), ClientError> {
         self.engine.wait_timeout("flush", after, self.inner.flush())
     }
@@ -368,7 +367,7 @@ impl Producer {
     /// See [`crate::Producer::close`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the async method fails.
     pub fn close(mut self) -> Result<(), ClientError> {
         self.flush()
     }
@@ -391,10 +390,10 @@ tells! { Delivery(&self) {
 } }
 
 impl Delivery {
-    /// Waits for the outcome.
+    /// Blocks until the record is acknowledged or has failed.
     ///
     /// # Errors
-    /// Why the record was not delivered.
+    /// Fails if the record was not delivered. The error gives the cause.
     pub fn wait(self) -> Result<RecordMetadata, ClientError> {
         match self.inner.outcome() {
             Some(outcome) => outcome,
@@ -404,7 +403,7 @@ impl Delivery {
 }
 
 waits! { StoredReader(&mut self) {
-    #[expect(clippy::should_implement_trait, reason = "the async reader has the same name")]
+    #[expect(clippy::should_implement_trait, reason = "matches the name of the async reader's method")]
     next() -> Stored;
 } }
 tells! { StoredReader(&self) {
@@ -435,7 +434,7 @@ impl StoredReader {
 }
 
 waits! { Consumer(&mut self) {
-    #[expect(clippy::should_implement_trait, reason = "the async consumer has the same name")]
+    #[expect(clippy::should_implement_trait, reason = "matches the name of the async consumer's method")]
     next() -> Option<FetchedBatch>;
     seek(partition: impl Into<PartitionId>, to: StartFrom) -> ();
     skip(failure: &ClientError) -> ();
@@ -446,10 +445,10 @@ tells! { Consumer(&self) {
 } }
 
 impl Consumer {
-    /// See [`crate::Consumer::next`]. Waits no longer than `after`; nothing is lost then.
+    /// See [`crate::Consumer::next`]. Waits for at most `after`. A timeout loses no records.
     ///
     /// # Errors
-    /// As there, and [`ClientError::Timeout`].
+    /// Returns the errors of the async method, or [`ClientError::Timeout`] if `after` elapses.
     pub fn next_timeout(&mut self, after: Duration) -> Result<Option<FetchedBatch>, ClientError> {
         self.engine.wait_timeout("next", after, self.inner.next())
     }
@@ -475,14 +474,14 @@ impl GroupMember {
     /// See [`crate::GroupMember::leave`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the async method fails.
     pub fn leave(self) -> Result<(), ClientError> {
         self.engine.wait(self.inner.leave())
     }
 }
 
 waits! { GroupConsumer(&mut self) {
-    #[expect(clippy::should_implement_trait, reason = "the async consumer has the same name")]
+    #[expect(clippy::should_implement_trait, reason = "matches the name of the async consumer's method")]
     next() -> FetchedBatch;
     commit() -> ();
     seek(partition: impl Into<PartitionId>, to: StartFrom) -> ();
@@ -492,10 +491,10 @@ tells! { GroupConsumer(&self) {
 } }
 
 impl GroupConsumer {
-    /// See [`crate::GroupConsumer::next`]. Waits no longer than `after`; nothing is lost then.
+    /// See [`crate::GroupConsumer::next`]. Waits for at most `after`. A timeout loses no records.
     ///
     /// # Errors
-    /// As there, and [`ClientError::Timeout`].
+    /// Returns the errors of the async method, or [`ClientError::Timeout`] if `after` elapses.
     pub fn next_timeout(&mut self, after: Duration) -> Result<FetchedBatch, ClientError> {
         self.engine.wait_timeout("next", after, self.inner.next())
     }
@@ -503,7 +502,7 @@ impl GroupConsumer {
     /// See [`crate::GroupConsumer::leave`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the async method fails.
     pub fn leave(self) -> Result<(), ClientError> {
         self.engine.wait(self.inner.leave())
     }
@@ -523,7 +522,7 @@ impl IdSource {
     /// See [`crate::IdSource::connect`].
     ///
     /// # Errors
-    /// As there, and [`ClientError::InsideRuntime`], as for every method here that may wait.
+    /// Returns the errors of the async method, or [`ClientError::InsideRuntime`] like every method that may block.
     pub fn connect<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         config: IdConfig,
@@ -534,7 +533,7 @@ impl IdSource {
     /// See [`crate::IdSource::connect_with`].
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the async method fails.
     pub fn connect_with<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         config: IdConfig,
@@ -545,7 +544,7 @@ impl IdSource {
         Ok(Self { inner, engine })
     }
 
-    /// See [`crate::IdSource::try_next`]: never waits, so it may be called anywhere.
+    /// See [`crate::IdSource::try_next`]. Never blocks, so it can be called on any thread.
     pub fn try_next(&mut self) -> Option<ScarabId> {
         self.inner.try_next()
     }
@@ -553,8 +552,8 @@ impl IdSource {
     /// See [`crate::IdSource::next`].
     ///
     /// # Errors
-    /// As there.
-    #[expect(clippy::should_implement_trait, reason = "the async source has the same name")]
+    /// Fails if the async method fails.
+    #[expect(clippy::should_implement_trait, reason = "matches the name of the async source's method")]
     pub fn next(&mut self) -> Result<ScarabId, ClientError> {
         match self.inner.try_next() {
             Some(id) => Ok(id),
@@ -576,8 +575,8 @@ impl Counter {
     /// See [`crate::Counter::next`].
     ///
     /// # Errors
-    /// As there.
-    #[expect(clippy::should_implement_trait, reason = "the async counter has the same name")]
+    /// Fails if the async method fails.
+    #[expect(clippy::should_implement_trait, reason = "matches the name of the async counter's method")]
     pub fn next(&mut self) -> Result<u64, ClientError> {
         match self.inner.try_next() {
             Some(number) => Ok(number),

@@ -1,4 +1,4 @@
-//! The client: connections, administration, and the source of producers and consumers.
+//! The client: it manages connections, administers logs, and creates producers and consumers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,10 +27,10 @@ use crate::read_level::{Nearest, Terms};
 use crate::security::Security;
 use crate::verify::Verification;
 
-/// A client of a cluster: cheap to clone, to be shared by all tasks of a program.
+/// A client of a cluster. It is cheap to clone, and all tasks of a program should share one.
 ///
-/// Its connections are shared by all producers and consumers made from it, one per shard. They end
-/// when the last of these is dropped.
+/// The client keeps one connection per shard. All producers and consumers created from it share these
+/// connections, which close when the client and the last of them are dropped.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -47,16 +47,16 @@ struct Shared {
     nearest: Nearest,
 }
 
-/// The server's wall clock, as of the first handshake, moved on by the monotonic clock.
+/// An estimate of the server's wall clock: its time at the first handshake, advanced by the local monotonic clock.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
     host: Arc<dyn Host>,
-    /// What it showed when the host's clock was at zero.
+    /// The server's time at the moment when the host's monotonic clock was zero.
     began: Timestamp,
 }
 
 impl Clock {
-    /// The time now.
+    /// Returns the estimated current time of the server.
     pub(crate) fn now(&self) -> Timestamp {
         self.began.checked_add_us(micros(self.host.now())).unwrap_or(Timestamp::MAX)
     }
@@ -67,14 +67,14 @@ fn micros(time: Duration) -> i64 {
 }
 
 impl Client {
-    /// Connects to the first of the addresses (`host:port`) that answers. Resolves when the
-    /// handshake is done. Further connections are made when needed, and again when lost.
+    /// Connects to the first of `addresses` (`host:port`) that responds, and completes the handshake. The client opens
+    /// further connections on demand and reconnects when a connection is lost.
     ///
     /// # Errors
-    /// The last address' error, if none of them answers; [`ClientError::Config`].
+    /// Returns the error of the last address if none responds, or [`ClientError::Config`] if a setting is invalid.
     ///
     /// # Panics
-    /// Outside a Tokio runtime with time and I/O: its tasks live there.
+    /// Panics if called outside a Tokio runtime with time and I/O enabled. The client's tasks run on that runtime.
     pub async fn connect<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         config: ClientConfig,
@@ -82,10 +82,10 @@ impl Client {
         Self::connect_with(addresses, config, Security::default()).await
     }
 
-    /// As [`Client::connect`], to a server with accounts.
+    /// Connects like [`Client::connect`], with the credentials and TLS settings in `security`.
     ///
     /// # Errors
-    /// As there; [`ErrorCode::LoginFailed`].
+    /// Returns the errors of `connect`, or [`ErrorCode::LoginFailed`] if the server rejects the credentials.
     pub async fn connect_with<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         config: ClientConfig,
@@ -95,7 +95,7 @@ impl Client {
         Self::connect_on(Tokio::host(security), addresses, config).await
     }
 
-    /// The same in any surroundings.
+    /// Connects through the given `host`, which supplies tasks, time and sockets.
     pub(crate) async fn connect_on(
         host: Arc<dyn Host>,
         addresses: Vec<String>,
@@ -103,7 +103,7 @@ impl Client {
     ) -> Result<Self, ClientError> {
         config.check()?;
         if !(1..=ADDRESSES_MAX).contains(&addresses.len()) {
-            let problem = format!("give 1 to {ADDRESSES_MAX} addresses, as `host:port`");
+            let problem = format!("expected 1 to {ADDRESSES_MAX} addresses of the form `host:port`");
             return Err(ClientError::config("addresses", problem));
         }
         let config = Arc::new(config);
@@ -119,20 +119,20 @@ impl Client {
         Ok(Self { shared, terms: Arc::default() })
     }
 
-    /// What the server said in the last handshake.
+    /// Returns the information that the server sent in the most recent handshake.
     #[must_use]
     pub fn server(&self) -> ServerInfo {
         let welcomed = self.shared.welcomed.borrow();
         welcomed.as_ref().map_or_else(ServerInfo::default, |welcomed| welcomed.info.clone())
     }
 
-    /// The time by the server's clock, as of the first handshake, give or take a round trip.
+    /// Returns the current time by the server's clock, estimated from the first handshake to within one round trip.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.shared.clock.now()
     }
 
-    /// The settings.
+    /// Returns the client's settings.
     #[must_use]
     pub fn config(&self) -> &ClientConfig {
         &self.shared.config
@@ -141,8 +141,8 @@ impl Client {
     /// Creates a log.
     ///
     /// # Errors
-    /// If it exists, the configuration is not sound, or the server cannot. After a lost connection
-    /// or a timeout it may have been created: describe it.
+    /// Fails if the log exists, the configuration is invalid, or the server cannot create the log. After a lost
+    /// connection or a timeout the log may have been created: call `describe_log` to find out.
     pub async fn create_log(
         &self,
         log: &str,
@@ -151,11 +151,11 @@ impl Client {
         self.create(log, config, Repeat::Harmful).await
     }
 
-    /// Creates a log, or opens the one that has the name. Returns its description: `config` counts only if it was not there.
-    /// Can be called again whatever came of it.
+    /// Creates a log, or opens the existing log with this name, and returns its description. `config` applies only if
+    /// the log is created. This call is safe to retry after any outcome.
     ///
     /// # Errors
-    /// As [`Client::create_log`].
+    /// Fails like [`Client::create_log`], except that an existing log is not an error.
     pub async fn create_or_open_log(
         &self,
         log: &str,
@@ -179,10 +179,10 @@ impl Client {
         answer!(CreateLog, self.call(request, repeat).await?, "the description of a log")
     }
 
-    /// The configuration of a log and the state of its partitions.
+    /// Returns the configuration of a log and the state of its partitions.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     pub async fn describe_log(&self, log: &str) -> Result<LogDescription, ClientError> {
         let request = DescribeLog { name: checked(log)? };
         answer!(
@@ -192,10 +192,10 @@ impl Client {
         )
     }
 
-    /// All logs whose names begin with `prefix`, ordered by name; without their partitions' state.
+    /// Returns all logs whose names begin with `prefix`, ordered by name. The state of their partitions is omitted.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn list_logs(&self, prefix: &str) -> Result<Vec<LogDescription>, ClientError> {
         let mut logs: Vec<LogDescription> = Vec::new();
         loop {
@@ -215,14 +215,15 @@ impl Client {
     /// Changes the configuration of a log.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], changes that are not sound, or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, and with a server error if the changes are
+    /// invalid. Connection errors and timeouts are also possible.
     pub async fn alter_log(
         &self,
         log: &str,
         changes: LogChanges,
     ) -> Result<LogDescription, ClientError> {
         let request = AlterLog { name: checked(log)?, changes };
-        // To set a value twice is to set it.
+        // Setting a value is idempotent, so the request is safe to retry.
         answer!(
             AlterLog,
             named(log, self.call(request, Repeat::Harmless).await)?,
@@ -230,44 +231,44 @@ impl Client {
         )
     }
 
-    /// Deletes a log and its records; returns its identity.
+    /// Deletes a log and its records. Returns the id of the deleted log.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], or what any call can meet. After a lost connection or a timeout
-    /// it may have been deleted.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
+    /// After a lost connection or a timeout the log may have been deleted.
     pub async fn delete_log(&self, log: &str) -> Result<LogId, ClientError> {
         let request = DeleteLog { name: checked(log)? };
         let deleted = named(log, self.call(request, Repeat::Harmful).await)?;
         answer!(DeleteLog, deleted, "a deletion").map(|deleted| deleted.id)
     }
 
-    /// The counters of the node.
+    /// Returns the statistics of the node.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn stats(&self) -> Result<NodeStats, ClientError> {
         answer!(Stats, self.call(Stats {}, Repeat::Harmless).await?, "statistics")
     }
 
-    /// Asks for a sign of life; returns the time to its answer.
+    /// Pings the server and returns the round-trip time.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn ping(&self) -> Result<Duration, ClientError> {
         let sent = self.host().now();
         answer!(Ping, self.call(Ping { token: 0 }, Repeat::Harmless).await?, "a pong")?;
         Ok(self.host().now().saturating_sub(sent))
     }
 
-    /// Identity and configuration of a log, and which shard owns each partition.
+    /// Returns the id and configuration of a log, and the shard that owns each partition.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     pub async fn metadata(&self, log: &str) -> Result<LogRoute, ClientError> {
         self.route(log).await.map(|log| log.route)
     }
 
-    /// [`Client::metadata`], and the cluster that dealt the id.
+    /// Returns the result of [`Client::metadata`] together with the cluster that issued the log's id.
     pub(crate) async fn route(&self, log: &str) -> Result<RoutedLog, ClientError> {
         let (request, after) =
             (Metadata { names: vec![checked(log)?] }, self.config().request_timeout);
@@ -279,7 +280,7 @@ impl Client {
         found.ok_or_else(|| ClientError::UnknownLog { name: log.to_owned() })
     }
 
-    /// [`Client::route`] for a request about one partition, which the log has to have.
+    /// Calls [`Client::route`] and checks that the log has `partition`.
     pub(crate) async fn route_to(
         &self,
         log: &str,
@@ -290,10 +291,11 @@ impl Client {
         Ok(log)
     }
 
-    /// The offset that a position of a partition stands for.
+    /// Resolves a start position, such as `Earliest` or a time, to an offset in a partition.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], [`ClientError::Partition`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] or [`ClientError::Partition`] if the log or the partition does not exist,
+    /// or with a connection, timeout or server error.
     pub async fn find_offset(
         &self,
         log: &str,
@@ -304,12 +306,14 @@ impl Client {
         self.find(&self.route_to(log, partition).await?, partition, at).await
     }
 
-    /// Makes `before` the first offset of a partition: what lies before it is gone, for everybody and for good. Returns
-    /// the oldest offset, which is higher if it was so already. Durable when it resolves.
+    /// Permanently deletes the records of a partition below offset `before`, for all readers. Returns the partition's
+    /// oldest offset, which is above `before` if the partition already started later. The truncation is durable when
+    /// the call returns.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], [`ClientError::Partition`], a refusal with the range if `before` is above what readers
-    /// see, or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] or [`ClientError::Partition`] if the log or the partition does not exist.
+    /// If `before` is above the high watermark, fails with a server error that contains the valid range. Connection
+    /// errors, timeouts and other server errors are also possible.
     pub async fn truncate_before(
         &self,
         log: &str,
@@ -323,10 +327,11 @@ impl Client {
         answer!(TruncateLog, truncated, "the oldest offset").map(|truncated| truncated.low)
     }
 
-    /// A producer for a log.
+    /// Creates a producer for a log.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], [`ClientError::Config`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, with [`ClientError::Config`] if a setting is
+    /// invalid, or with a connection, timeout or server error.
     pub async fn producer(
         &self,
         log: &str,
@@ -340,12 +345,13 @@ impl Client {
         Producer::start(self.clone(), log, config)
     }
 
-    /// A consumer of a log. If it reads from [`StartFrom::Latest`], it sees every record appended
-    /// after this resolves.
+    /// Creates a consumer of a log. A consumer that starts at [`StartFrom::Latest`] receives every record that is
+    /// appended after this call returns.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], [`ClientError::Partition`], [`ClientError::Config`], or what
-    /// any call can meet; [`ClientError::NotVerifiable`] and [`ClientError::TrustFile`] if it is to verify what it reads.
+    /// Fails with [`ClientError::UnknownLog`] or [`ClientError::Partition`] if the log or a partition does not exist,
+    /// with [`ClientError::Config`] if a setting is invalid, or with a connection, timeout or server error. With
+    /// verification enabled, it can also fail with [`ClientError::NotVerifiable`] or [`ClientError::TrustFile`].
     pub async fn consumer(
         &self,
         log: &str,
@@ -354,7 +360,7 @@ impl Client {
         self.consumer_at(log, [], config).await
     }
 
-    /// As [`Client::consumer`], with partitions that begin elsewhere than at `config.from`.
+    /// Creates a consumer like [`Client::consumer`]. `starts` overrides `config.from` for individual partitions.
     ///
     /// ```no_run
     /// # use pyralog_client::{Client, ClientError, ConsumerConfig, StartFrom};
@@ -366,7 +372,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// As there; [`ClientError::Config`] if a partition is named that is not read.
+    /// Returns the errors of `consumer`, or [`ClientError::Config`] if `starts` names a partition that the consumer
+    /// does not read.
     pub async fn consumer_at(
         &self,
         log: &str,
@@ -378,7 +385,7 @@ impl Client {
         self.consumer_of(&self.route(log).await?, &starts, &config).await
     }
 
-    /// The same for a log whose route is known.
+    /// Creates a consumer of a log whose route is already known.
     pub(crate) async fn consumer_of(
         &self,
         log: &RoutedLog,
@@ -389,7 +396,7 @@ impl Client {
         let partitions = config.partitions_of(&log.route);
         if let Some(partition) = starts.keys().find(|start| !partitions.contains(start)) {
             log.check(*partition)?;
-            let problem = format!("partition {partition} has a start and is not among them");
+            let problem = format!("partition {partition} has a start position but is not in this list");
             return Err(ClientError::config("partitions", problem));
         }
         let verification = Verification::of(self, config, &log.route).await?;
@@ -398,7 +405,7 @@ impl Client {
             log.check(partition)?;
             let mut from = starts.get(&partition).copied().unwrap_or(config.from);
             if from == StartFrom::Latest {
-                // Fixed here and now: what is appended after this call returns will be read.
+                // Resolve `Latest` now, so that the consumer reads every record appended after this call returns.
                 let found = self.find(log, partition, from).await?;
                 from = StartFrom::Offset(found.offset);
             }
@@ -410,7 +417,8 @@ impl Client {
         Ok(Consumer::start(self, log, config, begins, verification))
     }
 
-    /// The offset that a position stands for: of a time that of a record, while the server knows its batch.
+    /// Resolves a start position to an offset. For a time, the server finds only the batch, so the client reads that
+    /// batch to find the record.
     pub(crate) async fn find(
         &self,
         log: &RoutedLog,
@@ -430,7 +438,7 @@ impl Client {
         let start = Start { partition, from: at, proving: None };
         let mut consumer = Consumer::start(self, log, &config, vec![start], None);
         let first = self.host().within(self.config().request_timeout, consumer.next()).await;
-        // If the batch cannot be read, a consumer that begins there reports why.
+        // If the batch cannot be read, return its offset. A consumer that starts there reports the cause.
         let offset = match first {
             Some(Ok(Some(batch))) => batch.offsets().start,
             _ => found.offset,
@@ -438,7 +446,7 @@ impl Client {
         Ok(OffsetFound { offset, ..found })
     }
 
-    /// The same connections with other terms.
+    /// Returns a client that shares these connections but uses other acks and read options.
     pub(crate) fn with_terms(&self, terms: Terms) -> Self {
         Self { shared: Arc::clone(&self.shared), terms: Arc::new(terms) }
     }
@@ -451,28 +459,28 @@ impl Client {
         &self.shared.nearest
     }
 
-    /// The surroundings.
+    /// Returns the host, which supplies tasks, time, sockets and entropy.
     pub(crate) fn host(&self) -> &Arc<dyn Host> {
         &self.shared.host
     }
 
-    /// A generator of its own for a part of the client.
+    /// Returns a new, independently seeded random number generator.
     pub(crate) fn rng(&self) -> Rng {
         Rng::with_seed(self.host().entropy())
     }
 
-    /// The connections.
+    /// Returns the handle of the task that manages the connections.
     pub(crate) fn hub(&self) -> &Hub {
         &self.shared.hub
     }
 
-    /// The server's clock.
+    /// Returns the estimate of the server's clock.
     pub(crate) fn clock(&self) -> Clock {
         self.shared.clock.clone()
     }
 }
 
-/// A name that a log can have.
+/// Validates a log name and returns an owned copy.
 pub(crate) fn checked(log: &str) -> Result<String, ClientError> {
     name::check_existing(log).map_err(ClientError::Name)?;
     Ok(log.to_owned())

@@ -1,5 +1,5 @@
-//! Questions about a cluster and its changes. Servers that belong to none refuse them with
-//! [`pyralog_wire::ErrorCode::NotClustered`], earlier releases with [`pyralog_wire::ErrorCode::UnknownKind`].
+//! Requests that describe or change a cluster. A server that is not in a cluster rejects them with
+//! [`pyralog_wire::ErrorCode::NotClustered`], and older releases with [`pyralog_wire::ErrorCode::UnknownKind`].
 
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{
@@ -13,38 +13,39 @@ use crate::client::{Client, checked};
 use crate::error::ClientError;
 
 impl Client {
-    /// The members of the cluster and its groups, as the server sees them.
+    /// Returns the members and Raft groups of the cluster, as the server sees them.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, ClientError> {
         let described = self.call(DescribeCluster {}, Repeat::Harmless).await?;
         answer!(DescribeCluster, described, "the description of a cluster")
     }
 
-    /// Returns the condition of each member, as the server sees it: problems of disks, broken links, and who is on standby.
+    /// Returns the health of each member, as the server sees it: disk problems, broken links and standby status.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn describe_health(&self) -> Result<ClusterHealth, ClientError> {
         let described = self.call(DescribeHealth {}, Repeat::Harmless).await?;
         answer!(DescribeHealth, described, "the health of a cluster")
     }
 
-    /// Where the replicas of a log are, and who leads its partitions.
+    /// Returns the nodes that store the replicas of a log, and the leader of each partition.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     pub async fn list_replicas(&self, log: &str) -> Result<LogReplicas, ClientError> {
         let request = ListReplicas { name: checked(log)? };
         let listed = named(log, self.call(request, Repeat::Harmless).await)?;
         answer!(ListReplicas, listed, "the replicas of a log")
     }
 
-    /// A partition in full: who leads it, and what each node has of it.
+    /// Returns the details of a partition: its leader and the state of its replica on each node.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], a refusal if the log has no such partition, or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, and with a server error if the partition does
+    /// not exist. Connection errors, timeouts and other server errors are also possible.
     pub async fn describe_partition(
         &self,
         log: &str,
@@ -55,12 +56,13 @@ impl Client {
         answer!(DescribePartition, described, "the description of a partition")
     }
 
-    /// Has a log kept by `replicas` nodes, `quorum` of which must have a record before it is acknowledged; zero: more than half.
-    /// The log serves meanwhile.
+    /// Sets the number of replicas of a log. `quorum` replicas must store a record before it is acknowledged, and 0
+    /// means a majority. The log stays available during the change.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`]; a refusal if there are not so many nodes, or the log cannot have replicas; or what any call can
-    /// meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, and with a server error if the cluster has too
+    /// few nodes or the log cannot be replicated. Connection errors, timeouts and other server errors are also
+    /// possible.
     pub async fn set_replicas(
         &self,
         log: &str,
@@ -72,10 +74,11 @@ impl Client {
         answer!(SetReplicas, set, "the replicas of a log")
     }
 
-    /// Has another node lead a partition: `to`, or any that can.
+    /// Transfers the leadership of a partition to node `to`, or to any other eligible node if `to` is `None`.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`]; a refusal if the node has no replica; or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, and with a server error if the node has no
+    /// replica of the partition. Connection errors, timeouts and other server errors are also possible.
     pub async fn move_leader(
         &self,
         log: &str,
@@ -87,10 +90,12 @@ impl Client {
         answer!(MoveLeader, moved, "the replicas of a log")
     }
 
-    /// Makes a node a member of the cluster, whose token it needs. The token is not sent: both sides prove that they know it.
+    /// Adds a node to the cluster. `token` is the cluster's join token. The token is never sent: each side proves that
+    /// it knows the token.
     ///
     /// # Errors
-    /// A refusal, [`ClientError::Unexpected`] if the server does not know the token, or what any call can meet.
+    /// Fails with a server error if the request is rejected, with [`ClientError::Unexpected`] if the server does not
+    /// prove that it knows the token, or with a connection error or timeout.
     pub async fn join_cluster(
         &self,
         token: &str,
@@ -102,23 +107,23 @@ impl Client {
         if joined.knows(token, number) {
             Ok(joined)
         } else {
-            Err(ClientError::Unexpected { expected: "the answer of a member that knows the token" })
+            Err(ClientError::Unexpected { expected: "a proof that the server knows the join token" })
         }
     }
 
-    /// Makes a new token for nodes that join. The members write it down in their data directories, see `pyralog cluster token`.
+    /// Generates a new join token. The members store it in their data directories; see `pyralog cluster token`.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn renew_token(&self) -> Result<(), ClientError> {
         let renewed = self.call(RenewToken {}, Repeat::Harmless).await?;
-        answer!(RenewToken, renewed, "that there is a new token").map(drop)
+        answer!(RenewToken, renewed, "a confirmation that the token was renewed").map(drop)
     }
 
     /// Drains or removes a member.
     ///
     /// # Errors
-    /// A refusal, or what any call can meet.
+    /// Fails with a server error if the change is rejected, or with a connection error or timeout.
     pub async fn change_member(
         &self,
         node: u64,

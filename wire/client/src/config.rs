@@ -1,4 +1,4 @@
-//! What users may set, with defaults, ranges and one check each.
+//! Settings of clients, producers and consumers, with their defaults and validation.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,19 +21,19 @@ use crate::limits::{
 use crate::partitioner::Partitioner;
 use crate::window::Policy;
 
-/// Settings of a client: identity, timeouts, delays. Shared by all that is made from it.
+/// Settings of a client: its name, timeouts and backoff. They apply to everything created from the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientConfig {
-    /// Name of the program, for the server's logs.
+    /// The name of the program, shown in the server's log messages.
     pub name: String,
-    /// Time to connect and greet one address.
+    /// The timeout for connecting to one address, including the handshake.
     pub connect_timeout: Duration,
-    /// Time for a request of administration, and for one attempt of an append. Waiting at the tail
-    /// comes on top of it.
+    /// The timeout for an administrative request, and for one attempt of an append. For a fetch, the time spent waiting
+    /// at the tail is added to it.
     pub request_timeout: Duration,
-    /// First delay between attempts.
+    /// The initial backoff between retries.
     pub backoff_min: Duration,
-    /// Longest delay between attempts.
+    /// The maximum backoff between retries.
     pub backoff_max: Duration,
 }
 
@@ -50,22 +50,22 @@ impl Default for ClientConfig {
 }
 
 impl ClientConfig {
-    /// Whether every setting is in its range.
+    /// Checks that every setting is within its range.
     ///
     /// # Errors
-    /// [`ClientError::Config`] with the first that is not.
+    /// Returns [`ClientError::Config`] for the first invalid setting.
     pub fn check(&self) -> Result<(), ClientError> {
         timeout("connect_timeout", self.connect_timeout)?;
         timeout("request_timeout", self.request_timeout)?;
         timeout("backoff_min", self.backoff_min)?;
         timeout("backoff_max", self.backoff_max)?;
         if self.backoff_min > self.backoff_max {
-            return Err(ClientError::config("backoff_min", "it is above `backoff_max`"));
+            return Err(ClientError::config("backoff_min", "must not exceed `backoff_max`"));
         }
         Ok(())
     }
 
-    /// The delays between attempts.
+    /// Returns the backoff policy for retries.
     pub(crate) const fn backoff(&self) -> Backoff {
         Backoff { min: self.backoff_min, max: self.backoff_max }
     }
@@ -74,25 +74,25 @@ impl ClientConfig {
 /// Settings of a producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerConfig {
-    /// What an acknowledgement shall mean; `None` is the log's own level.
+    /// The durability that a record must reach before it is acknowledged. `None` uses the log's durability.
     pub durability: Option<Durability>,
-    /// How long an open batch waits for company. Zero sends at once while nothing of the partition
-    /// is in flight, and what gathers during a flight right after it.
+    /// The time that an open batch waits for more records. With zero, a batch is sent immediately if the partition has
+    /// no batch in flight; otherwise records accumulate and are sent as soon as none is in flight.
     pub linger: Duration,
-    /// Length from which a batch is full, in bytes.
+    /// The size at which a batch is full, in bytes.
     pub batch_bytes: usize,
-    /// Records from which a batch is full.
+    /// The number of records at which a batch is full.
     pub records_max: usize,
-    /// How batches are compressed.
+    /// The compression codec for batches.
     pub codec: Codec,
-    /// Batches of one partition that may be in flight, at most [`IN_FLIGHT_MAX`].
+    /// The maximum number of batches in flight per partition, at most [`IN_FLIGHT_MAX`].
     pub in_flight: usize,
-    /// Bytes of batches without outcome from which sending waits.
+    /// The size of the producer's buffer, in bytes. Sending waits while the unacknowledged batches fill it.
     pub buffer_bytes: usize,
-    /// How long a record may wait for its outcome, retries included. Records are given up in groups of nearly one age:
-    /// none before this time, and none later than a sixteenth of it (or `linger`, if that is more) after it.
+    /// The time after which an unacknowledged record fails, including retries. Records of similar age time out
+    /// together: never before this time, and at most a sixteenth of it (or `linger`, if that is longer) later.
     pub delivery_timeout: Duration,
-    /// How the partition of a record is chosen.
+    /// The strategy that chooses the partition of a record.
     pub partitioner: Partitioner,
 }
 
@@ -113,36 +113,36 @@ impl Default for ProducerConfig {
 }
 
 impl ProducerConfig {
-    /// Whether every setting is in its range, and they agree.
+    /// Checks that every setting is within its range and consistent with the others.
     ///
     /// # Errors
-    /// [`ClientError::Config`] with the first that is not.
+    /// Returns [`ClientError::Config`] for the first invalid setting.
     pub fn check(&self) -> Result<(), ClientError> {
         timeout("delivery_timeout", self.delivery_timeout)?;
         if self.linger > LINGER_MAX {
-            return Err(ClientError::config("linger", format!("at most {LINGER_MAX:?}")));
+            return Err(ClientError::config("linger", format!("must be at most {LINGER_MAX:?}")));
         }
         range("batch_bytes", self.batch_bytes, 1..=BATCH_BYTES_MAX)?;
         range("records_max", self.records_max, 1..=RECORDS_PER_BATCH_MAX)?;
         range("in_flight", self.in_flight, 1..=IN_FLIGHT_MAX)?;
         if !self.codec.is_built_in() {
             let codec = self.codec.name();
-            return Err(ClientError::config("codec", format!("it needs the feature `{codec}`")));
+            return Err(ClientError::config("codec", format!("requires the Cargo feature `{codec}`")));
         }
-        // One batch fills while another is sent.
+        // The buffer must hold two batches: one fills while the other is sent.
         range("buffer_bytes", self.buffer_bytes, self.batch_bytes * 2..=BUFFER_BYTES_MAX)
     }
 
-    /// These settings for a log that keeps at most `memory_bytes_max` bytes of a partition in memory:
-    /// its batches are smaller. A partition in memory takes a quarter of its budget in one append;
-    /// half of that leaves room for headers.
+    /// Returns these settings with `batch_bytes` capped for an in-memory log that keeps at most `memory_bytes_max`
+    /// bytes per partition. Such a partition accepts a quarter of its memory budget in one append. The cap is half of
+    /// that, which leaves room for headers.
     #[must_use]
     pub fn for_memory(self, memory_bytes_max: u64) -> Self {
         let most = usize::try_from(memory_bytes_max / 8).unwrap_or(usize::MAX);
         Self { batch_bytes: self.batch_bytes.min(most), ..self }
     }
 
-    /// What batches are built like.
+    /// Returns the settings for the batch builder.
     #[must_use]
     pub fn builder(&self) -> BuilderConfig {
         BuilderConfig {
@@ -153,7 +153,7 @@ impl ProducerConfig {
         }
     }
 
-    /// What the machine (`crate::dispatch`) has to know.
+    /// Returns the settings that the producer's state machine (`crate::dispatch`) needs.
     #[must_use]
     pub fn policy(&self, client: &ClientConfig) -> Policy {
         Policy {
@@ -166,18 +166,18 @@ impl ProducerConfig {
     }
 }
 
-/// Where reading begins.
+/// The position at which reading starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StartFrom {
-    /// At the oldest record.
+    /// Start at the oldest record.
     #[default]
     Earliest,
-    /// At the next record to come.
+    /// Start at the next record that is appended.
     Latest,
-    /// At this offset.
+    /// Start at this offset.
     Offset(Offset),
-    /// At the first record created at or after this time, by the clocks of the producers; everything
-    /// behind it follows, whenever it was created.
+    /// Start at the first record whose create time, set by its producer, is at or after this time. All later records
+    /// follow, regardless of their create times.
     Time(Timestamp),
 }
 
@@ -192,71 +192,73 @@ impl From<StartFrom> for FetchFrom {
     }
 }
 
-/// What a consumer does if its position lies outside what the partition has.
+/// The action of a consumer whose position is outside the partition's range of offsets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnOutOfRange {
-    /// Tell: [`ClientError::OutOfRange`].
+    /// Return [`ClientError::OutOfRange`].
     #[default]
     Error,
-    /// Go on at the oldest record.
+    /// Resume at the oldest record.
     Earliest,
-    /// Go on at the next record to come.
+    /// Resume at the next record that is appended.
     Latest,
 }
 
-/// When a consumer ends.
+/// The point at which a consumer stops reading.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stop {
-    /// Never: it waits for new records.
+    /// Never stop: wait for new records.
     #[default]
     Never,
-    /// At the end that each partition had when it was first read.
+    /// Stop at the end offset that each partition had when it was first fetched.
     AtEnd,
 }
 
-/// What a consumer verifies against the checkpoints of the server: `docs/concepts/proofs.md`. The log has to have them
-/// ([`crate::Integrity`]).
+/// Selects the batches that a consumer verifies against the server's checkpoints; see `docs/concepts/proofs.md`. The
+/// log must have checkpoints ([`crate::Integrity`]).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Verify {
-    /// Checksums only, which find accidents.
+    /// Verify only checksums, which detect accidental corruption.
     #[default]
     Off,
-    /// Every batch, before it is handed out. Records that no checkpoint covers yet are held back until one does: with the
-    /// server's defaults for half a second on average.
+    /// Verify every batch before it is returned. Records are delayed until a checkpoint covers them, which takes half a
+    /// second on average with the server's defaults.
     Every,
-    /// One batch of so many, chosen at random, after it was handed out: nothing is held back. A server that alters one
-    /// batch is found with a chance of one in so many.
+    /// Verify a random sample of one in N batches after they are returned, so no records are delayed. A single altered
+    /// batch is detected with a probability of 1/N.
     Sampled(u32),
 }
 
 /// Settings of a consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerConfig {
-    /// Where to begin, in each partition.
+    /// The start position in each partition.
     pub from: StartFrom,
-    /// The partitions to read; empty for all.
+    /// The partitions to read. An empty list means all partitions.
     pub partitions: Vec<PartitionId>,
-    /// Bytes that a fetch waits for, at most `wait`.
+    /// The minimum size of a fetch, in bytes. The server waits up to `wait` for this much data.
     pub bytes_min: u32,
-    /// Bytes of a fetch at most, unless a single batch is larger. A consumer holds two fetches per
-    /// partition and two more.
+    /// The maximum size of a fetch, in bytes, unless a single batch is larger. A consumer buffers up to two fetches per
+    /// partition, plus two more.
     pub bytes_max: u32,
-    /// How long a fetch waits at the tail.
+    /// The maximum time that a fetch waits for new records at the tail.
     pub wait: Duration,
-    /// What to do at a position outside the partition.
+    /// The action to take if the position is outside the partition's range of offsets.
     pub on_out_of_range: OnOutOfRange,
-    /// When to end.
+    /// The point at which the consumer stops reading.
     pub stop: Stop,
-    /// What to verify.
+    /// The batches to verify against the server's checkpoints.
     pub verify: Verify,
-    /// Public keys that may have signed the checkpoints, as `pyralog key` shows them. Without any, the first that is seen is
-    /// believed from then on: that finds a change, and not a server that lies from the beginning.
+    /// The public keys that are trusted to sign checkpoints, as shown by `pyralog key`. If the list is empty, the first
+    /// key seen is trusted from then on. That detects a change of key, but not a server that is dishonest from the
+    /// start.
     pub keys: Vec<PublicKey>,
-    /// File in which the last checkpoints are kept, so that a log is refused that was rolled back or forked since the
-    /// last run; it is made if it is not there. For one program at a time, out of the server's reach.
+    /// The file that stores the last trusted checkpoints, so that the consumer rejects a log that was rolled back or
+    /// forked since the previous run. The file is created if it does not exist. Only one program may use it at a time,
+    /// and the server must not have access to it.
     pub trust_file: Option<PathBuf>,
-    /// How old the newest checkpoint may be, by this machine's clock: at least [`STALENESS_MIN`], so that a server that answers can
-    /// keep to it. Without it, whoever stands between can hide what is new.
+    /// The maximum age of the newest checkpoint, by the local clock. It must be at least [`STALENESS_MIN`], so that a
+    /// responsive server can meet it. Without this limit, a man in the middle can hide new records.
     pub staleness_max: Option<Duration>,
 }
 
@@ -279,7 +281,7 @@ impl Default for ConsumerConfig {
 }
 
 impl ConsumerConfig {
-    /// The partitions of a log that are read.
+    /// Returns the partitions of the log that the consumer reads.
     pub(crate) fn partitions_of(&self, route: &LogRoute) -> Vec<PartitionId> {
         if self.partitions.is_empty() {
             return (0..).map(PartitionId::new).take(route.shards.len()).collect();
@@ -287,16 +289,16 @@ impl ConsumerConfig {
         self.partitions.clone()
     }
 
-    /// Whether every setting is in its range.
+    /// Checks that every setting is within its range.
     ///
     /// # Errors
-    /// [`ClientError::Config`] with the first that is not.
+    /// Returns [`ClientError::Config`] for the first invalid setting.
     pub fn check(&self) -> Result<(), ClientError> {
         range("bytes_max", self.bytes_max as usize, 1..=FETCH_BYTES_MAX as usize)?;
         range("bytes_min", self.bytes_min as usize, 0..=self.bytes_max as usize)?;
         let wait_max = Duration::from_millis(WAIT_MS_MAX.into());
         if self.wait > wait_max {
-            return Err(ClientError::config("wait", format!("at most {wait_max:?}")));
+            return Err(ClientError::config("wait", format!("must be at most {wait_max:?}")));
         }
         if let Verify::Sampled(one_of) = self.verify {
             range("verify", one_of as usize, 1..=SAMPLED_ONE_OF_MAX as usize)?;
@@ -306,20 +308,20 @@ impl ConsumerConfig {
             !self.keys.is_empty() || self.trust_file.is_some() || self.staleness_max.is_some();
         if self.verify == Verify::Off && is_bound {
             let problem =
-                "keys, a trust file and a staleness are of use only if something is verified";
+                "`keys`, `trust_file` and `staleness_max` require verification to be enabled";
             return Err(ClientError::config("verify", problem));
         }
         if self.staleness_max.is_some_and(|age| age < STALENESS_MIN) {
             return Err(ClientError::config(
                 "staleness_max",
-                format!("at least {STALENESS_MIN:?}"),
+                format!("must be at least {STALENESS_MIN:?}"),
             ));
         }
         let mut sorted = self.partitions.clone();
         sorted.sort_unstable();
         match sorted.windows(2).find(|pair| pair[0] == pair[1]) {
             Some(pair) => {
-                let problem = format!("partition {} is named twice", pair[0]);
+                let problem = format!("partition {} is listed twice", pair[0]);
                 Err(ClientError::config("partitions", problem))
             }
             None => Ok(()),
@@ -327,15 +329,15 @@ impl ConsumerConfig {
     }
 }
 
-/// Refuses a time that is none, or too long.
+/// Rejects a duration that is zero or above `TIMEOUT_MAX`.
 pub(crate) fn timeout(setting: &'static str, value: Duration) -> Result<(), ClientError> {
     if value.is_zero() || value > TIMEOUT_MAX {
-        return Err(ClientError::config(setting, format!("above 0, at most {TIMEOUT_MAX:?}")));
+        return Err(ClientError::config(setting, format!("must be above 0 and at most {TIMEOUT_MAX:?}")));
     }
     Ok(())
 }
 
-/// Refuses a number that is not in its range.
+/// Rejects a number outside the range `allowed`.
 pub(crate) fn range(
     setting: &'static str,
     value: usize,
@@ -344,7 +346,7 @@ pub(crate) fn range(
     if allowed.contains(&value) {
         return Ok(());
     }
-    let problem = format!("{value} is not from {} to {}", allowed.start(), allowed.end());
+    let problem = format!("{value} is outside the range {} to {}", allowed.start(), allowed.end());
     Err(ClientError::config(setting, problem))
 }
 
@@ -352,7 +354,7 @@ pub(crate) fn range(
 mod tests {
     use super::*;
 
-    /// The setting that a check complains about.
+    /// Returns the name of the setting that a check rejected, or an empty string.
     fn complaint(checked: Result<(), ClientError>) -> &'static str {
         match checked {
             Ok(()) => "",

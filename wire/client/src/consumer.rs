@@ -1,4 +1,4 @@
-//! The consumer: batches of all partitions, as they come.
+//! The consumer, which returns the batches of all partitions as they arrive.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,12 +15,13 @@ use crate::growth;
 use crate::session_token::SessionToken;
 use crate::verify::{Proving, Verification};
 
-/// Reads records of one log, in order per partition. One that reads all partitions and waits at their ends also reads those
-/// that the log is given meanwhile, within seconds and from their first records.
+/// Reads the records of one log, in order within each partition. A consumer that reads all partitions with
+/// `Stop::Never` also reads partitions that are added later. It finds them within seconds and starts at their first
+/// record.
 ///
-/// Each partition has a task that asks ahead: while an answer waits to be taken, one more is on its
-/// way, and no more until it was taken. So a consumer holds at most two answers per partition, the
-/// one that is being read, and one in between, and a slow one costs nobody else anything.
+/// A task per partition prefetches records: while one response waits to be consumed, at most one more is in flight. A
+/// consumer therefore holds at most two responses per partition, plus the one being read and one in its queue. A slow
+/// consumer does not affect other consumers.
 #[derive(Debug)]
 pub struct Consumer {
     reports: mpsc::Receiver<Report>,
@@ -29,36 +30,36 @@ pub struct Consumer {
     token: SessionToken,
 }
 
-/// How a partition is read.
+/// The start position and verification of one partition.
 #[derive(Debug)]
 pub(crate) struct Start {
     pub(crate) partition: PartitionId,
     pub(crate) from: StartFrom,
-    /// What verifies it, if anything does.
+    /// The partition's verifier, if verification is enabled.
     pub(crate) proving: Option<Proving>,
 }
 
-/// A partition that is read.
+/// The consumer's state for one partition.
 #[derive(Debug)]
 struct Partition {
     seeks: mpsc::Sender<Seek>,
-    /// Counts seeks: what was fetched before the last one is not handed out.
+    /// The number of seeks so far. Batches fetched before the last seek are discarded.
     generation: u64,
     state: State,
-    /// The next offset to be handed out.
+    /// The next offset to return to the application.
     position: Option<Offset>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Reading,
-    /// It waits for a seek.
+    /// Reading has failed and resumes only after a seek.
     Failed,
     Finished,
 }
 
 impl Consumer {
-    /// Starts the tasks.
+    /// Starts a fetch task for each partition and returns the consumer.
     pub(crate) fn start(
         client: &Client,
         log: &RoutedLog,
@@ -66,7 +67,7 @@ impl Consumer {
         starts: Vec<Start>,
         verification: Option<Verification>,
     ) -> Self {
-        // Room for one report: the tasks hold theirs until it is their turn.
+        // The queue holds one report, so each task keeps its report until the consumer has room for it.
         let (report, reports) = mpsc::channel(1);
         let begin = |start: Start| {
             let (partition, generation, position) = (start.partition, 0, position_of(start.from));
@@ -78,17 +79,17 @@ impl Consumer {
         Self { reports, partitions, ready: VecDeque::new(), token: client.token(log) }
     }
 
-    /// The next batch of any partition. `None` when nothing more will come: every partition was
-    /// read to its end ([`crate::Stop::AtEnd`]), or failed and was not sent elsewhere. May be
-    /// dropped midway: nothing is lost.
+    /// Returns the next batch from any partition. Returns `None` once every partition has been read to its end
+    /// ([`crate::Stop::AtEnd`]) or has failed without a later seek. This method is cancel safe: dropping the future
+    /// loses no records.
     ///
     /// # Errors
-    /// Once per failure, for the partition that the error names; the others go on. The partition
-    /// waits for [`Consumer::seek`] or [`Consumer::skip`]. Lost connections are no failures: they
-    /// are made again, forever. [`ClientError::Unverified`] if what the server sends is not what it has stated
-    /// ([`crate::Verify`]): nothing that it names was handed out, unless samples were asked for.
-    /// [`ClientError::UnknownLog`] if the log was deleted,
-    /// [`ClientError::LogReplaced`] if another one has its name.
+    /// Each failure is returned once and affects only one partition, which pauses until [`Consumer::seek`] or
+    /// [`Consumer::skip`] is called. The other partitions continue. A lost connection is not a failure: the consumer
+    /// reconnects indefinitely. Returns [`ClientError::Unverified`] if the records do not match the server's checkpoint
+    /// ([`crate::Verify`]); unless verification is sampled, none of the affected records has been returned. Returns
+    /// [`ClientError::UnknownLog`] if the log was deleted, and [`ClientError::LogReplaced`] if another log now has its
+    /// name.
     pub async fn next(&mut self) -> Result<Option<FetchedBatch>, ClientError> {
         loop {
             if let Some(batch) = self.ready.pop_front() {
@@ -111,7 +112,7 @@ impl Consumer {
                     let begun = Partition { seeks, generation, state, position };
                     self.partitions.insert(number, begun);
                 }
-                // It could not be begun: see `growth`.
+                // A newly added partition could not be started; see `growth`.
                 (What::Failed(error), None) if is_unknown => return Err(error),
                 (_, None) => {}
                 (What::Batches(batches), Some(_)) => self.ready.extend(batches),
@@ -124,7 +125,7 @@ impl Consumer {
         }
     }
 
-    /// The next offset to be handed out of each partition, where it is known: ordered by partition.
+    /// Returns the next offset to read for each partition whose position is known, ordered by partition.
     #[must_use]
     pub fn positions(&self) -> Vec<(PartitionId, Offset)> {
         let known = |(number, partition): (&PartitionId, &Partition)| {
@@ -133,17 +134,19 @@ impl Consumer {
         self.partitions.iter().filter_map(known).collect()
     }
 
-    /// What [`Consumer::next`] has returned, after what the client of this consumer has seen: for [`crate::ReadLevel::Session`].
+    /// Returns a token for [`crate::ReadLevel::Session`]. It covers the records that [`Consumer::next`] has returned,
+    /// in addition to the session token of the consumer's client.
     #[must_use]
     pub fn token(&self) -> SessionToken {
         self.token.clone()
     }
 
-    /// Goes on reading `partition` at another position. What was fetched already and not handed out
-    /// is dropped.
+    /// Moves `partition` to another position. Prefetched batches of the partition that were not yet returned are
+    /// discarded.
     ///
     /// # Errors
-    /// [`ClientError::Partition`] if the consumer does not read it, [`ClientError::Closed`].
+    /// Returns [`ClientError::Partition`] if the consumer does not read the partition, or [`ClientError::Closed`] if
+    /// the partition's fetch task has stopped.
     pub async fn seek(
         &mut self,
         partition: impl Into<PartitionId>,
@@ -163,11 +166,11 @@ impl Consumer {
         Ok(())
     }
 
-    /// Goes on behind the records that a failure was about.
+    /// Skips the corrupt records that `failure` reports, and resumes reading after them.
     ///
     /// # Errors
-    /// [`ClientError::NothingToSkip`] unless it is [`ClientError::Damaged`] or
-    /// [`ClientError::Corrupt`]; otherwise as [`Consumer::seek`].
+    /// Returns [`ClientError::NothingToSkip`] unless `failure` is [`ClientError::Damaged`] or [`ClientError::Corrupt`].
+    /// Otherwise fails like [`Consumer::seek`].
     pub async fn skip(&mut self, failure: &ClientError) -> Result<(), ClientError> {
         match failure {
             ClientError::Damaged { partition, offsets }

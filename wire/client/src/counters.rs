@@ -1,12 +1,13 @@
-//! Named durable counters: administration, taking numbers, and a handle that takes them in ranges.
+//! Named durable counters: administration, allocation of numbers, and a handle that leases numbers in ranges.
 //!
-//! A counter belongs to the node that it was created on: connect to that one.
+//! A counter belongs to the node on which it was created, so connect to that node.
 //!
-//! A lost answer has used its numbers up. To ask again brings others, never the same, so it is always safe; what it makes is
-//! a gap. Most users do not mind gaps: a counter with reservations makes them anyway when its server crashes. Those who do,
-//! who number invoices, use a counter whose gaps can only come from lost answers (`always`, `group`), and have to be told of
-//! each one. So [`Client::counter_take`] asks once and says what may be lost, and a [`Counter`] follows [`Gaps`]: by default
-//! it goes on silently where the counter has gaps anyway, and tells where it has none.
+//! If a response is lost, its numbers are used up. A retry returns new numbers and never the same ones, so it is always
+//! safe, but it leaves a gap. Most applications accept gaps: a counter with reservations leaves them anyway when its
+//! server crashes. Applications that do not, such as invoice numbering, use the modes `always` or `group`, in which
+//! only lost responses cause gaps, and must be notified of each gap. [`Client::counter_take`] therefore sends its
+//! request once and reports how many numbers may be lost. A [`Counter`] follows its [`Gaps`] setting: by default it
+//! retries silently if the counter's mode has gaps anyway, and returns an error otherwise.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -25,34 +26,37 @@ use crate::config::range;
 use crate::error::ClientError;
 use crate::limits::{COUNTER_LEASE_DEFAULT, COUNTER_LEASE_MAX};
 
-/// What a [`Counter`] does about numbers that may be lost because an answer was.
+/// The action of a [`Counter`] when a lost response may have skipped numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Gaps {
-    /// As the counter does: accept them with `reserve`, `unsafe-interval` and `memory`, report them with `always` and
-    /// `group`.
+    /// Follow the counter's mode: accept gaps with `reserve`, `unsafe-interval` and `memory`, and report them with
+    /// `always` and `group`.
     #[default]
     ByMode,
-    /// Take others.
+    /// Accept the gap and request new numbers.
     Accept,
-    /// Fail with [`ClientError::NumbersLost`]; the next call goes on behind them.
+    /// Fail with [`ClientError::NumbersLost`]. The next call continues after the gap.
     Report,
 }
 
-/// How a [`Counter`] takes numbers.
+/// Settings that control how a [`Counter`] leases numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CounterLease {
-    /// How many at once, at most [`COUNTER_LEASE_MAX`]. What a handle has taken and not dealt is a gap when it is dropped. So
-    /// `None` is 1 for a counter of `always` or `group`, and [`COUNTER_LEASE_DEFAULT`] for others.
+    /// The count of numbers to lease per request, at most [`COUNTER_LEASE_MAX`]. Numbers that are leased but unused
+    /// when the handle is dropped become a gap. `None` therefore means 1 for a counter in mode `always` or `group`, and
+    /// [`COUNTER_LEASE_DEFAULT`] otherwise.
     pub block: Option<u32>,
-    /// What to do about lost answers.
+    /// The action to take when a response is lost.
     pub gaps: Gaps,
 }
 
 impl Client {
-    /// Creates a counter on the server; its first number is 1. If it is there with the same configuration, nothing happens.
+    /// Creates a counter on the server. Its first number is 1. Does nothing if the counter already exists with the same
+    /// configuration.
     ///
     /// # Errors
-    /// If it is there with another configuration, or the configuration is not sound; what any call can meet.
+    /// Fails if the counter exists with a different configuration or the configuration is invalid, or with a
+    /// connection, timeout or server error.
     pub async fn create_counter(
         &self,
         counter: &str,
@@ -63,13 +67,15 @@ impl Client {
         answer!(CreateCounter, answer, "the description of a counter")
     }
 
-    /// Takes `count` numbers that nobody else gets, 1 to [`COUNTER_LEASE_MAX`]: a half-open range.
+    /// Allocates `count` unique numbers and returns them as a half-open range. `count` must be from 1 to
+    /// [`COUNTER_LEASE_MAX`].
     ///
-    /// Not repeated if the answer is lost: only the caller knows whether a gap matters. If not, call again.
+    /// The request is not retried if its response is lost, because only the caller knows whether a gap is acceptable.
+    /// If it is, call this method again.
     ///
     /// # Errors
-    /// [`ClientError::NumbersLost`] if it is not known whether they were dealt; otherwise none were. If there is no such
-    /// counter, and what any call can meet.
+    /// Returns [`ClientError::NumbersLost`] if it is unknown whether the server allocated the numbers. After any other
+    /// error, such as an unknown counter or a failure to connect, no numbers were allocated.
     pub async fn counter_take(&self, counter: &str, count: u32) -> Result<Range<u64>, ClientError> {
         range("count", count as usize, 1..=COUNTER_LEASE_MAX as usize)?;
         let request = TakeNumbers { name: checked(counter)?, count };
@@ -84,24 +90,24 @@ impl Client {
         let taken = answer!(TakeNumbers, response, "numbers")?;
         let end = taken.first.checked_add(count.into()).filter(|_| taken.count == count);
         let end =
-            end.ok_or(ClientError::Unexpected { expected: "as many numbers as asked for" })?;
+            end.ok_or(ClientError::Unexpected { expected: "the requested count of numbers" })?;
         Ok(taken.first..end)
     }
 
-    /// Configuration and state of a counter.
+    /// Returns the configuration and state of a counter.
     ///
     /// # Errors
-    /// If there is none, and what any call can meet.
+    /// Fails if the counter does not exist, or with a connection, timeout or server error.
     pub async fn describe_counter(&self, counter: &str) -> Result<CounterInfo, ClientError> {
         let request = DescribeCounter { name: checked(counter)? };
         let answer = self.call(request, Repeat::Harmless).await?;
         answer!(DescribeCounter, answer, "the description of a counter")
     }
 
-    /// All counters of the server whose names begin with `prefix`, ordered by name.
+    /// Returns the server's counters whose names begin with `prefix`, ordered by name.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn list_counters(&self, prefix: &str) -> Result<Vec<CounterInfo>, ClientError> {
         let mut counters: Vec<CounterInfo> = Vec::new();
         loop {
@@ -118,23 +124,24 @@ impl Client {
         }
     }
 
-    /// Makes a counter go on above `value`; the numbers up to it are skipped. Nothing happens to one that is above it. The
-    /// way out for a counter whose file came back shorter than it was: `value` is what was dealt at most.
+    /// Advances a counter so that its next number is above `value`, skipping the numbers in between. Does nothing if
+    /// the counter is already above `value`. Use it to recover a counter whose file has lost its latest entries: pass
+    /// the highest number that may have been issued.
     ///
     /// # Errors
-    /// If there is no such counter, and what any call can meet.
+    /// Fails if the counter does not exist, or with a connection, timeout or server error.
     pub async fn raise_counter(
         &self,
         counter: &str,
         value: u64,
     ) -> Result<CounterInfo, ClientError> {
         let request = RaiseCounter { name: checked(counter)?, value };
-        // To raise it twice is to raise it.
+        // Raising a counter is idempotent, so the request is safe to retry.
         let answer = self.call(request, Repeat::Harmless).await?;
         answer!(RaiseCounter, answer, "the description of a counter")
     }
 
-    /// A handle that deals numbers of a counter one by one, taken from the server in ranges.
+    /// Returns a handle that leases ranges of a counter from the server and issues their numbers one at a time.
     ///
     /// ```no_run
     /// # async fn example(client: pyralog_client::Client) -> Result<(), pyralog_client::ClientError> {
@@ -156,7 +163,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// As [`Client::describe_counter`]; [`ClientError::Config`].
+    /// Returns the errors of [`Client::describe_counter`], or [`ClientError::Config`] if `lease.block` is out of range.
     pub async fn counter(
         &self,
         counter: &str,
@@ -182,42 +189,43 @@ impl Client {
     }
 }
 
-/// Deals numbers of a counter. Each is dealt to one caller of one handle, in rising order within the handle; other handles
-/// and programs get those between.
+/// A handle that issues the numbers of a counter. Each number is issued only once. The numbers of one handle increase,
+/// and other handles and programs receive the numbers in between.
 ///
-/// What it has taken and not dealt when it is dropped is skipped.
+/// Numbers that are leased but unused when the handle is dropped are skipped.
 #[derive(Debug)]
 pub struct Counter {
     client: Client,
     name: String,
     block: u32,
     accepts_gaps: bool,
-    /// The counter promises that no number comes twice.
+    /// Whether the counter's mode guarantees that no number is issued twice.
     never_repeats: bool,
-    /// Taken from the server, not dealt yet.
+    /// The numbers leased from the server and not yet issued.
     taken: Range<u64>,
     lost: u64,
 }
 
 impl Counter {
-    /// The next number, if one is taken already: never waits.
+    /// Returns the next leased number, or `None` if the lease is used up. Never waits.
     pub fn try_next(&mut self) -> Option<u64> {
         self.taken.next()
     }
 
-    /// The next number. Asks the server if none is left. Dropping the future midway may skip a range.
+    /// Returns the next number, and leases more from the server if none is left. Dropping the future before it
+    /// completes may skip a range.
     ///
     /// # Errors
-    /// As [`Client::counter_take`], but that [`ClientError::NumbersLost`] comes only as [`Gaps`] says; what may pass is tried
-    /// again for the client's `request_timeout`. [`ClientError::Unexpected`] if numbers came back that the counter had dealt
-    /// before.
+    /// Fails like [`Client::counter_take`], except that [`Gaps`] decides whether [`ClientError::NumbersLost`] is
+    /// returned, and that transient errors are retried for up to the client's `request_timeout`. Returns
+    /// [`ClientError::Unexpected`] if the server returns numbers that the counter has already issued.
     pub async fn next(&mut self) -> Result<u64, ClientError> {
         if let Some(number) = self.taken.next() {
             return Ok(number);
         }
         let taken = self.take().await?;
         if self.never_repeats && taken.start < self.taken.end {
-            let expected = "numbers above those that the counter dealt before";
+            let expected = "numbers above those that the counter has already issued";
             return Err(ClientError::Unexpected { expected });
         }
         self.taken = taken;
@@ -225,13 +233,13 @@ impl Counter {
         first.ok_or(ClientError::Unexpected { expected: "at least one number" })
     }
 
-    /// How many numbers it can deal without the server.
+    /// Returns how many numbers this handle can issue without contacting the server.
     #[must_use]
     pub fn left(&self) -> u64 {
         self.taken.end - self.taken.start
     }
 
-    /// How many numbers this handle has skipped at most because answers were lost.
+    /// Returns an upper bound on the numbers that this handle has skipped because of lost responses.
     #[must_use]
     pub const fn lost(&self) -> u64 {
         self.lost
@@ -255,25 +263,25 @@ impl Counter {
             if !may_pass || host.now() + delay >= until {
                 return Err(error);
             }
-            tracing::debug!(counter = %self.name, %error, "taking numbers again");
+            tracing::debug!(counter = %self.name, %error, "retrying the request for counter numbers");
             host.sleep(delay).await;
         }
     }
 }
 
-/// Whether to ask again.
+/// Returns whether the request should be retried after `error`.
 fn may_pass(error: &ClientError, accepts_gaps: bool) -> bool {
     match error {
         ClientError::Connect { .. } => true,
         ClientError::NumbersLost { source, .. } => {
             accepts_gaps
                 && match &**source {
-                    // A bug or a broken disk does not pass.
+                    // A bug or a failed disk is not transient.
                     ClientError::Server(reply) => reply.is(ErrorCode::DeadlineExceeded),
                     _ => true,
                 }
         }
-        // Another node has another counter of the name, or none: no reason to wait.
+        // Waiting does not help: on another node this name is a different counter, or does not exist.
         ClientError::Server(reply) if reply.is(ErrorCode::WrongRole) => false,
         ClientError::Server(reply) => {
             matches!(reply.retry, Retry::Same | Retry::AfterRefresh | Retry::AfterDelay)
@@ -282,7 +290,7 @@ fn may_pass(error: &ClientError, accepts_gaps: bool) -> bool {
     }
 }
 
-/// How long the server asks to be left alone.
+/// Returns the minimum backoff that the server's error calls for.
 fn asked_delay(error: &ClientError) -> Duration {
     match error {
         ClientError::Server(reply) => crate::fleet::rest_after(reply),
@@ -290,7 +298,7 @@ fn asked_delay(error: &ClientError) -> Duration {
     }
 }
 
-/// A name that a counter can have.
+/// Validates a counter name and returns an owned copy.
 fn checked(counter: &str) -> Result<String, ClientError> {
     name::check(counter).map_err(ClientError::Name)?;
     if counter.len() > COUNTER_NAME_BYTES_MAX {

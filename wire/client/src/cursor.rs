@@ -1,4 +1,4 @@
-//! The machine of reading one partition: where it is, what to do after each answer.
+//! The state machine that tracks the read position in one partition and chooses the action after each fetch response.
 //!
 //! ```
 //! use std::time::Duration;
@@ -31,53 +31,53 @@ use crate::limits::READ_FAILURES_MAX;
 #[cfg(test)]
 mod tests;
 
-/// What to do after an answer.
+/// The action to take after a fetch response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Hand out what came, then fetch again.
+    /// Return the received batches, then fetch again.
     Go,
-    /// Hand out what came; it was the last.
+    /// Return the received batches, then stop: the end has been reached.
     Finish,
     /// Fetch again after this delay, over the same connection.
     Retry(Duration),
-    /// Ask for the route, then fetch again, both after this delay.
+    /// Wait for this delay, refresh the route, then fetch again.
     Reroute(Duration),
-    /// The position lies outside the partition; wait for another.
+    /// The position is outside the partition's range of offsets. Wait for a seek.
     OutOfRange {
-        /// Oldest offset.
+        /// The oldest offset of the partition.
         low: Offset,
-        /// Offset after the last committed record.
+        /// The offset after the last committed record.
         high: Offset,
     },
-    /// These records are damaged; wait to be told to skip them.
+    /// The server reports these records as corrupt. Wait for the application to skip them.
     Damaged {
-        /// The first of them.
+        /// The offset of the first corrupt record.
         first: Offset,
-        /// The offset after the last.
+        /// The offset after the last corrupt record.
         next: Offset,
     },
-    /// These records arrived damaged, twice; wait to be told to skip them. Said by
-    /// [`crate::reading::Reading`], which sees the bytes.
+    /// These records arrived corrupt twice. Wait for the application to skip them. This variant comes from
+    /// [`crate::reading::Reading`], which checks the bytes.
     Corrupt {
-        /// The first that is not readable.
+        /// The offset of the first unreadable record.
         first: Offset,
-        /// The offset after the last that was fetched.
+        /// The offset after the last fetched record.
         next: Offset,
-        /// What is wrong.
+        /// The reason why the batch is invalid.
         source: BatchError,
     },
-    /// The server says no, for good; wait for another position.
+    /// The server rejected the fetch permanently. Wait for a seek.
     Refused(ErrorReply),
-    /// The server's answer leads nowhere.
+    /// The server's response is invalid, so reading cannot advance.
     Nonsense,
 }
 
-/// The position in one partition. Invariant: it never goes back by itself.
+/// The read position in one partition. Invariant: the position never moves backwards on its own.
 #[derive(Clone, Debug)]
 pub struct Cursor {
     at: StartFrom,
     stop: Stop,
-    /// Where to end, once the first answer said so.
+    /// The offset at which reading stops, once the first response has determined it.
     end: Option<Offset>,
     on_out_of_range: OnOutOfRange,
     backoff: Backoff,
@@ -85,7 +85,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// A cursor that begins at `at`.
+    /// Creates a cursor that starts at `at`.
     #[must_use]
     pub const fn new(
         at: StartFrom,
@@ -96,13 +96,13 @@ impl Cursor {
         Self { at, stop, end: None, on_out_of_range, backoff, failures: 0 }
     }
 
-    /// Where to fetch.
+    /// Returns the position for the next fetch.
     #[must_use]
     pub fn from(&self) -> FetchFrom {
         self.at.into()
     }
 
-    /// The offset to fetch, if it is known.
+    /// Returns the offset for the next fetch, if it is known.
     #[must_use]
     pub const fn offset(&self) -> Option<Offset> {
         match self.at {
@@ -111,28 +111,28 @@ impl Cursor {
         }
     }
 
-    /// Where reading ends, once that is known.
+    /// Returns the offset at which reading stops, once it is known.
     #[must_use]
     pub const fn end(&self) -> Option<Offset> {
         self.end
     }
 
-    /// Goes to another position.
+    /// Moves the cursor to another position.
     pub fn seek(&mut self, at: StartFrom) {
         self.at = at;
         self.failures = 0;
     }
 
-    /// Whether a batch with these offsets is to be handed out. The answer to a fetch starts with the
-    /// batch that contains the position, so some may come too early; and what came after the end was
-    /// fixed is not waited for.
+    /// Returns whether a batch with these offsets should be returned to the application. A response starts with the
+    /// batch that contains the position, so it may include records before the position. Batches appended after the end
+    /// offset was fixed are not wanted either.
     #[must_use]
     pub fn wants(&self, (base, next): (Offset, Offset)) -> bool {
         self.offset().is_none_or(|offset| next > offset) && self.end.is_none_or(|end| base < end)
     }
 
-    /// Whether reading begins with a batch whose last created record was created then, unless it has
-    /// begun before: records need not be in the order of their times.
+    /// Returns whether reading can start at a batch whose latest create time is `created`. Always returns `true` once
+    /// reading has started, because records need not be ordered by create time.
     #[must_use]
     pub fn begins_with(&self, created: Timestamp) -> bool {
         match self.at {
@@ -141,28 +141,28 @@ impl Cursor {
         }
     }
 
-    /// An answer has the first batch that [begins](Cursor::begins_with) the reading, at this offset.
+    /// Records that a response contains the first batch that [starts](Cursor::begins_with) the read, at offset `base`.
     pub fn begun(&mut self, base: Offset) {
         if matches!(self.at, StartFrom::Time(_)) {
             self.at = StartFrom::Offset(base);
         }
     }
 
-    /// Fixes the end, when the first answer is here and before its batches are looked at.
+    /// Fixes the end offset. Call it when the first response arrives, before its batches are examined.
     pub fn note_end(&mut self, fetched: &Fetched) {
         if self.stop == Stop::AtEnd && self.end.is_none() {
             self.end = Some(fetched.high);
         }
     }
 
-    /// A fetch was answered, and all its batches were looked at.
+    /// Advances the cursor after all batches of a response have been examined, and returns the next action.
     pub fn fetched(&mut self, fetched: &Fetched) -> Next {
         self.note_end(fetched);
         self.failures = 0;
         if self.offset().is_some_and(|offset| fetched.next_offset < offset) {
             return Next::Nonsense;
         }
-        // A time in the future stands for the high watermark for now: keep waiting for the time.
+        // The server resolves a future time to the current high watermark, so keep fetching by time.
         if !matches!(self.at, StartFrom::Time(_)) {
             self.at = StartFrom::Offset(fetched.next_offset);
         }
@@ -172,13 +172,13 @@ impl Cursor {
         }
     }
 
-    /// An answer begins to arrive: where to fetch next if its records prove sound, so that it can be
-    /// asked for before they are here. `None` if that shows only then.
+    /// Returns the position of the next fetch, assuming that the records of the arriving response are valid. This lets
+    /// the next fetch be sent before they arrive. Returns `None` if the position is known only after they arrive.
     #[must_use]
     pub fn ahead(&self, fetched: &Fetched) -> Option<FetchFrom> {
         let Fetched { first_offset, next_offset, high, .. } = *fetched;
         if matches!(self.at, StartFrom::Time(_)) {
-            return None; // Its records say whether the time has come.
+            return None; // Only the records show whether the time has been reached.
         }
         let reached = self.offset().unwrap_or(first_offset).max(first_offset);
         let end = self.end.or((self.stop == Stop::AtEnd).then_some(high));
@@ -186,7 +186,7 @@ impl Cursor {
         goes_on.then_some(FetchFrom::Offset(next_offset))
     }
 
-    /// A fetch was refused.
+    /// Handles a rejected fetch and returns the next action.
     pub fn refused(&mut self, reply: ErrorReply, rng: &mut Rng) -> Next {
         match (reply.code(), reply.detail) {
             (Some(ErrorCode::OffsetOutOfRange), ErrorDetail::OffsetOutOfRange { low, high }) => {
@@ -195,11 +195,11 @@ impl Cursor {
                     OnOutOfRange::Earliest => StartFrom::Earliest,
                     OnOutOfRange::Latest => StartFrom::Latest,
                 };
-                // At once, but not in a loop: the range may move on while we ask.
+                // Retry immediately the first time, then back off: the range may keep moving during the retries.
                 self.failures += 1;
                 Next::Retry(self.backoff.delay(self.failures - 1, rng))
             }
-            // Earlier servers may name a range that ends at the position: to skip it would lead back here for ever.
+            // Older servers may report a range that ends at the position. Skipping that range would loop forever.
             (Some(ErrorCode::DataDamaged), ErrorDetail::DataDamaged { next, .. })
                 if self.offset().is_some_and(|offset| next <= offset) =>
             {
@@ -208,8 +208,8 @@ impl Cursor {
             (Some(ErrorCode::DataDamaged), ErrorDetail::DataDamaged { first, next }) => {
                 Next::Damaged { first, next }
             }
-            // The disk, or the object store behind the log, is away. Who follows the log waits until it is back; who reads to
-            // its end wants to hear of it.
+            // The disk or the object store is unavailable. A consumer that tails the log waits until it recovers, but a
+            // consumer that stops at the end should get the error.
             (Some(ErrorCode::ReadFailed), _)
                 if self.stop == Stop::AtEnd && self.failures >= READ_FAILURES_MAX =>
             {
@@ -228,7 +228,7 @@ impl Cursor {
         }
     }
 
-    /// A fetch had no answer, or its batches arrived damaged.
+    /// Handles a fetch that got no response or whose batches arrived corrupt, and returns the next action.
     pub fn failed(&mut self, rng: &mut Rng) -> Next {
         Next::Reroute(self.delay(rng))
     }

@@ -1,4 +1,4 @@
-//! What a sender of single records holds: one shared outcome per batch, an index per record.
+//! Delivery futures for individual records. The records of a batch share one outcome, and each keeps its index.
 
 use std::fmt;
 use std::future::Future;
@@ -13,33 +13,33 @@ use tokio::sync::futures::OwnedNotified;
 use crate::dispatch::Appended;
 use crate::error::ClientError;
 
-/// Where an acknowledged record lies.
+/// The location of an acknowledged record in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordMetadata {
-    /// Its partition.
+    /// The partition that stores the record.
     pub partition: PartitionId,
     /// Its offset.
     pub offset: Offset,
-    /// When the owner of the partition took it.
+    /// The time at which the owner of the partition appended the batch.
     pub append_time: Timestamp,
-    /// An earlier attempt had succeeded without our learning of it. The record is in the log once.
+    /// Whether an earlier attempt had already succeeded but its acknowledgement was lost. The record is in the log only
+    /// once.
     pub duplicate: bool,
 }
 
-/// The outcome of a batch, once there is one.
+/// The outcome of a batch, shared by the deliveries of its records and set once.
 #[derive(Debug, Default)]
 struct Settlement {
     outcome: OnceLock<Result<Appended, ClientError>>,
     settled: Arc<Notify>,
 }
 
-/// The duty to settle a batch. Dropped without that, the batch is settled as
-/// [`ClientError::Closed`].
+/// The handle that sets the outcome of a batch. If it is dropped first, the outcome is [`ClientError::Closed`].
 #[derive(Debug, Default)]
 pub(crate) struct Promise(Arc<Settlement>);
 
 impl Promise {
-    /// Tells all deliveries.
+    /// Sets the outcome and wakes all deliveries of the batch.
     pub(crate) fn settle(self, outcome: Result<Appended, ClientError>) {
         self.set(outcome);
     }
@@ -50,7 +50,7 @@ impl Promise {
         }
     }
 
-    /// The delivery of record `index` of the batch.
+    /// Returns the delivery future for record `index` of the batch.
     pub(crate) fn delivery(&self, partition: PartitionId, index: u32) -> Delivery {
         Delivery { settlement: Arc::clone(&self.0), partition, index, waiting: None }
     }
@@ -58,16 +58,15 @@ impl Promise {
 
 impl Drop for Promise {
     fn drop(&mut self) {
-        // After `settle` it is set already.
+        // This has no effect after `settle`, which has already set the outcome.
         self.set(Err(ClientError::Closed));
     }
 }
 
-/// The future outcome of one sent record. Dropping it does not stop the record.
+/// A future that resolves to the outcome of one sent record. Dropping it does not cancel the send.
 ///
-/// It allocates only if it has to wait: of the deliveries of a batch, those that are awaited after
-/// the first are ready.
-#[must_use = "the outcome of the record is known only here and to `flush`"]
+/// It allocates only if it has to wait. Once one delivery of a batch has resolved, the others are ready immediately.
+#[must_use = "only this `Delivery` and `flush` report the outcome of the record"]
 pub struct Delivery {
     settlement: Arc<Settlement>,
     partition: PartitionId,
@@ -76,13 +75,13 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// The partition the record was sent to.
+    /// Returns the partition that the record was sent to.
     #[must_use]
     pub const fn partition(&self) -> PartitionId {
         self.partition
     }
 
-    /// The outcome, if it is known.
+    /// Returns the outcome without waiting, or `None` if it is not yet known.
     #[must_use]
     pub fn outcome(&self) -> Option<Result<RecordMetadata, ClientError>> {
         let outcome = self.settlement.outcome.get()?;
@@ -91,7 +90,7 @@ impl Delivery {
 
     fn metadata(&self, appended: &Appended) -> Result<RecordMetadata, ClientError> {
         let offset = appended.base_offset.checked_add(self.index.into());
-        let offset = offset.ok_or(ClientError::Unexpected { expected: "a sound offset" })?;
+        let offset = offset.ok_or(ClientError::Unexpected { expected: "a valid offset" })?;
         let (partition, append_time) = (self.partition, appended.append_time);
         Ok(RecordMetadata { partition, offset, append_time, duplicate: appended.duplicate })
     }
@@ -106,7 +105,7 @@ impl Future for Delivery {
                 return Poll::Ready(outcome);
             }
             match &mut self.waiting {
-                // Enlisted before the outcome is looked at once more, so no wakeup is missed.
+                // Register for the notification before checking the outcome again, so that no wakeup is missed.
                 None => {
                     let settled = Arc::clone(&self.settlement.settled);
                     let mut waiting = Box::pin(settled.notified_owned());

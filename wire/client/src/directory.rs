@@ -1,65 +1,65 @@
-//! Where the shards of a cluster listen, as far as a client has been told: pure.
+//! The client's view of the addresses on which the shards of a cluster listen. This module does no I/O.
 //!
-//! The addresses that the user gave only have to lead to the cluster. Every Welcome and every answer
-//! to Metadata says where each shard listens now.
+//! The bootstrap addresses from the user only have to reach the cluster. Every `Welcome` and every `Metadata` response
+//! lists the current address of each shard.
 //!
-//! An address can come to lead to another cluster: a server without a disk, or whose disk was
-//! replaced, is a new cluster at each start and deals the same ids to other logs. A connection ends
-//! with the process that greeted it, so its Welcome says for all its life whose ids it understands.
-//! Hence the rule of both shells: a request that names a log by id goes only over a connection to
-//! the cluster of its [`LogIdentity`].
+//! An address can later lead to a different cluster. A server without a disk, or with a replaced disk, starts as a new
+//! cluster and issues the same ids to other logs. A connection ends with the server process that accepted it, so its
+//! `Welcome` identifies the cluster for the whole lifetime of the connection. Both the async and the blocking client
+//! therefore send a request that names a log by id only over a connection to the cluster of its [`LogIdentity`].
 
 use std::collections::BTreeMap;
 
 use pyralog_formats::ids::LogId;
 use pyralog_wire::message::{ShardAddress, Welcome};
 
-/// A cluster, as its Welcomes call it.
+/// The id of a cluster, as sent in its `Welcome` messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterId(pub u64);
 
-/// Which log: a cluster deals each id once, so both together name one log for good.
+/// The permanent identity of a log. A cluster never reuses a log id, so the pair always refers to the same log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogIdentity {
-    /// The cluster that dealt the id.
+    /// The cluster that issued the id.
     pub cluster: ClusterId,
-    /// The id.
+    /// The id of the log within that cluster.
     pub log: LogId,
 }
 
-/// Which connection is wanted.
+/// The shard to which a connection is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
-    /// Any: every shard knows the catalog.
+    /// Any shard, because every shard has the catalog.
     Any,
-    /// The one to this shard.
+    /// This specific shard.
     Shard(u16),
 }
 
-/// Numbers of cores from this one on are those of a cluster's second and later nodes, so many for each.
+/// The size of each node's range of shard numbers. Numbers from this value on belong to the second and later nodes of a
+/// cluster.
 const NODE_SHARDS: u16 = 256;
 
-/// What is known.
+/// The known addresses of a cluster's shards, and the nodes to avoid.
 #[derive(Clone, Debug)]
 pub struct Directory {
-    /// What the user gave.
+    /// The bootstrap addresses from the user.
     addresses: Vec<String>,
-    /// Host of the address that was dialled last with success.
+    /// The host part of the address of the last successful connection.
     host: String,
-    /// The cluster that was greeted last.
+    /// The cluster of the most recent handshake.
     cluster: Option<ClusterId>,
-    /// Where its shards listen.
+    /// The address of each shard of that cluster.
     shards: BTreeMap<u16, String>,
-    /// Which shard answered at an address that the user gave.
+    /// The shard that responded at each bootstrap address.
     greeted: BTreeMap<String, u16>,
-    /// The node that last owed an answer for too long, until it greets again.
+    /// The node that most recently became unresponsive, until its next handshake.
     silent: Option<u16>,
-    /// Nodes that have refused requests which others may serve, the most recent one last.
+    /// The nodes that rejected requests which other nodes may serve, with the most recent last.
     refusing: Vec<u16>,
 }
 
 impl Directory {
-    /// A directory that knows the addresses that the user gave, as `host:port`.
+    /// Creates a directory from the user's bootstrap addresses (`host:port`).
     #[must_use]
     pub const fn new(addresses: Vec<String>) -> Self {
         Self {
@@ -73,13 +73,13 @@ impl Directory {
         }
     }
 
-    /// Addresses that may lead to the target, in the order in which they are to be tried: those of a silent node last, and
-    /// before them those of nodes that have refused requests.
+    /// Returns the addresses that may reach `target`, in the order in which to try them. The addresses of an
+    /// unresponsive node come last, preceded by those of nodes that have rejected requests.
     #[must_use]
     pub fn candidates(&self, target: Target) -> Vec<String> {
         let mut candidates: Vec<String> = match target {
-            // The shared port leads to some shard, which forwards: slower, but better than nothing
-            // where a shard's own port cannot be reached.
+            // The shared port reaches an arbitrary shard, which forwards requests. That is slower, but it works when
+            // the shard's own port is unreachable.
             Target::Shard(shard) => {
                 self.shards.get(&shard).into_iter().chain(&self.addresses).cloned().collect()
             }
@@ -102,24 +102,24 @@ impl Directory {
         self.greeted.get(address).or_else(listens).copied().map(node_of)
     }
 
-    /// Notes that the node of this shard has refused a request that another node may serve.
+    /// Records that the node of `shard` rejected a request that another node may serve.
     pub fn refused(&mut self, shard: u16) {
         self.refusing.retain(|node| *node != node_of(shard));
         self.refusing.push(node_of(shard));
     }
 
-    /// Whether requests that any node can take should avoid the node of this shard.
+    /// Returns whether requests that any node can serve should avoid the node of `shard`.
     #[must_use]
     pub fn has_refused(&self, shard: u16) -> bool {
         self.refusing.contains(&node_of(shard))
     }
 
-    /// The node of this shard owes an answer for too long. It may still take connections, as a halted machine does.
+    /// Marks the node of `shard` as unresponsive. The node may still accept connections, as a suspended host does.
     pub fn fell_silent(&mut self, shard: u16) {
         self.silent = Some(node_of(shard));
     }
 
-    /// Where this shard listens on a port of its own, if that is known.
+    /// Returns the address of the target shard's own port, if it is known.
     #[must_use]
     pub fn own_port(&self, target: Target) -> Option<&str> {
         match target {
@@ -128,8 +128,8 @@ impl Directory {
         }
     }
 
-    /// A server was greeted at `address`. Returns the shard that the connection is to be known
-    /// as: the shared port leads to some shard, and the connection is then the one to that shard.
+    /// Records a handshake with the server at `address`, and returns the shard under which to register the connection.
+    /// For `Target::Any` that is the shard that accepted the connection on the shared port.
     pub fn welcomed(&mut self, target: Target, address: &str, welcome: &Welcome) -> u16 {
         host_of(address).clone_into(&mut self.host);
         let cluster = ClusterId(welcome.cluster);
@@ -137,7 +137,7 @@ impl Directory {
         self.learn(cluster, &welcome.shards);
         self.silent = self.silent.filter(|silent| *silent != node_of(welcome.shard));
         if target == Target::Any {
-            // No better node has replied.
+            // No better node responded, so stop avoiding this one.
             self.refusing.retain(|node| *node != node_of(welcome.shard));
         }
         if self.addresses.iter().any(|given| given == address) {
@@ -149,7 +149,8 @@ impl Directory {
         }
     }
 
-    /// The shards of this cluster listen there now. Of no use if another was greeted since.
+    /// Updates the addresses of the shards of `cluster`. Does nothing if the most recent handshake was with another
+    /// cluster.
     pub fn learn(&mut self, cluster: ClusterId, shards: &[ShardAddress]) {
         if self.cluster != Some(cluster) {
             return;
@@ -162,12 +163,12 @@ impl Directory {
     }
 }
 
-/// The place of a shard's node among the nodes of its cluster.
+/// Returns the index of the shard's node within its cluster.
 pub(crate) const fn node_of(shard: u16) -> u16 {
     shard / NODE_SHARDS
 }
 
-/// The host of `host:port`, brackets of an IPv6 address included.
+/// Returns the host part of `host:port`, including the brackets of an IPv6 address.
 fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }

@@ -1,8 +1,8 @@
-//! The machine of a producer: routes, windows and timers of all partitions of one log.
+//! The producer's state machine: the routes, windows and timers of all partitions of one log.
 //!
-//! It decides and the shell (`producer`) does. It has no clock, no randomness of its own and no
-//! bytes: batches are known by partition and [`Ordinal`], time is the time since the producer
-//! began, the generator comes seeded.
+//! The state machine makes the decisions and the I/O layer (`producer`) executes them. It has no clock, entropy source
+//! or batch data. Batches are identified by partition and [`Ordinal`], times are relative to the start of the producer,
+//! and the caller seeds the random number generator.
 //!
 //! ```
 //! use std::time::Duration;
@@ -51,51 +51,52 @@ mod model;
 #[cfg(test)]
 mod tests;
 
-/// The place of a batch among those of its partition, counted by the producer.
+/// The index of a batch among the batches of its partition, assigned by the producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ordinal(pub u64);
 
 impl Ordinal {
-    /// The next one.
+    /// Returns the next ordinal.
     ///
     /// # Panics
-    /// After 2^64 batches: never.
+    /// Panics after 2^64 batches, which does not happen in practice.
     #[must_use]
     pub const fn next(self) -> Self {
-        Self(self.0.checked_add(1).expect("nobody sends 2^64 batches"))
+        Self(self.0.checked_add(1).expect("a producer sends fewer than 2^64 batches"))
     }
 }
 
-/// One sending of a batch, unique within its partition: tells late answers from current ones.
+/// The id of one attempt to send a batch, unique within the partition. It distinguishes late responses from current
+/// ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Attempt(pub u64);
 
-/// Where an acknowledged batch lies.
+/// The location of an acknowledged batch in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
     /// Offset of its first record.
     pub base_offset: Offset,
-    /// When the owner of the partition took it.
+    /// The time at which the owner of the partition appended the batch.
     pub append_time: Timestamp,
-    /// An earlier attempt had already succeeded; the offset is that one's.
+    /// Whether an earlier attempt had already succeeded. If so, the offset is that of the earlier attempt.
     pub duplicate: bool,
 }
 
-/// How an attempt ended.
+/// The result of one attempt to send a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Acknowledged.
+    /// The server acknowledged the batch.
     Appended(Appended),
-    /// Refused.
+    /// The server rejected the batch.
     Refused(Refusal),
-    /// Its connection ended first: the server may have it, or get it later.
+    /// The connection closed before the response. The server may have received the batch, or may still receive it.
     Lost,
-    /// It never left this process as a whole.
+    /// The request was not completely written to the socket.
     Unsent,
 }
 
 impl From<Reply> for Answer {
-    /// What the server's answer to an append means.
+    /// Classifies the server's response to an append.
     fn from(reply: Reply) -> Self {
         match reply {
             Reply::Done(Response::Append(appended)) => Self::Appended(Appended {
@@ -105,7 +106,7 @@ impl From<Reply> for Answer {
             }),
             Reply::Refused(reply) => Self::Refused(Refusal::from(reply)),
             Reply::Done(_) => {
-                let text = "the server answered an append with something else";
+                let text = "the server sent an unexpected response to an append";
                 let reply = ErrorReply::new(ErrorCode::Internal, text);
                 Self::Refused(Refusal::MaybeAppended(reply))
             }
@@ -113,29 +114,30 @@ impl From<Reply> for Answer {
     }
 }
 
-/// Why a server refused an append, sorted by what is to be done.
+/// The reason why the server rejected an append, classified by the action that the client takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// Not appended; may work later.
+    /// The batch was not appended. A later retry may succeed.
     Later {
-        /// Not before this has passed.
+        /// The minimum time to wait before the retry.
         after: Duration,
     },
-    /// Not appended; may work once somebody has made room on the server's disk.
+    /// The batch was not appended. A retry may succeed once disk space is freed on the server.
     NoSpace(ErrorReply),
-    /// Not appended; ask for the routes, then send again.
+    /// The batch was not appended. Refresh the routes, then send it again.
     Elsewhere,
-    /// Not appended; an earlier batch of the session is missing.
+    /// The batch was not appended, because an earlier batch of the producer session is missing.
     Gap {
-        /// The sequence that the server takes next.
+        /// The sequence number that the server expects next.
         expected: u64,
     },
-    /// Not appended by this attempt; the server knows nothing (or no more) of the session.
+    /// This attempt did not append the batch, because the server does not know the producer session, or no longer knows
+    /// it.
     SessionLost,
-    /// The server does not know whether it was appended.
+    /// The server does not know whether the batch was appended.
     MaybeAppended(ErrorReply),
-    /// Not appended, and never will be.
+    /// The batch was not appended, and no retry can succeed.
     Final(ErrorReply),
 }
 
@@ -172,7 +174,7 @@ impl fmt::Display for Refusal {
             Self::Later { .. } => formatter.write_str("the server was busy"),
             Self::Elsewhere => formatter.write_str("the owner of the partition was not found"),
             Self::Gap { expected } => write!(formatter, "the server expected sequence {expected}"),
-            Self::SessionLost => formatter.write_str("the server had forgotten the session"),
+            Self::SessionLost => formatter.write_str("the server no longer knew the producer session"),
             Self::NoSpace(reply) | Self::MaybeAppended(reply) | Self::Final(reply) => {
                 reply.fmt(formatter)
             }
@@ -180,44 +182,44 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// How a batch ends: exactly once.
+/// The final outcome of a batch. Every batch gets exactly one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Its records are in the log, each once.
+    /// Each record of the batch is in the log exactly once.
     Appended(Appended),
-    /// It is given up.
+    /// The batch failed and is not retried.
     Failed(Failure),
 }
 
-/// Why a batch was given up.
+/// The reason why a batch failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
-    /// Its deadline passed.
+    /// The delivery timeout expired.
     TimedOut {
-        /// How often it was sent.
+        /// The number of times that the batch was sent.
         attempts: u32,
-        /// Whether its records may be, or come, in the log.
+        /// Whether the records may be in the log, or may still be appended.
         maybe_appended: bool,
-        /// The last refusal, if there was one.
+        /// The server's last rejection, if any.
         refusal: Option<Refusal>,
     },
-    /// The server lost the session after an attempt without an answer: to send the batch again
-    /// could make a second copy of its records.
+    /// The server lost the producer session after an attempt that got no response. Sending the batch again could
+    /// duplicate its records.
     OutcomeUnknown {
-        /// How often it was sent.
+        /// The number of times that the batch was sent.
         attempts: u32,
     },
-    /// The server refused it for good; its records are not in the log.
+    /// The server rejected the batch permanently. Its records are not in the log.
     Refused(ErrorReply),
-    /// The log does not exist any more.
+    /// The log no longer exists.
     LogGone,
-    /// The log of this name is another one now.
+    /// A different log now has this name.
     LogReplaced,
 }
 
 impl Failure {
-    /// Whether the records of the batch may be, or come, in the log.
+    /// Returns whether the records of the batch may be in the log, or may still be appended.
     #[must_use]
     pub const fn is_outcome_unknown(&self) -> bool {
         match self {
@@ -228,127 +230,128 @@ impl Failure {
     }
 }
 
-/// What happens to a producer.
+/// An input to the producer's state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A batch was begun.
+    /// The producer opened a new batch.
     Opened {
-        /// Its partition.
+        /// The partition of the batch.
         partition: PartitionId,
-        /// Its place.
+        /// The index of the batch within its partition.
         ordinal: Ordinal,
-        /// When.
+        /// The time at which the batch was opened.
         since: Duration,
     },
-    /// A batch takes no more records: it was full, or collected.
+    /// A batch accepts no more records, because it is full or was collected.
     Sealed {
-        /// Its partition.
+        /// The partition of the batch.
         partition: PartitionId,
-        /// What it is.
+        /// The description of the batch.
         batch: Sealed,
     },
-    /// An attempt ended.
+    /// An attempt to send a batch has finished.
     Answered {
         /// The partition of the batch.
         partition: PartitionId,
-        /// The batch.
+        /// The index of the batch within its partition.
         ordinal: Ordinal,
-        /// The attempt.
+        /// The attempt that finished.
         attempt: Attempt,
-        /// How.
+        /// The result of the attempt.
         answer: Answer,
     },
-    /// The routes asked for: the shard of each partition.
+    /// A route refresh returned the shard that owns each partition.
     Routed {
-        /// Indexed by partition. Partitions beyond its end have no owner for now.
+        /// The owning shards, indexed by partition. Partitions beyond the end of the list currently have no owner.
         shards: Vec<u16>,
     },
-    /// Asking for the routes failed; ask again later.
+    /// A route refresh failed and must be retried later.
     Unrouted,
-    /// The log does not exist any more.
+    /// The log no longer exists.
     LogGone,
-    /// The log of this name has another identity now.
+    /// A different log now has this name.
     LogReplaced,
-    /// Somebody waits for everything sent so far.
+    /// The application is waiting for the outcome of all records sent so far.
     Flush,
-    /// Time passed.
+    /// Time has advanced.
     Tick,
 }
 
-/// What the shell is to do.
+/// An action that the state machine's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Take the open batch from the producer and seal it; if it is just in use, as soon as it is
-    /// not.
+    /// Take the open batch from the producer and seal it. If the producer is using the batch, do so as soon as it has
+    /// finished.
     Collect {
-        /// Its partition.
+        /// The partition of the batch.
         partition: PartitionId,
-        /// Its place; nothing is to be done if it is sealed already.
+        /// The index of the batch within its partition. If that batch is already sealed, do nothing.
         ordinal: Ordinal,
     },
-    /// Send a batch. Attempts of a partition go out in the order of their commands.
+    /// Send a batch. The attempts of a partition must be sent in the order of their commands.
     Send {
-        /// Its partition.
+        /// The partition of the batch.
         partition: PartitionId,
-        /// Its place.
+        /// The index of the batch within its partition.
         ordinal: Ordinal,
-        /// The attempt, for the answer.
+        /// The id of the attempt, to report with its result.
         attempt: Attempt,
-        /// To this shard.
+        /// The destination shard.
         shard: u16,
-        /// Write this into the batch first; otherwise its bytes stay as they are.
+        /// The producer session and sequence number to write into the batch before sending. `None` leaves its bytes
+        /// unchanged.
         stamp: Option<Session>,
     },
-    /// The batch has its outcome and may be forgotten.
+    /// Report the final outcome of the batch, which can then be released.
     Resolve {
-        /// Its partition.
+        /// The partition of the batch.
         partition: PartitionId,
-        /// Its place.
+        /// The index of the batch within its partition.
         ordinal: Ordinal,
-        /// The outcome.
+        /// The outcome of the batch.
         outcome: Outcome,
     },
-    /// Give up the connection to this shard: it owes an answer for too long.
+    /// Close the connection to this shard, because a response is overdue.
     Reset {
-        /// The shard.
+        /// The unresponsive shard.
         shard: u16,
     },
-    /// Ask for the routes of the log.
+    /// Request the current routes of the log.
     Refresh,
 }
 
-/// Whether the routes are being asked for.
+/// The state of the route refresh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Refresh {
     No,
     Asked,
-    /// Not before this time.
+    /// The refresh is retried at this time.
     Later(Duration),
 }
 
-/// The machine. Invariant: every batch that was sealed is resolved exactly once.
+/// The producer's state machine. Invariant: every sealed batch is resolved exactly once.
 #[derive(Debug)]
 pub struct Dispatcher {
     policy: Policy,
     rng: Rng,
     windows: Vec<Window>,
-    /// The shard of each partition, if it is known and not in doubt.
+    /// The shard that owns each partition, or `None` if the route is unknown or may be stale.
     routes: Vec<Option<u16>>,
-    /// When each window wants to be looked at, and the same sorted.
+    /// The next wakeup time of each window. `timers` holds the same times in sorted order.
     due: Vec<Option<Duration>>,
     timers: BTreeSet<(Duration, PartitionId)>,
     refresh: Refresh,
     refresh_failures: u32,
-    /// The log is not there any more, and why.
+    /// The failure for all batches, once the log has been deleted or replaced.
     gone: Option<Failure>,
 }
 
 impl Dispatcher {
-    /// A machine for a log whose partition `i` is owned by `shards[i]`. The session ids and the
-    /// jitter come from `rng`, which has to be seeded with entropy by whoever wants exactly-once.
+    /// Creates a dispatcher for a log whose partition `i` is owned by `shards[i]`. `rng` supplies session ids and
+    /// jitter. Exactly-once delivery requires that it is seeded with real entropy.
     ///
     /// # Panics
-    /// If there are more partitions than a `u32` counts: no log has so many.
+    /// Panics if the number of partitions does not fit in a `u32`. No log has that many.
     #[must_use]
     pub fn new(policy: Policy, shards: &[u16], mut rng: Rng) -> Self {
         let session = session_id(&mut rng);
@@ -367,13 +370,13 @@ impl Dispatcher {
         }
     }
 
-    /// Whether every batch has its outcome and none is open.
+    /// Returns whether every batch is resolved and no batch is open.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.windows.iter().all(Window::is_idle)
     }
 
-    /// When to send [`Event::Tick`] if nothing else happens before.
+    /// Returns the time at which to send [`Event::Tick`], unless another event comes first.
     #[must_use]
     pub fn due(&self) -> Option<Duration> {
         let refresh = match self.refresh {
@@ -384,10 +387,11 @@ impl Dispatcher {
         refresh.into_iter().chain(window).min()
     }
 
-    /// Takes an event at `now`, the time since the producer began, and appends what is to be done.
+    /// Handles an event at time `now`, measured from the start of the producer, and appends the resulting commands to
+    /// `out`.
     ///
     /// # Panics
-    /// If the event names a partition that the log does not have, or seals a batch twice.
+    /// Panics if the event names a partition that the log does not have, or seals a batch twice.
     pub fn handle(&mut self, now: Duration, event: Event, out: &mut Vec<Command>) {
         match event {
             Event::Opened { partition, ordinal, since } => {
@@ -429,7 +433,8 @@ impl Dispatcher {
         (&mut self.windows[index(partition)], cx)
     }
 
-    /// The route of a partition may be wrong: do not send until it is confirmed.
+    /// Marks the route of a partition as possibly stale. Nothing is sent to the partition until a refresh confirms the
+    /// route.
     fn doubt(&mut self, partition: PartitionId, out: &mut Vec<Command>) {
         self.routes[index(partition)] = None;
         if self.refresh == Refresh::No && self.gone.is_none() {
@@ -442,9 +447,9 @@ impl Dispatcher {
         for (route, shard) in self.routes.iter_mut().zip(shards) {
             *route = Some(*shard);
         }
-        // The log was given more partitions.
+        // Add a window for each partition that was added to the log.
         for shard in shards.iter().skip(self.routes.len()) {
-            let partition = u32::try_from(self.windows.len()).expect("a log has at most 1024");
+            let partition = u32::try_from(self.windows.len()).expect("a log has at most 1024 partitions");
             let session = session_id(&mut self.rng);
             self.windows.push(Window::new(PartitionId::new(partition), session));
             self.routes.push(Some(*shard));
@@ -459,7 +464,7 @@ impl Dispatcher {
         self.advance_all(now, out);
     }
 
-    /// The log is not there any more: everything ends, now and later.
+    /// Fails all current and future batches, because the log was deleted or replaced.
     fn gone(&mut self, now: Duration, failure: Failure, out: &mut Vec<Command>) {
         self.gone = Some(failure);
         self.refresh = Refresh::No;
@@ -479,14 +484,14 @@ impl Dispatcher {
         }
     }
 
-    /// Lets a window act, then notes when it wants to be looked at again.
+    /// Advances the window of a partition, then updates its wakeup time.
     fn advance(&mut self, now: Duration, partition: PartitionId, out: &mut Vec<Command>) {
         let at = index(partition);
         let (gone, route) = (self.gone.clone(), self.routes[at]);
         let (window, mut cx) = self.window(now, partition, out);
         if let Some(failure) = &gone {
             window.fail_all(&mut cx, failure);
-            // There is nothing to wait for: what is open is to fail as well.
+            // Lingering is pointless now, because the open batch must fail too.
             window.hurry();
         }
         window.advance(&mut cx, route);
@@ -509,7 +514,7 @@ impl Dispatcher {
             self.refresh = Refresh::Asked;
             out.push(Command::Refresh);
         }
-        // Windows due now, each once: one that stays due at `now` must not keep us here.
+        // Limit the loop to the number of windows, so that a window that stays due at `now` cannot make it spin.
         let mut looked_at = 0;
         while let Some((at, partition)) = self.timers.first().copied()
             && at <= now

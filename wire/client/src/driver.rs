@@ -1,8 +1,8 @@
-//! The task of a producer: carries out what the machine (`dispatch`) decides.
+//! The producer's background task, which executes the commands of the state machine (`dispatch`).
 //!
-//! It owns the batches between the producer and the connections: an open builder becomes bytes when
-//! it is first sent (the columns become the batch without a copy), the bytes stay until the
-//! outcome, and their memory serves the next batch.
+//! The task owns the batches on their way from the producer to the connections. A builder is encoded when its batch is
+//! first sent, and its columns become the batch without a copy. The bytes are kept until the batch is resolved, and
+//! their buffer is then reused for another batch.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,32 +31,33 @@ use crate::slot::Open;
 use crate::stage::Stage;
 use crate::window::Sealed;
 
-/// Notices from helper tasks: one per shard and one of the routes at most, all awaited.
+/// The capacity of the queue from helper tasks. There is at most one helper per shard and one for the routes, and each
+/// waits for room in the queue.
 const NOTICES_MAX: usize = 64;
 
-/// What a producer tells its task.
+/// A message from a producer to its task.
 pub(crate) enum Handoff {
-    /// A batch was begun.
+    /// The producer opened a new batch.
     Opened(u32, Ordinal, Duration),
-    /// A batch takes no more records.
+    /// A batch accepts no more records.
     Sealed(u32, Box<Open>),
-    /// Send everything, and tell when all have their outcome.
+    /// Send all batches, and reply when all of them are resolved.
     Flush(oneshot::Sender<Result<(), ClientError>>),
 }
 
-/// What helper tasks tell.
+/// A result from a helper task.
 enum Notice {
     Linked(u16, Result<Link, ClientError>),
     Routed(Result<RoutedLog, ClientError>),
 }
 
-/// A connection, or those who wait for it, in order.
+/// The connection to a shard, or the requests that are queued in order while it is being opened.
 enum Road {
     Open(Link),
     Building(Vec<Outgoing>),
 }
 
-/// A batch without an outcome.
+/// An unresolved batch.
 struct Batch {
     stage: Stage<Box<Open>>,
     promise: Option<Promise>,
@@ -65,7 +66,7 @@ struct Batch {
     payload: u64,
 }
 
-/// Starts the task. It ends when the producer is dropped and every batch has its outcome.
+/// Starts the task. It exits once the producer is dropped and every batch is resolved.
 pub(crate) fn start(
     client: Client,
     log: RoutedLog,
@@ -98,22 +99,22 @@ pub(crate) fn start(
     handoff
 }
 
-/// Has the task told of partitions that the log is given, until it ends.
+/// Spawns a helper that notifies the producer's task of partitions added to the log, until that task exits.
 fn watch_growth(client: &Client, mut log: RoutedLog, notice: mpsc::Sender<Notice>) {
     let watching = client.clone();
     client.host().spawn(Box::pin(async move {
         while let Some(grown) = growth::next(&watching, &log, &notice).await {
             log = grown.clone();
-            // Err: the producer's task has ended and does not need it.
+            // An error means that the producer's task has exited and no longer needs the result.
             notice.send(Notice::Routed(Ok(grown))).await.ok();
         }
     }));
 }
 
-/// Everything the task waits for.
+/// The channels and the timer that the task waits on.
 struct Inbox {
     handoffs: mpsc::Receiver<Handoff>,
-    /// Unbounded, but a connection has at most as many requests as its queue and its credit allow.
+    /// The channel is unbounded, but the queue and the credit of each connection limit the number of requests.
     answers: mpsc::UnboundedReceiver<(Token, Ending)>,
     notices: mpsc::Receiver<Notice>,
     alarm: Option<(Duration, Job)>,
@@ -129,7 +130,7 @@ enum Wake {
 }
 
 impl Inbox {
-    /// Arms the alarm for `due`. An earlier one stays: it does no harm.
+    /// Sets the timer to `due`. An earlier timer is kept, because an early wakeup is harmless.
     fn arm(&mut self, due: Option<Duration>, workshop: &Workshop) {
         if let Some(due) = due
             && self.alarm.as_ref().is_none_or(|(armed, _)| due < *armed)
@@ -161,29 +162,30 @@ impl Inbox {
     }
 }
 
-/// The task. Invariant: `batches` holds what the machine has sealed and not resolved.
+/// The state of the task. Invariant: `batches` holds the batches that the dispatcher has seen sealed and has not
+/// resolved.
 struct Driver {
     client: Client,
     log: RoutedLog,
     workshop: Arc<Workshop>,
     dispatcher: Dispatcher,
-    /// Events that carrying out commands has caused.
+    /// Events that resulted from executing commands and are not yet handled.
     todo: VecDeque<Event>,
     commands: Vec<Command>,
     batches: HashMap<(u32, Ordinal), Batch>,
-    /// Memory of batches for use again.
+    /// Batch buffers kept for reuse.
     spares: Vec<Vec<u8>>,
     roads: HashMap<u16, Road>,
     answer: mpsc::UnboundedSender<(Token, Ending)>,
     notice: mpsc::Sender<Notice>,
     flushes: Vec<oneshot::Sender<Result<(), ClientError>>>,
-    /// Records given up since the last flush, and why the first was.
+    /// The number of records that failed since the last flush. `first_failure` is the error of the first one.
     failed: u64,
     first_failure: Option<ClientError>,
 }
 
 impl Drop for Driver {
-    /// With its runtime, or at its end.
+    /// Runs when the task exits or its runtime shuts down.
     fn drop(&mut self) {
         self.workshop.ledger.end();
     }
@@ -208,7 +210,7 @@ impl Driver {
         }
     }
 
-    /// Feeds the machine and does what it says, until there is nothing more to do now.
+    /// Passes the pending events to the dispatcher and executes its commands until no event is left.
     fn work(&mut self) {
         while let Some(event) = self.todo.pop_front() {
             let mut commands = std::mem::take(&mut self.commands);
@@ -227,7 +229,7 @@ impl Driver {
                 None => Ok(()),
             };
             for flush in self.flushes.drain(..) {
-                // Whoever stopped waiting does not need it.
+                // The caller may have stopped waiting.
                 drop(flush.send(outcome.clone()));
             }
         }
@@ -249,7 +251,7 @@ impl Driver {
 
     fn sealed(&mut self, partition: u32, mut open: Box<Open>) {
         let (ordinal, opened) = (open.ordinal, open.opened);
-        let records = u32::try_from(open.builder.len()).expect("at most 2^20 records in a batch");
+        let records = u32::try_from(open.builder.len()).expect("a batch has at most 2^20 records");
         let (promise, charged) = (open.promise.take(), std::mem::take(&mut open.charged));
         let payload = std::mem::take(&mut open.payload);
         let batch = Batch { stage: Stage::Built(open), promise, records, charged, payload };
@@ -271,7 +273,7 @@ impl Driver {
         match notice {
             Notice::Linked(shard, result) => self.linked(shard, result),
             Notice::Routed(Ok(log)) if log.identity() == self.log.identity() => {
-                // What the producer begins there comes after this event.
+                // Batches that the producer opens in the new partitions are handled after this event.
                 self.workshop.grow(log.route.shards.len());
                 self.todo.push_back(Event::Routed { shards: log.route.shards });
             }
@@ -280,7 +282,7 @@ impl Driver {
                 self.todo.push_back(Event::LogGone);
             }
             Notice::Routed(Err(error)) => {
-                tracing::debug!(log = self.log.name(), %error, "no routes");
+                tracing::debug!(log = self.log.name(), %error, "failed to get the routes");
                 self.todo.push_back(Event::Unrouted);
             }
         }
@@ -289,7 +291,7 @@ impl Driver {
     fn linked(&mut self, shard: u16, result: Result<Link, ClientError>) {
         let waiting = match self.roads.remove(&shard) {
             Some(Road::Building(waiting)) => waiting,
-            // What was given up while it was being made comes late.
+            // This is the late result of an abandoned connection attempt.
             Some(open) => {
                 self.roads.insert(shard, open);
                 return;
@@ -298,7 +300,7 @@ impl Driver {
         };
         match result {
             Ok(link) => {
-                // The sender of a batch that was given up may have sent its records again.
+                // Skip batches that have already failed, because the application may have sent their records again.
                 let is_wanted = |outgoing: &Outgoing| match outgoing.reply_to {
                     ReplyTo::Queue((partition, ordinal, _), _) => {
                         self.batches.contains_key(&(partition, Ordinal(ordinal)))
@@ -311,7 +313,7 @@ impl Driver {
                 self.roads.insert(shard, Road::Open(link));
             }
             Err(error) => {
-                tracing::debug!(log = self.log.name(), shard, %error, "no connection");
+                tracing::debug!(log = self.log.name(), shard, %error, "failed to connect");
                 unsent(waiting, &error);
             }
         }
@@ -349,10 +351,10 @@ impl Driver {
         }
     }
 
-    /// Gives up what owes an answer for too long: a connection, whose requests end as lost, or one
-    /// that is still being made, whose requests never left.
+    /// Abandons the connection to a shard whose response is overdue. The requests of an open connection end as lost.
+    /// The requests queued for a connection that is still being opened end as unsent.
     fn reset(&mut self, shard: u16) {
-        tracing::warn!(log = self.log.name(), shard, "no answer in time: connecting again");
+        tracing::warn!(log = self.log.name(), shard, "the request timed out: reconnecting");
         match self.roads.remove(&shard) {
             Some(Road::Open(link)) => link.reset(),
             Some(Road::Building(waiting)) => unsent(waiting, &ClientError::Closed),
@@ -360,7 +362,7 @@ impl Driver {
         }
     }
 
-    /// The bytes of a batch, stamped as told.
+    /// Returns the encoded batch, after writing `stamp` into it if one is given.
     fn bytes(
         &mut self,
         partition: PartitionId,
@@ -368,19 +370,20 @@ impl Driver {
         stamp: Option<Session>,
     ) -> Arc<Vec<u8>> {
         let batch = self.batches.get_mut(&(partition.get(), ordinal));
-        let batch = batch.expect("the machine knows only batches that are here");
+        let batch = batch.expect("the dispatcher refers only to batches that the driver holds");
         let (spares, builders) = (&mut self.spares, &self.workshop.spares);
         batch.stage.bytes(stamp, |mut open, session| {
             let mut bytes = spares.pop().unwrap_or_default();
             let finished = open.builder.finish_into(&mut bytes, Some(session));
             finished.expect("a batch with records and a session can be finished");
-            // Full: there are spares enough.
+            // An error means that the pool of spare builders is full.
             builders.push(open).ok();
             bytes
         })
     }
 
-    /// Sends in order: over the connection, or behind those that wait for it.
+    /// Sends a request to a shard, or queues it while the connection is being opened. The order of requests is
+    /// preserved.
     fn send(&mut self, shard: u16, outgoing: Outgoing) {
         match self.roads.get_mut(&shard) {
             Some(Road::Open(link)) if !link.is_closed() => link.send(outgoing),
@@ -391,7 +394,7 @@ impl Driver {
                 let log = self.log.clone();
                 self.client.host().spawn(Box::pin(async move {
                     let result = client.link_to(Target::Shard(shard), &log).await;
-                    // Err: the producer's task has ended and does not need it.
+                    // An error means that the producer's task has exited and no longer needs the result.
                     notice.send(Notice::Linked(shard, result)).await.ok();
                 }));
             }
@@ -405,14 +408,14 @@ impl Driver {
         self.client.host().spawn(Box::pin(async move {
             client.hub().leave_detours().await;
             let result = client.route(&name).await;
-            // Err: the producer's task has ended and does not need it.
+            // An error means that the producer's task has exited and no longer needs the result.
             notice.send(Notice::Routed(result)).await.ok();
         }));
     }
 
     fn resolved(&mut self, partition: PartitionId, ordinal: Ordinal, outcome: Outcome) {
         let batch = self.batches.remove(&(partition.get(), ordinal));
-        let batch = batch.expect("the machine resolves a batch once");
+        let batch = batch.expect("the dispatcher resolves each batch once");
         let records = u64::from(batch.records);
         let outcome = match outcome {
             Outcome::Appended(appended) => {
@@ -431,7 +434,7 @@ impl Driver {
             Outcome::Failed(failure) => {
                 let after = self.workshop.config.delivery_timeout;
                 let error = ClientError::from_failure(failure, self.log.name(), after);
-                tracing::warn!(log = self.log.name(), %partition, records, %error, "not delivered");
+                tracing::warn!(log = self.log.name(), %partition, records, %error, "failed to deliver records");
                 self.workshop.ledger.failed(records, &error);
                 self.failed += records;
                 self.first_failure.get_or_insert_with(|| error.clone());
@@ -443,12 +446,12 @@ impl Driver {
         }
         match batch.stage {
             Stage::Stamped(bytes) if self.spares.len() < SPARE_BATCHES_MAX => {
-                // Still being written by a connection that is given up: it is not ours alone.
+                // The buffer cannot be reused if an abandoned connection is still writing it.
                 self.spares.extend(Arc::into_inner(bytes));
             }
             Stage::Built(mut open) => {
                 open.builder.clear();
-                // Full: there are spares enough.
+                // An error means that the pool of spare builders is full.
                 self.workshop.spares.push(open).ok();
             }
             Stage::Stamped(_) | Stage::Nothing => {}
@@ -457,14 +460,14 @@ impl Driver {
     }
 }
 
-/// Tells that requests never left.
+/// Fails the queued requests as unsent.
 fn unsent(waiting: Vec<Outgoing>, cause: &ClientError) {
     for outgoing in waiting {
         outgoing.reply_to.tell(Err(Undone::Unsent(cause.clone())));
     }
 }
 
-/// What an ending means to the machine.
+/// Converts the result of a request into the dispatcher's `Answer`.
 fn answer_of(ending: Ending) -> Answer {
     match ending {
         Ok(answered) => Answer::from(answered.reply),

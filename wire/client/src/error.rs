@@ -1,5 +1,4 @@
-//! What can go wrong for a user of the client, by fault: the caller's, the environment's, the
-//! server's.
+//! The client's errors, grouped by their source: the caller, the environment or the server.
 
 use std::fmt;
 use std::io;
@@ -16,222 +15,223 @@ use pyralog_wire::{ErrorCode, ErrorReply, Integrity, Retry};
 use crate::dispatch::{Failure, Refusal};
 use crate::verifying::Unverified;
 
-/// Why a call failed, or a record was not delivered. Cheap to clone: one failed batch tells many.
+/// The reason why a call failed or a record was not delivered. It is cheap to clone, because all records of a failed
+/// batch report the same error.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// A setting is outside its range.
+    /// A setting is invalid.
     Config {
-        /// The setting.
+        /// The name of the setting.
         setting: &'static str,
         /// What is wrong with it.
         problem: String,
     },
-    /// No log can have this name.
+    /// The name of the log or counter is invalid.
     Name(NameError),
     /// The log has no such partition.
     Partition {
-        /// The partition asked for.
+        /// The requested partition.
         partition: PartitionId,
-        /// How many the log has.
+        /// The number of partitions that the log has.
         partitions: u32,
     },
-    /// The record fits no batch.
+    /// The record does not fit in a batch.
     Record(PushError),
-    /// The producer holds as much as it may; nothing was taken.
+    /// The producer's buffer is full. The record was not accepted.
     BufferFull,
-    /// A blocking call inside an async runtime, whose thread it would block.
+    /// A blocking method was called inside an async runtime, where it would block the runtime's thread.
     InsideRuntime,
-    /// The producer, consumer or client was closed, or its runtime ended.
+    /// The producer, consumer or client was closed, or its runtime has shut down.
     Closed,
-    /// The error does not say what to skip: only damaged and corrupt ranges can be.
+    /// The error passed to `skip` has no range of offsets. Only corrupt records can be skipped.
     NothingToSkip,
 
-    /// No connection to the server.
+    /// The client could not connect to the server.
     Connect {
-        /// The address tried last.
+        /// The last address that was tried.
         address: String,
-        /// The cause.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
-    /// The connection ended before the answer. Whether the server did what was asked is unknown.
+    /// The connection closed before the response arrived. It is unknown whether the server executed the request.
     Disconnected {
-        /// The address.
+        /// The address of the server.
         address: String,
-        /// The cause.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
-    /// What arrived is not what the protocol says, or the server ended the connection with a
-    /// reason.
+    /// The received data violates the protocol, or the server closed the connection with an error.
     Connection {
-        /// The address.
+        /// The address of the server.
         address: String,
-        /// What is wrong.
+        /// The protocol violation or the server's error.
         source: Arc<ConnectionError>,
     },
-    /// No answer in time. Whether the server did, or will do, what was asked is unknown.
+    /// No response arrived in time. It is unknown whether the server has executed the request or will still execute it.
     Timeout {
-        /// What was waited for.
+        /// The operation that timed out.
         operation: &'static str,
-        /// For how long.
+        /// The timeout that elapsed.
         after: Duration,
     },
 
-    /// The server refused the request or failed at it.
+    /// The server rejected the request or failed to execute it.
     Server(ErrorReply),
-    /// There is no such log.
+    /// The log does not exist.
     UnknownLog {
         /// Its name.
         name: String,
     },
-    /// The log of this name is not the one that the producer or consumer was made for: it was
-    /// deleted and made again, or another cluster answers at the address, as after a server has lost
-    /// its data. Make a new producer or consumer for the log that is there now.
+    /// The log for which the producer or consumer was created has been replaced by another log with the same name.
+    /// Either the log was deleted and recreated, or the address now leads to another cluster, for example because the
+    /// server lost its data. Create a new producer or consumer for the current log.
     LogReplaced {
         /// Its name.
         name: String,
     },
-    /// The record had no outcome at its deadline.
+    /// The record was not acknowledged within the delivery timeout.
     DeliveryTimeout {
-        /// Length of the deadline.
+        /// The delivery timeout.
         after: Duration,
-        /// How often its batch was sent.
+        /// The number of times that the record's batch was sent.
         attempts: u32,
-        /// Whether it may be, or come, in the log.
+        /// Whether the record may be in the log, or may still be appended.
         maybe_appended: bool,
-        /// Why the last attempt that was answered failed.
+        /// The reason for the server's last rejection, if any.
         refusal: Option<Refusal>,
     },
-    /// The record was sent, no answer came, and the server has lost the session by which it could
-    /// tell a repetition. It may be in the log; sending it again could make a second one.
+    /// The record was sent but no response arrived, and the server then lost the producer session that it needs to
+    /// detect a retry. The record may be in the log, so sending it again could create a duplicate.
     OutcomeUnknown {
-        /// How often its batch was sent.
+        /// The number of times that the record's batch was sent.
         attempts: u32,
     },
     /// Some records sent since the last flush were not delivered.
     Undelivered {
-        /// How many.
+        /// The number of records that were not delivered.
         records: u64,
-        /// Why the first was not.
+        /// The error of the first of these records.
         first: Box<Self>,
     },
-    /// The position lies outside what the partition has.
+    /// The read position is outside the partition's range of offsets.
     OutOfRange {
-        /// The partition.
+        /// The affected partition.
         partition: PartitionId,
-        /// The offset asked for, if it was one.
+        /// The requested offset, if the position was an offset.
         asked: Option<Offset>,
-        /// Oldest offset.
+        /// The oldest offset of the partition.
         low: Offset,
-        /// Offset after the last committed record.
+        /// The offset after the last committed record.
         high: Offset,
     },
-    /// The server says that these records are damaged on its disk. [`crate::Consumer::skip`] goes
-    /// on behind them.
+    /// The server reports that these records are corrupt on its disk. [`crate::Consumer::skip`] resumes reading after
+    /// them.
     Damaged {
-        /// The partition.
+        /// The affected partition.
         partition: PartitionId,
         /// The damaged records.
         offsets: Range<Offset>,
     },
-    /// A batch did not arrive as it was written, twice. [`crate::Consumer::skip`] goes on behind
-    /// it.
+    /// A batch arrived corrupt twice in a row. [`crate::Consumer::skip`] resumes reading after it.
     Corrupt {
-        /// The partition.
+        /// The affected partition.
         partition: PartitionId,
-        /// The records of the batch.
+        /// The offsets of the batch's records.
         offsets: Range<Offset>,
-        /// What is wrong.
+        /// The reason why the batch is invalid.
         source: BatchError,
     },
-    /// What the server sends is not what it has stated, or what it states is not to be believed. Of a consumer that verifies
-    /// every batch, none of these records was handed out.
+    /// The records do not match the server's checkpoint, or the checkpoint cannot be trusted. A consumer that verifies
+    /// every batch has not returned any of these records.
     Unverified {
-        /// The log.
+        /// The name of the log.
         log: String,
-        /// The partition.
+        /// The affected partition.
         partition: PartitionId,
-        /// The records that it concerns.
+        /// The offsets of the affected records.
         offsets: Range<Offset>,
-        /// What is wrong.
+        /// The reason why verification failed.
         source: Arc<Unverified>,
     },
-    /// A consumer is to verify a log that has nothing to verify it by.
+    /// The consumer is configured to verify a log that lacks the required proofs or signatures.
     NotVerifiable {
-        /// The log.
+        /// The name of the log.
         log: String,
-        /// What it has.
+        /// The log's integrity setting.
         integrity: Integrity,
     },
-    /// The file with the checkpoints that were believed cannot be used.
+    /// The trust file, which stores the last trusted checkpoints, cannot be used.
     TrustFile {
-        /// The file.
+        /// The path of the file.
         path: String,
         /// What is wrong with it.
         problem: String,
     },
-    /// No node of the fleet dealt ids in time, and those that were leased are used up. Ask again.
+    /// The leased ids are used up, and no node issued new ones in time. The call can be retried.
     NoIds {
-        /// How long was waited.
+        /// The time that the call waited.
         after: Duration,
-        /// What went wrong last, if anything did.
+        /// The most recent error, if any.
         last: Option<Box<Self>>,
     },
-    /// Two nodes deal ids from one slot: they are not unique. The id source deals nothing any more.
+    /// Two nodes issue ids from the same slot, so the ids are not unique. The id source permanently stops issuing ids.
     SlotConflict {
-        /// The slot.
+        /// The slot that both nodes use.
         slot: u16,
-        /// Both nodes, with the addresses that led to them.
+        /// The ids of the two nodes, each with the address at which it was reached.
         nodes: [(u64, String); 2],
     },
-    /// Nodes of two clusters were given to one id source: their ids are not unique. It deals nothing any more.
+    /// The addresses of an id source lead to two different clusters, so the ids are not unique. The id source
+    /// permanently stops issuing ids.
     MixedClusters {
-        /// Both clusters, with the addresses that led to them.
+        /// The ids of the two clusters, each with the address at which it was reached.
         clusters: [(u64, String); 2],
     },
-    /// It is not known whether a counter dealt the numbers that were asked for. If it did, they are skipped: nobody gets
-    /// them. Asking again gets others and repeats none.
+    /// It is unknown whether the counter allocated the requested numbers. If it did, they are skipped and never issued.
+    /// A retry returns new numbers and no duplicates.
     NumbersLost {
-        /// The counter.
+        /// The name of the counter.
         counter: String,
-        /// How many are skipped at most.
+        /// The maximum count of skipped numbers.
         at_most: u32,
-        /// Why it is not known.
+        /// The error that left the outcome unknown.
         source: Box<Self>,
     },
-    /// Another consumer reads the log for the group now, or the group was reset or deleted. Nothing more is committed.
+    /// Another consumer has taken over the log for this consumer group, or the group was reset or deleted. This member
+    /// can no longer commit offsets.
     GroupTaken {
-        /// The group.
+        /// The name of the consumer group.
         group: String,
-        /// The log.
+        /// The name of the log.
         log: String,
-        /// Name of the other consumer; `None` if the group was deleted.
+        /// The name of the other consumer, or `None` if the group was deleted.
         by: Option<String>,
     },
-    /// The server keeps no positions of consumer groups.
+    /// The server does not support committed offsets for consumer groups.
     GroupsUnsupported {
-        /// Its version.
+        /// The version of the server.
         server: String,
     },
-    /// The server's answer makes no sense: a defect of the server or of this client.
+    /// The server sent an unexpected response. This indicates a bug in the server or in this client.
     Unexpected {
-        /// What was expected.
+        /// A description of the expected response.
         expected: &'static str,
     },
-    /// A key-value space has refused a command.
+    /// A key-value space rejected a command.
     Command {
-        /// A code in capitals, such as `WRONGTYPE` or `OOM`, and a sentence.
+        /// An uppercase error code, such as `WRONGTYPE` or `OOM`, followed by a message.
         text: String,
     },
 }
 
 impl ClientError {
-    /// A setting outside its range.
+    /// Creates the error for an invalid setting.
     pub(crate) fn config(setting: &'static str, problem: impl Into<String>) -> Self {
         Self::Config { setting, problem: problem.into() }
     }
 
-    /// How a failed batch is told to those who sent its records.
+    /// Converts the failure of a batch into the error that its records report.
     pub(crate) fn from_failure(failure: Failure, log: &str, after: Duration) -> Self {
         match failure {
             Failure::TimedOut { attempts, maybe_appended, refusal } => {
@@ -244,8 +244,8 @@ impl ClientError {
         }
     }
 
-    /// Whether the same call may succeed later without any change by the caller. It says nothing
-    /// about whether repeating is safe: a record that may have been appended is sent twice then.
+    /// Returns whether the same call may succeed later without any change by the caller. This does not mean that a
+    /// retry is safe: retrying a record that may have been appended can create a duplicate.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -267,12 +267,12 @@ impl ClientError {
         }
     }
 
-    /// Whether the server could not be reached or is not there to answer.
+    /// Returns whether the server was unreachable or temporarily unable to serve the request.
     #[must_use]
     pub fn is_unavailable(&self) -> bool {
         match self {
             Self::Connect { .. } | Self::Disconnected { .. } | Self::Timeout { .. } => true,
-            // A server that refused a record was there, unless its reason says otherwise.
+            // A server that sent a rejection was available, unless the error code reports a temporary condition.
             Self::DeliveryTimeout { .. } | Self::Server(_) => {
                 self.reply().is_none_or(crate::ask::is_temporary)
             }
@@ -287,7 +287,7 @@ impl ClientError {
         }
     }
 
-    /// Whether what was asked for may have been done although the call failed.
+    /// Returns whether the request may have taken effect although the call failed.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         match self {
@@ -302,13 +302,13 @@ impl ClientError {
         }
     }
 
-    /// What the server has refused, if it did: `error.code() == Some(ErrorCode::LogExists)`.
+    /// Returns the server's error code, if there is one. For example: `error.code() == Some(ErrorCode::LogExists)`.
     #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
         self.reply().and_then(ErrorReply::code)
     }
 
-    /// The server's own words, if it said something.
+    /// Returns the server's error response, if there is one.
     #[must_use]
     pub fn reply(&self) -> Option<&ErrorReply> {
         match self {
@@ -344,19 +344,20 @@ impl fmt::Display for ClientError {
             }
             Self::Record(error) => error.fmt(f),
             Self::BufferFull => {
-                f.write_str("the producer's buffer is full: wait for deliveries, or enlarge it")
+                f.write_str("the producer's buffer is full: wait for deliveries, or increase \
+                     `buffer_bytes`")
             }
             Self::InsideRuntime => f.write_str(
-                "a blocking call inside an async runtime: use the async client there, or \
-                 `spawn_blocking`",
+                "a blocking method was called inside an async runtime: use the async client \
+                 there, or `spawn_blocking`",
             ),
-            Self::Closed => f.write_str("the client is closed, or its runtime has ended"),
-            Self::NothingToSkip => f.write_str("only damaged or corrupt records can be skipped"),
+            Self::Closed => f.write_str("the client is closed, or its runtime has shut down"),
+            Self::NothingToSkip => f.write_str("only corrupt records can be skipped"),
             Self::Connect { address, source } => {
                 write!(f, "cannot connect to {address}: {source}")?;
                 f.write_str(match source.kind() {
                     io::ErrorKind::ConnectionRefused => "; is the server running there?",
-                    io::ErrorKind::TimedOut => "; does a firewall drop what is sent there?",
+                    io::ErrorKind::TimedOut => "; is a firewall dropping the packets?",
                     _ => "",
                 })
             }
@@ -365,13 +366,13 @@ impl fmt::Display for ClientError {
             }
             Self::Connection { address, source } => write!(f, "{address}: {source}"),
             Self::Timeout { operation, after } => {
-                write!(f, "{operation}: no answer within {after:?}")
+                write!(f, "{operation}: no response within {after:?}")
             }
             Self::UnknownLog { name } => write!(f, "there is no log `{name}`: create it first"),
             Self::LogReplaced { name } => write!(
                 f,
-                "the log `{name}` is another one now: it was deleted and made again, or the server \
-                 has lost its data; open it again"
+                "the log `{name}` was replaced: it was deleted and recreated, or the server has \
+                 lost its data; open it again"
             ),
             Self::Server(reply) => reply.fmt(f),
             other => other.fmt_sequences(f),
@@ -380,28 +381,31 @@ impl fmt::Display for ClientError {
 }
 
 impl ClientError {
-    /// The errors about ids and counters, for `Display`.
+    /// Formats the errors about ids and counters for `Display`.
     fn fmt_sequences(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoIds { after, last } => {
-                write!(f, "no node dealt ids within {after:?}")?;
+                write!(f, "no node issued ids within {after:?}")?;
                 last.as_ref().map_or(Ok(()), |last| write!(f, "; lastly: {last}"))
             }
             Self::SlotConflict { slot, nodes: [first, second] } => write!(
                 f,
-                "slot {slot} belongs to node {} ({}), and node {} ({}) deals from it too: their ids may be \
-                 duplicates. Give each node slots of its own, restart them, then this program",
+                "slot {slot} belongs to node {} ({}), but node {} ({}) also issues ids from it, \
+                 so their ids may be duplicates. Give each node slots of its own, restart the \
+                 nodes, then restart this program",
                 first.0, first.1, second.0, second.1
             ),
             Self::MixedClusters { clusters: [first, second] } => write!(
                 f,
-                "{} is of cluster {}, and {} of cluster {}: ids are unique within one cluster only. Give \
-                 addresses of one; if a server lost its data, make the id source again",
+                "{} belongs to cluster {}, but {} belongs to cluster {}: ids are unique only \
+                 within one cluster. Use the addresses of one cluster; if a server lost its data, \
+                 create a new id source",
                 first.1, first.0, second.1, second.0
             ),
             Self::NumbersLost { counter, at_most, source } => write!(
                 f,
-                "up to {at_most} numbers of the counter `{counter}` may be skipped, ask again for others: {source}"
+                "up to {at_most} numbers of the counter `{counter}` may have been skipped, retry \
+                 to get new numbers: {source}"
             ),
             other => other.fmt_data(f),
         }
@@ -409,7 +413,7 @@ impl ClientError {
 }
 
 impl ClientError {
-    /// The errors about records, for `Display`.
+    /// Formats the errors about records for `Display`.
     fn fmt_data(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DeliveryTimeout { after, attempts, maybe_appended, refusal } => {
@@ -425,10 +429,11 @@ impl ClientError {
             }
             Self::OutcomeUnknown { attempts } => write!(
                 f,
-                "no answer (attempts: {attempts}), then the server lost the session: it may be in the log"
+                "no response (attempts: {attempts}), and the server then lost the producer \
+                 session: the record may be in the log"
             ),
             Self::Undelivered { records, first } => {
-                write!(f, "records not delivered: {records}; the first because: {first}")
+                write!(f, "records not delivered: {records}; first error: {first}")
             }
             Self::OutOfRange { partition, asked, low, high } => {
                 write!(f, "partition {partition} has offsets {low} to {high} (exclusive)")?;
@@ -436,24 +441,24 @@ impl ClientError {
             }
             Self::Damaged { partition, offsets } => write!(
                 f,
-                "records {} to {} (exclusive) of partition {partition} are damaged on the server's \
-                 disk: skip them, or restore a copy",
+                "records {} to {} (exclusive) of partition {partition} are corrupt on the \
+                 server's disk: skip them, or restore a copy",
                 offsets.start, offsets.end
             ),
             Self::Corrupt { partition, offsets, source } => write!(
                 f,
-                "records {} to {} (exclusive) of partition {partition} arrive damaged: {source}",
+                "records {} to {} (exclusive) of partition {partition} arrived corrupt: {source}",
                 offsets.start, offsets.end
             ),
             Self::Unexpected { expected } => {
-                write!(f, "the server answered something else than {expected}")
+                write!(f, "unexpected response from the server: expected {expected}")
             }
             Self::Command { text } => f.write_str(text),
             other => other.fmt_proofs(f),
         }
     }
 
-    /// The errors about verification, for `Display`.
+    /// Formats the errors about verification and consumer groups for `Display`.
     fn fmt_proofs(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unverified { log, partition, offsets, source } => write!(
@@ -463,26 +468,28 @@ impl ClientError {
             ),
             Self::NotVerifiable { log, integrity: Integrity::None } => write!(
                 f,
-                "the log `{log}` cannot be verified: it has no proofs, they are chosen when a log is created (`pyralog \
-                 log create NAME --integrity hash`, or signed)"
+                "the log `{log}` cannot be verified because it has no proofs: enable them when \
+                 you create a log (`pyralog log create NAME --integrity hash`, or `signed`)"
             ),
             Self::NotVerifiable { log, .. } => write!(
                 f,
-                "the log `{log}` is not signed, so there is no key to ask for: create it with `--integrity signed`, or \
-                 verify it without keys"
+                "the log `{log}` is not signed, so it cannot be verified with a key: create it \
+                 with `--integrity signed`, or verify it without keys"
             ),
             Self::TrustFile { path, problem } => write!(f, "{path}: {problem}"),
             Self::GroupTaken { group, log, by: Some(by) } => write!(
                 f,
-                "the group `{group}` was taken over by another consumer of `{log}` ({by}): one reads it at a time, give the \
-                 others groups of their own"
+                "the group `{group}` was taken over by another consumer of `{log}` ({by}): only \
+                 one consumer can read the log for this group at a time, so give each consumer \
+                 its own group"
             ),
             Self::GroupTaken { group, .. } => write!(f, "the group `{group}` was deleted"),
             Self::GroupsUnsupported { server } => write!(
                 f,
-                "the server (version {server}) keeps no positions of consumer groups: install a newer one, its data stays"
+                "the server (version {server}) does not store committed offsets for consumer \
+                 groups: upgrade it, which keeps its data"
             ),
-            _ => f.write_str("an error of the client"),
+            _ => f.write_str("unspecified client error"),
         }
     }
 }

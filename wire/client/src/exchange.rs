@@ -1,12 +1,12 @@
-//! The requests of one connection, from being handed over to being answered: a machine without I/O.
+//! A state machine without I/O that tracks the requests of one connection from submission to response.
 //!
-//! The shell owns the socket. It hands over requests while [`Exchange::takes`], writes what
-//! [`Outbox::slices`] shows and reports [`Exchange::wrote`], puts received bytes into
-//! [`Exchange::space`], reports [`Exchange::received`] and takes what they make from
-//! [`Exchange::step`]. `R` is whatever the shell needs to tell somebody what became of a request.
+//! The caller owns the socket. It submits requests while [`Exchange::takes`] returns `true`, writes the bytes from
+//! [`Outbox::slices`], and reports them with [`Exchange::wrote`]. It reads into [`Exchange::space`], reports the bytes
+//! with [`Exchange::received`], and gets the decoded messages from [`Exchange::step`]. `R` is the handle that the
+//! caller needs to deliver the result of a request.
 //!
-//! What becomes of a request is told exactly once: by [`Got::Reply`], by [`Refused`], or by
-//! [`Exchange::end`], which knows whether its bytes left this process as a whole.
+//! The result of each request is reported exactly once: by [`Got::Reply`], by [`Refused`], or by
+//! [`Exchange::end`], which also reports whether the request was completely written.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -21,53 +21,53 @@ use pyralog_wire::{Correlation, ErrorCode, ErrorReply, Request};
 use crate::limits::LINK_UNWRITTEN_FRAMES_MAX;
 use crate::receive::{Receiver, Step};
 
-/// A request on its way to a connection.
+/// A request to send over a connection.
 #[derive(Debug)]
 pub struct Outgoing<R> {
-    /// What is asked.
+    /// The request message.
     pub request: Request,
-    /// Batches, for an append.
+    /// The batches of an append.
     pub payload: Option<Arc<Vec<u8>>>,
-    /// Who learns what became of it.
+    /// The handle that receives the result.
     pub reply_to: R,
 }
 
-/// The server's answer, and the payload that came with it.
+/// The server's response and its payload.
 #[derive(Debug)]
 pub struct Answered {
-    /// The answer.
+    /// The response message.
     pub reply: Reply,
-    /// What a fetch brought.
+    /// The payload, such as the batches of a fetch.
     pub payload: Option<Buffer>,
 }
 
-/// What received bytes make.
+/// The result of decoding the received bytes.
 #[derive(Debug)]
 pub enum Got<R> {
-    /// Nothing more for now.
+    /// More bytes are needed to complete the next message.
     More,
-    /// The handshake is done; requests may be handed over.
+    /// The handshake is complete, and requests can be submitted.
     Welcome(Welcome),
-    /// A request was answered. Those that the exchange sent itself are answered to nobody.
+    /// A response arrived. The handle is `None` for requests that the exchange sent itself.
     Reply(Option<R>, Answered),
 }
 
-/// A request that no server is asked: it fits no frame that this one takes.
+/// A request that was rejected without being sent, because it does not fit in a frame that this server accepts.
 #[derive(Debug)]
 pub struct Refused<R> {
-    /// Who is to be told.
+    /// The handle that receives the error.
     pub reply_to: R,
-    /// What a server would have said.
+    /// The error that the server would have returned.
     pub reply: ErrorReply,
 }
 
-/// What is known of a request whose connection ended before its answer.
+/// The status of a request whose connection closed before the response arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It was not handed to the socket as a whole, so the server cannot have carried it out: it
-    /// does nothing with a part of a frame.
+    /// The request was not completely written to the socket. The server cannot have executed it, because it ignores
+    /// partial frames.
     Unsent,
-    /// The server may have it, or get it later.
+    /// The server may have received the request, or may still receive it.
     Lost,
 }
 
@@ -81,7 +81,7 @@ struct Frame {
 }
 
 impl Frame {
-    /// What is still to be written of head and payload.
+    /// Returns the unwritten parts of the header and the payload.
     fn parts(&self) -> (&[u8], &[u8]) {
         let payload = self.payload.as_ref().map_or(&[][..], |payload| payload.as_slice());
         let in_head = self.written.min(self.head.len());
@@ -89,21 +89,21 @@ impl Frame {
     }
 }
 
-/// Frames that are not wholly written, oldest first.
+/// The frames that are not yet completely written, oldest first.
 #[derive(Debug, Default)]
 pub struct Outbox {
     frames: VecDeque<Frame>,
 }
 
 impl Outbox {
-    /// Whether there is nothing to write.
+    /// Returns whether there is nothing to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
 
-    /// Fills `slices` with what is to be written next and returns how many were filled: at least
-    /// one unless the outbox, or `slices`, is empty.
+    /// Fills `slices` with the next bytes to write, and returns the number of slices filled. It fills at least one
+    /// unless the outbox or `slices` is empty.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let mut used = 0;
         for frame in &self.frames {
@@ -120,7 +120,7 @@ impl Outbox {
 
     fn wrote(&mut self, mut written: usize) {
         while written > 0 {
-            let frame = self.frames.front_mut().expect("what was written was there");
+            let frame = self.frames.front_mut().expect("the written bytes came from the outbox");
             let (head, payload) = frame.parts();
             let left = head.len() + payload.len();
             frame.written += written.min(left);
@@ -132,22 +132,22 @@ impl Outbox {
     }
 }
 
-/// The machine. Invariant: every request that was taken and not answered is in `held` or `pending`.
+/// The state machine of one connection. Invariant: every accepted request without a response is in `held` or `pending`.
 #[derive(Debug)]
 pub struct Exchange<R> {
     machine: ClientConnection,
     receiver: Receiver,
     outbox: Outbox,
-    /// Requests of the exchange itself are answered to nobody.
+    /// The handles of the requests that await a response. The handle is `None` for the exchange's own requests.
     pending: HashMap<Correlation, Option<R>>,
-    /// A request that waits for credit.
+    /// A request that is waiting for credit.
     held: Option<Outgoing<Option<R>>>,
-    /// Something was sent since the last tick.
+    /// Whether a request was sent since the last tick.
     spoke: bool,
 }
 
 impl<R> Exchange<R> {
-    /// The exchange of a new connection of the program `name`: its greeting lies in the outbox.
+    /// Creates the exchange for a new connection of the program `name`, with the `Hello` message already in the outbox.
     #[must_use]
     pub fn new(name: &str) -> Self {
         let mut machine = ClientConnection::new(name, env!("CARGO_PKG_VERSION"));
@@ -164,43 +164,43 @@ impl<R> Exchange<R> {
         }
     }
 
-    /// What is to be written.
+    /// Returns the frames that are waiting to be written.
     #[must_use]
     pub const fn outbox(&self) -> &Outbox {
         &self.outbox
     }
 
-    /// Whether no request is without an answer.
+    /// Returns whether every request has received its response.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.pending.is_empty() && self.held.is_none()
     }
 
-    /// Whether a request may be handed over now.
+    /// Returns whether the exchange can accept a request now.
     #[must_use]
     pub fn takes(&self) -> bool {
         self.held.is_none() && self.has_room()
     }
 
-    /// Takes a request of a connection that was welcomed. It goes out as soon as there is credit for
-    /// it, in the order of the calls.
+    /// Submits a request after the handshake. Requests are sent in the order of the calls, as soon as there is credit
+    /// for them.
     ///
     /// # Errors
-    /// If it does not fit what the server takes: it is answered without being sent.
+    /// Fails without sending the request if it exceeds what the server accepts.
     ///
     /// # Panics
-    /// If the exchange does not take one now, see [`Exchange::takes`].
+    /// Panics if the exchange cannot accept a request now; see [`Exchange::takes`].
     pub fn hand(&mut self, outgoing: Outgoing<R>) -> Result<(), Refused<R>> {
-        assert!(self.takes(), "a request waits for credit already, or for room");
+        assert!(self.takes(), "a request is already waiting for credit, or the outbox is full");
         let Outgoing { request, payload, reply_to } = outgoing;
         self.send(Outgoing { request, payload, reply_to: Some(reply_to) })
     }
 
-    /// Sends the request that waits for credit, if there is one and there is credit now: to be
-    /// called when answers have come or frames have gone.
+    /// Sends the request that is waiting for credit, if there is one and credit is now available. Call this after
+    /// responses have arrived or frames have been written.
     ///
     /// # Errors
-    /// As [`Exchange::hand`].
+    /// Fails like [`Exchange::hand`].
     pub fn resume(&mut self) -> Result<(), Refused<R>> {
         match self.held.take() {
             Some(held) if self.has_room() => self.send(held),
@@ -211,15 +211,15 @@ impl<R> Exchange<R> {
         }
     }
 
-    /// A third of the time passed after which the server takes a silent connection for dead: says
-    /// something if nothing was said since the last tick.
+    /// Queues a keepalive ping if nothing was sent since the last tick. Call this at intervals of a third of the
+    /// server's idle timeout.
     pub fn tick(&mut self) {
         if !std::mem::take(&mut self.spoke) {
             self.ask_for_life();
         }
     }
 
-    /// Asks the server for a sign of life, as soon as there is credit.
+    /// Queues a ping, which is sent as soon as there is credit.
     pub fn ask_for_life(&mut self) {
         if self.held.is_none() {
             let request = Request::Ping(Ping { token: 0 });
@@ -227,62 +227,62 @@ impl<R> Exchange<R> {
         }
     }
 
-    /// Whether a request waits for credit.
+    /// Returns whether a request is waiting for credit.
     #[must_use]
     pub const fn waits(&self) -> bool {
         self.held.is_some()
     }
 
-    /// `count` bytes of the outbox were written.
+    /// Records that `count` bytes of the outbox were written.
     ///
     /// # Panics
-    /// If there were not so many.
+    /// Panics if the outbox holds fewer than `count` bytes.
     pub fn wrote(&mut self, count: usize) {
         self.outbox.wrote(count);
     }
 
-    /// Where the next bytes of the socket go; never empty.
+    /// Returns the buffer for the next read from the socket. It is never empty.
     pub fn space(&mut self) -> &mut [u8] {
         self.receiver.space()
     }
 
-    /// [`Exchange::outbox`] and [`Exchange::space`], for a shell that writes and reads at once.
+    /// Returns both [`Exchange::outbox`] and [`Exchange::space`], for a caller that writes and reads concurrently.
     pub fn ends(&mut self) -> (&Outbox, &mut [u8]) {
         (&self.outbox, self.receiver.space())
     }
 
-    /// `count` bytes were put into [`Exchange::space`]. Call [`Exchange::step`] until there is
-    /// nothing more.
+    /// Records that `count` bytes were read into [`Exchange::space`]. Afterwards, call [`Exchange::step`] until it
+    /// returns `Got::More`.
     pub fn received(&mut self, count: usize) {
         self.receiver.received(count);
     }
 
-    /// What the bytes so far make.
+    /// Decodes the next message from the bytes received so far.
     ///
     /// # Errors
-    /// If the connection cannot go on.
+    /// Fails if the connection is no longer usable.
     pub fn step(&mut self) -> Result<Got<R>, ConnectionError> {
         Ok(match self.receiver.next(&mut self.machine)? {
             Step::More => Got::More,
             Step::Welcome(welcome) => Got::Welcome(welcome),
             Step::Reply { correlation, reply, payload } => {
-                // The machine knows only correlations that it gave us.
+                // `ClientConnection` accepts only correlation ids that it issued itself.
                 let reply_to = self.pending.remove(&correlation).flatten();
                 Got::Reply(reply_to, Answered { reply, payload })
             }
         })
     }
 
-    /// The answer whose payload is still being received, and who waits for it: it says already where
-    /// its records end.
+    /// Returns the response whose payload is still being received, and its handle. The response already contains the
+    /// offset at which its records end.
     pub fn incoming(&mut self) -> Option<(&mut R, &Reply)> {
         let (correlation, reply) = self.receiver.incoming()?;
         let reply_to = self.pending.get_mut(&correlation)?.as_mut()?;
         Some((reply_to, reply))
     }
 
-    /// The connection is over: what is known of every request without an answer, in the order in
-    /// which those who asked are to be told.
+    /// Closes the exchange. Returns the status of every request without a response, in the order in which the
+    /// requesters must be notified.
     #[must_use]
     pub fn end(mut self) -> Vec<(R, Fate)> {
         let mut fates = Vec::with_capacity(self.pending.len() + 1);
@@ -308,7 +308,7 @@ impl<R> Exchange<R> {
 
     fn send(&mut self, outgoing: Outgoing<Option<R>>) -> Result<(), Refused<R>> {
         let payload = outgoing.payload.as_ref().map_or(0, |payload| payload.len());
-        let payload = u32::try_from(payload).expect("batches of one request are at most 16 MiB");
+        let payload = u32::try_from(payload).expect("the batches of one request are at most 16 MiB");
         let mut head = Vec::with_capacity(128);
         match self.machine.send(&outgoing.request, payload, &mut head) {
             Ok(correlation) => {

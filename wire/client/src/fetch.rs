@@ -1,12 +1,12 @@
-//! The task that reads one partition: carries out what its machine (`reading`) says.
+//! The task that fetches one partition, as directed by its state machine (`reading`).
 //!
-//! It asks ahead: when the head of an answer is here, which says where its records end, the next
-//! fetch goes out, over the same connection. So the server reads the next records from its disk
-//! while it sends these, and these are verified and handed over while the next arrive. An answer is
-//! begun to be taken only when the one before it was handed over, so at most two are here: one that
-//! waits for the consumer, and one that arrives meanwhile. More cannot be under way, because where
-//! the one after them starts is not known yet; a server that sends on without being asked would need
-//! a window of credit for each reader, in the protocol and on both sides.
+//! The task prefetches. The header of a response contains the offset at which its records end, so the next fetch is
+//! sent over the same connection as soon as that header arrives. The server then reads the next records from disk while
+//! it sends the current ones, and the client verifies and delivers the current ones while the next arrive. The task
+//! starts on a response only after it has delivered the previous one. It therefore holds at most two: one that waits
+//! for the consumer and one that is arriving. No more can be in flight, because the start of the following fetch is not
+//! yet known. A server that pushed records without a request would need a credit window per reader, in the protocol and
+//! on both sides.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -32,14 +32,14 @@ use crate::link::{Ending, Link, Outgoing, ReplyTo};
 use crate::reading::Reading;
 use crate::verify::Proving;
 
-/// Go there.
+/// A request from the consumer to move to another position.
 #[derive(Debug)]
 pub(crate) struct Seek {
     pub(crate) to: StartFrom,
     pub(crate) generation: u64,
 }
 
-/// What the task tells the consumer.
+/// A message from the fetch task to the consumer.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) partition: PartitionId,
@@ -47,20 +47,20 @@ pub(crate) struct Report {
     pub(crate) what: What,
 }
 
-/// See [`Report`].
+/// The content of a [`Report`].
 #[derive(Debug)]
 pub(crate) enum What {
-    /// The log got this partition, and it is read from its beginning.
+    /// The partition was added to the log and is now being read from its start.
     Begun(mpsc::Sender<Seek>),
-    /// At least one.
+    /// One or more fetched batches.
     Batches(Vec<FetchedBatch>),
     /// The partition was read to its end.
     Finished,
-    /// The task waits for a seek.
+    /// Reading failed, and the task waits for a seek.
     Failed(ClientError),
 }
 
-/// Starts the task for a partition that the log has. It ends with the consumer.
+/// Starts the fetch task for an existing partition of the log. The task exits when the consumer is dropped.
 pub(crate) fn start(
     client: &Client,
     log: &RoutedLog,
@@ -74,7 +74,7 @@ pub(crate) fn start(
     let cursor = Cursor::new(from, config.stop, config.on_out_of_range, backoff);
     let reading = Reading::new(partition, cursor);
     let level = match client.level(&client.token(log), partition) {
-        // Replicas may be behind what the leader has stated.
+        // Verification reads from the leader, because replicas may lag its checkpoint.
         level if proving.is_some() && level.is_for_replicas() => ReadLevel::Committed,
         level => level,
     };
@@ -88,14 +88,14 @@ pub(crate) fn start(
         level,
         generation: 0,
         reports,
-        // Jitter only: a generator of its own needs no entropy.
+        // The generator only supplies jitter, so it needs no entropy.
         rng: Rng::with_seed(u64::from(partition.get())),
     };
     client.host().spawn(Box::pin(fetcher.run(seeks)));
     seek
 }
 
-/// The task.
+/// The state of the fetch task.
 struct Fetcher {
     client: Client,
     config: ConsumerConfig,
@@ -109,18 +109,18 @@ struct Fetcher {
     rng: Rng,
 }
 
-/// A fetch under way.
+/// A fetch that awaits its response.
 struct FetchInFlight {
     from: FetchFrom,
-    /// The log has at least as many records: a checkpoint said so before it was sent.
+    /// A lower bound on the end of the log, taken from a checkpoint before the fetch was sent.
     floor: Offset,
     link: Link,
-    /// Where its records end.
+    /// Receives the header of the response, which contains the offset at which its records end.
     head: oneshot::Receiver<Fetched>,
     whole: oneshot::Receiver<Ending>,
 }
 
-/// Until when a partition may be unavailable: see [`Client::with_bounded_reads`].
+/// The deadline by which an unavailable partition must recover; see [`Client::with_bounded_reads`].
 struct Patience {
     client: Client,
     deadline: Option<Duration>,
@@ -133,7 +133,7 @@ impl Patience {
         Self { client: client.clone(), deadline }
     }
 
-    /// Returns the result of `work`, or at the deadline the last refusal or a timeout.
+    /// Returns the result of `work`. If the deadline passes first, returns the server's last rejection or a timeout.
     async fn bound<T>(
         &self,
         work: impl Future<Output = T>,
@@ -148,10 +148,10 @@ impl Patience {
     }
 }
 
-/// The consumer is gone.
+/// A marker that the consumer was dropped.
 struct Gone;
 
-/// Why a partition is read no further.
+/// The reason why reading a partition stopped.
 enum Ended {
     Gone,
     Failed(ClientError),
@@ -185,8 +185,8 @@ impl Fetcher {
         }
     }
 
-    /// Reads on and on. Ends when the consumer is gone, or waits forever at an end or a failure.
-    /// Dropped midway, it can be begun again at another position.
+    /// Reads the partition and returns only when the consumer is dropped. After reaching the end or failing, it reports
+    /// that and waits forever. The future can be dropped and restarted at another position.
     async fn read(&mut self) -> Gone {
         let ended = match self.read_on().await {
             Ok(ended) => ended,
@@ -199,12 +199,12 @@ impl Fetcher {
         Gone
     }
 
-    /// Reads until something ends it.
+    /// Fetches and delivers batches until the end is reached or an error occurs.
     async fn read_on(&mut self) -> Result<What, Ended> {
         if let Some(proving) = &mut self.proving {
             proving.prove().await?;
         }
-        // Since when no fetch has succeeded, and the last refusal.
+        // `failing` is the time since which no fetch has succeeded, and `refusal` is the server's last rejection.
         let (mut ahead, mut failing, mut refusal) = (None, None, None);
         loop {
             let since = *failing.get_or_insert_with(|| self.client.host().now());
@@ -222,7 +222,7 @@ impl Fetcher {
                 Err(error) => {
                     let (log, partition) = (self.log.name(), self.partition);
                     tracing::debug!(log, %partition, %error, "fetch failed");
-                    // It went over the same connection.
+                    // The prefetch used the same connection, so it has failed too.
                     ahead = None;
                     self.reading.failed(&mut self.rng)
                 }
@@ -246,7 +246,7 @@ impl Fetcher {
         }
     }
 
-    /// The error of an end that is not one of the log.
+    /// Converts an action that stops reading before the end of the log into an error.
     fn failure(&self, next: Next) -> ClientError {
         let partition = self.partition;
         match next {
@@ -265,7 +265,7 @@ impl Fetcher {
         }
     }
 
-    /// Hands batches to the consumer: at once, or each when it is proven.
+    /// Delivers batches to the consumer, either immediately or as each one is verified.
     async fn pass(&mut self, batches: Vec<FetchedBatch>, floor: Offset) -> Result<(), Ended> {
         if let (Some(proving), Some(answer)) = (&mut self.proving, self.reading.take_hashed()) {
             proving.received(answer, floor)?;
@@ -275,7 +275,7 @@ impl Fetcher {
         }
         self.hand_out(batches).await?;
         if let Some(proving) = &mut self.proving {
-            // What is not covered yet is proven later, unless too much is.
+            // Samples that no checkpoint covers yet are verified later. Wait only if too many are pending.
             while !proving.prove().await? && proving.verifier().is_full() {
                 proving.wait().await;
             }
@@ -283,7 +283,7 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Holds back what is not proven.
+    /// Delivers each batch once it is verified.
     async fn pass_proven(&mut self, mut held: VecDeque<FetchedBatch>) -> Result<(), Ended> {
         loop {
             let Some(proving) = &mut self.proving else { return Ok(()) };
@@ -295,7 +295,7 @@ impl Fetcher {
             let proven = held.drain(..proven).collect();
             self.hand_out(proven).await?;
             if is_done {
-                assert!(held.is_empty(), "what is not due is proven");
+                assert!(held.is_empty(), "all batches are delivered once none is pending verification");
                 return Ok(());
             }
             if let Some(proving) = &mut self.proving {
@@ -304,7 +304,7 @@ impl Fetcher {
         }
     }
 
-    /// Proves what is still due at the end.
+    /// Verifies the batches that are still pending when reading ends.
     async fn prove_rest(&mut self) -> Result<(), ClientError> {
         if let Some(proving) = &mut self.proving {
             while !proving.prove().await? {
@@ -318,8 +318,9 @@ impl Fetcher {
         if batches.is_empty() { Ok(()) } else { self.report(What::Batches(batches)).await }
     }
 
-    /// The answer to the fetch that is due, and what the log had at least when it was sent: the one in
-    /// `ahead`, or else one that goes out now. The one after it is in `ahead` then, if it could be asked for.
+    /// Returns the response to the current fetch, and the known lower bound on the end of the log when that fetch was
+    /// sent. Uses the prefetch in `ahead` if it starts at the current position, and otherwise sends a new fetch.
+    /// Afterwards `ahead` holds the next prefetch, if one could be sent.
     async fn fetch(
         &self,
         ahead: &mut Option<FetchInFlight>,
@@ -349,14 +350,14 @@ impl Fetcher {
         }
     }
 
-    /// Sends the fetch that is due.
+    /// Sends a fetch for the current position.
     async fn ask_now(&self) -> Result<FetchInFlight, ClientError> {
         let target = self.client.source(&self.log, self.partition, self.level).await;
         let link = self.client.link_to(target, &self.log).await?;
         Ok(self.ask(link, self.reading.from()))
     }
 
-    /// Sends a fetch.
+    /// Sends a fetch for position `from` over `link`.
     fn ask(&self, link: Link, from: FetchFrom) -> FetchInFlight {
         let bytes_max = self.reading.bytes_max(self.config.bytes_max);
         let request = Fetch {
@@ -375,11 +376,11 @@ impl Fetcher {
         FetchInFlight { from, floor, link, head, whole }
     }
 
-    /// How long the server is to wait for records.
+    /// Returns the time that the server should wait for new records.
     const fn wait(&self) -> Duration {
         match self.config.stop {
             Stop::Never => self.config.wait,
-            // It ends at the tail instead of waiting there.
+            // The consumer stops at the tail instead of waiting there.
             Stop::AtEnd => Duration::ZERO,
         }
     }
@@ -390,7 +391,7 @@ impl Fetcher {
     }
 }
 
-/// The outcome of `work`, or the seek that came first; `None` if no seek can come any more.
+/// Returns the result of `work`, or the seek that arrives first. Returns `None` if the seek channel is closed.
 async fn until<T>(
     seeks: &mut mpsc::Receiver<Seek>,
     work: impl Future<Output = T>,

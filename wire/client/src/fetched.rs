@@ -1,4 +1,4 @@
-//! What a consumer hands out: a batch whose records are views of the receive buffer.
+//! The batches that a consumer returns. Their records are views into the receive buffer.
 
 use std::ops::Range;
 
@@ -14,18 +14,18 @@ use pyralog_wire::message::{FetchFrom, Fetched};
 use crate::cursor::Cursor;
 use crate::verifying::Received;
 
-/// A batch of records of one partition. It holds a share of the buffer it was received into;
-/// cloning it, and reading its records, copies nothing.
+/// A batch of records from one partition. It shares the buffer into which it was received, so cloning it and reading
+/// its records copy no data.
 #[derive(Clone, Debug)]
 pub struct FetchedBatch {
     partition: PartitionId,
     rows: ArrowRows,
-    /// The first record that is handed out.
+    /// The offset of the first record to return.
     from: Offset,
     high: Offset,
 }
 
-/// One record of a batch, borrowed.
+/// A record that borrows its data from a fetched batch.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchedRecord<'a> {
     /// Its offset.
@@ -38,9 +38,9 @@ pub struct FetchedRecord<'a> {
     pub create_time: Timestamp,
     /// Its headers, in the producer's order, duplicates included.
     pub headers: Headers<'a>,
-    /// Id of the first record of its batch, or zero.
+    /// The Scarab id of the first record of the batch, or zero if the batch has no ids.
     scarab_base: u64,
-    /// Its place in the batch as it was appended.
+    /// The index of the record in the batch as it was originally appended.
     index: u64,
 }
 
@@ -52,8 +52,9 @@ impl<'a> FetchedRecord<'a> {
         Self { offset, key, value, create_time, headers, scarab_base, index }
     }
 
-    /// Its id, unique in the cluster for good, or `None` if it was appended without: by a server that deals none. Computed
-    /// here: a batch carries the id of its first record, and the others are the ticks after it.
+    /// Returns the record's Scarab id, which is permanently unique within the cluster. Returns `None` if the record was
+    /// appended by a server that issues no ids. The client computes the id: a batch stores the id of its first record,
+    /// and the other records use the following ticks.
     #[must_use]
     pub const fn scarab(&self) -> Option<ScarabId> {
         if self.scarab_base == 0 {
@@ -64,107 +65,106 @@ impl<'a> FetchedRecord<'a> {
 }
 
 impl FetchedBatch {
-    /// The batch from the record at `from` on, which it has.
+    /// Creates a batch that starts at offset `from`, which must be within `rows`.
     pub(crate) fn new(partition: PartitionId, from: Offset, rows: ArrowRows, high: Offset) -> Self {
         Self { partition, rows, from, high }
     }
 
-    /// Its partition.
+    /// Returns the partition that the data was read from.
     #[must_use]
     pub const fn partition(&self) -> PartitionId {
         self.partition
     }
 
-    /// Its header.
+    /// Returns the header of the batch.
     #[must_use]
     pub const fn header(&self) -> &BatchHeader {
         self.rows.header()
     }
 
-    /// The offsets of the records that are handed out: those of the batch without what lies before
-    /// the position that reading began at. Compaction may have taken some of the records away, so
-    /// count them with [`Self::len`].
+    /// Returns the offset range of the records, excluding any before the position at which reading started. Compaction
+    /// may have removed records from the range, so count them with [`Self::len`].
     #[must_use]
     pub fn offsets(&self) -> Range<Offset> {
         self.from..self.header().next_offset()
     }
 
-    /// How many records are handed out.
+    /// Returns the number of records that `records` yields.
     #[must_use]
     pub fn len(&self) -> usize {
         self.rows.rows().len() - self.skipped()
     }
 
-    /// Whether nothing is handed out: never for a batch that came from a consumer.
+    /// Returns whether the batch yields no records. A batch returned by a consumer is never empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The records that are handed out, in order of offset.
+    /// Returns the records from the read position on, in offset order.
     pub fn records(&self) -> impl Iterator<Item = FetchedRecord<'_>> {
         let header = self.header();
         let views = self.rows.rows().iter().skip(self.skipped());
         views.map(|view| FetchedRecord::new(view, header))
     }
 
-    /// How many records at the start of the batch are not handed out.
+    /// Returns the number of records at the start of the batch that precede the read position.
     fn skipped(&self) -> usize {
         self.rows.rows().rows_before(self.from)
     }
 
-    /// All rows of the batch, those before the position included.
+    /// Returns all rows of the batch, including those before the read position.
     #[must_use]
     pub fn rows(&self) -> Rows<'_> {
         self.rows.rows()
     }
 
-    /// The rows as Arrow columns, all of them, sharing the buffer.
+    /// Returns all rows of the batch as Arrow columns that share the receive buffer.
     #[must_use]
     pub const fn arrow(&self) -> &ArrowRows {
         &self.rows
     }
 
-    /// When the owner of the partition took the batch.
+    /// Returns the time at which the owner of the partition appended the batch.
     #[must_use]
     pub const fn append_time(&self) -> Timestamp {
         self.header().owner.append_time
     }
 
-    /// Bytes of the batch as it is stored and was received.
+    /// Returns the size of the batch as it is stored and transferred, in bytes.
     #[must_use]
     pub const fn stored_bytes(&self) -> usize {
         self.header().total_len()
     }
 
-    /// The offset after the last committed record of the partition when the batch was fetched.
+    /// Returns the offset after the partition's last committed record at the time of the fetch.
     #[must_use]
     pub const fn high_watermark(&self) -> Offset {
         self.high
     }
 }
 
-/// The batches of a payload, and where it stopped making sense if it did.
+/// The batches decoded from a payload, and the first decoding error, if any.
 pub(crate) struct Opened {
     pub(crate) batches: Vec<FetchedBatch>,
-    /// Where the reading begins, if it does so here or has before.
+    /// The offset at which reading starts within this payload, if it starts here or has already started.
     pub(crate) begins: Option<Offset>,
-    /// The first offset that is not readable, and why.
+    /// The first unreadable offset and the cause.
     pub(crate) fault: Option<(Offset, BatchError)>,
 }
 
-/// An answer to a fetch of a partition.
+/// A response to a fetch of one partition.
 pub(crate) struct Arrived<'a> {
     pub(crate) partition: PartitionId,
     pub(crate) fetched: &'a Fetched,
     pub(crate) payload: &'a Buffer,
-    /// What of it is wanted.
+    /// The cursor that selects the wanted batches.
     pub(crate) cursor: &'a Cursor,
 }
 
 impl Arrived<'_> {
-    /// Opens the batches that the cursor wants, verifying every checksum, up to the first that is not sound. The hash of each
-    /// that is sound goes to `hashes`, also of those that are not wanted.
+    /// Verifies every checksum and decodes the batches that the cursor wants, up to the first corrupt batch. Appends
+    /// the hash of each valid batch to `hashes`, including batches that are not wanted.
     pub(crate) fn open(
         &self,
         decoder: &mut Decoder,
@@ -189,7 +189,7 @@ impl Arrived<'_> {
                 let offsets = (header.owner.base_offset, header.next_offset());
                 if let Some(hashes) = &mut hashes {
                     let hash =
-                        batch_hash(batch.bytes()).expect("its header was read, and it is whole");
+                        batch_hash(batch.bytes()).expect("the batch is complete and its header was parsed");
                     hashes.push(Received { offsets: offsets.0..offsets.1, hash });
                 }
                 let theirs = header.flags.contains(Flags::CONTROL);
@@ -200,11 +200,11 @@ impl Arrived<'_> {
                 let rows = ArrowRows::open(&bytes, decoder)?;
                 begins = begins.or_else(|| first_record(self.cursor, &rows, self.fetched.low));
                 let Some(begins) = begins else { return Ok((offsets.1, None)) };
-                // Before the oldest offset there is nothing, also if its batch begins there.
+                // Records below the low watermark are deleted, even if their batch is still stored.
                 let from =
                     self.cursor.offset().unwrap_or(self.fetched.low).max(offsets.0).max(begins);
                 let batch = FetchedBatch::new(self.partition, from, rows, self.fetched.high);
-                // Compaction may have taken all from the position on.
+                // Compaction may have removed all records from the position on.
                 Ok((offsets.1, (!batch.is_empty()).then_some(batch)))
             });
             match opened {
@@ -218,7 +218,8 @@ impl Arrived<'_> {
     }
 }
 
-/// The offset that reading begins with in these rows: of a reader from a time, that of the first record created then or later.
+/// Returns the offset in `rows` at which reading starts. When reading from a time, this is the first record created at
+/// or after that time.
 fn first_record(cursor: &Cursor, rows: &ArrowRows, low: Offset) -> Option<Offset> {
     if !matches!(cursor.from(), FetchFrom::Time(_)) {
         return Some(rows.header().owner.base_offset);

@@ -1,10 +1,12 @@
-//! Reading records from the server's own files, for programs on the same machine: nothing is sent, and checksums are verified once.
+//! Reads records directly from the server's segment files, for programs on the same host. The records do not cross the
+//! network, and their checksums are verified only once.
 //!
-//! The server says which file has a record, where, and up to which one they are final. A server on another machine names a file that is
-//! not here, or that has another name in its marks. What is read counts only if it belongs there, as when the server reads: the marks
-//! are those of this life of the file, and each batch goes on where the one before it ended. The file may be removed and overwritten
-//! meanwhile, so its header is read again behind the records. Whatever is wrong ends the reading; the server tells a consumer that
-//! goes on from there what it is.
+//! The server reports which file contains a record, its position in the file, and the offset up to which records are
+//! committed. If the server is on another host, that file does not exist locally, or its commit marks carry a different
+//! name. The reader validates the data as the server does: the commit marks must belong to the current generation of
+//! the file, and each batch must start where the previous one ended. The file may be removed and overwritten at any
+//! time, so its header is read again after the records. Any inconsistency stops the reader. A consumer that resumes at
+//! that position gets the cause from the server.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -27,11 +29,12 @@ use crate::fetched::FetchedBatch;
 use crate::limits::FILE_READ_BYTES;
 
 impl Client {
-    /// Opens the file that has the record at `offset`, if it is on this machine and may be read; `None` otherwise, and if there is no
-    /// such record. Opening and reading it block the thread.
+    /// Opens the segment file that contains the record at `offset`. Returns `None` if the file is not on this host, the
+    /// file is not readable, or the record does not exist. Opening and reading the file block the thread.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], [`ClientError::Partition`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] or [`ClientError::Partition`] if the log or the partition does not exist,
+    /// or with a connection, timeout or server error.
     pub async fn open_file(
         &self,
         log: &str,
@@ -42,15 +45,16 @@ impl Client {
         let log = self.route_to(log, partition).await?;
         let found = self.call_about(&log, FindFile { log: log.route.id, partition, offset }).await;
         let found = match found {
-            // A server of an earlier version.
+            // An older server does not support this request.
             Err(ClientError::Server(reply)) if reply.is(ErrorCode::UnknownKind) => return Ok(None),
-            found => answer!(FindFile, found?.response, "the place of a file")?,
+            found => answer!(FindFile, found?.response, "the location of a file")?,
         };
         Ok(FileReader::open(&found, partition, offset))
     }
 }
 
-/// Records in a file of the server, from [`Client::open_file`]. Invariant: the record at `expected` belongs at `position`.
+/// A reader of the records in one of the server's segment files, created by [`Client::open_file`]. Invariant: the
+/// record at offset `expected` should be stored at `position`.
 #[derive(Debug)]
 pub struct FileReader {
     partition: PartitionId,
@@ -58,27 +62,27 @@ pub struct FileReader {
     key: StampKey,
     position: FilePosition,
     expected: Offset,
-    /// The first record that is handed out.
+    /// The offset of the first record to return.
     from: Offset,
     end: Offset,
     ready: VecDeque<FetchedBatch>,
     decoder: Decoder,
-    /// What was read last: its memory serves again.
+    /// The buffer of the last read, kept for reuse.
     spare: Buffer,
 }
 
-/// Why a walk through what was read has stopped.
+/// The reason why parsing a buffer stopped.
 enum Stopped {
-    /// So many bytes are needed in one piece.
+    /// The next item needs this many contiguous bytes.
     Short(usize),
-    /// At the last record.
+    /// The last record was reached.
     AtEnd,
-    /// What lies there does not belong there.
+    /// The data is not valid at this position of the file.
     Foreign,
 }
 
 impl FileReader {
-    #[expect(clippy::disallowed_methods, reason = "no server runs on this thread")]
+    #[expect(clippy::disallowed_methods, reason = "this thread is not a server core")]
     fn open(found: &FileFound, partition: PartitionId, from: Offset) -> Option<Self> {
         let file = File::open(&found.path).ok()?;
         let key = key_of(&file).filter(|key| key.name() == found.name)?;
@@ -96,19 +100,19 @@ impl FileReader {
         })
     }
 
-    /// The next offset to be handed out.
+    /// Returns the offset of the next record to read.
     #[must_use]
     pub fn position(&self) -> Offset {
         self.ready.front().map_or(self.expected.max(self.from), |batch| batch.offsets().start)
     }
 
-    /// Whether all records were handed out that the file had when it was opened.
+    /// Returns whether all records that the file contained when it was opened have been returned.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.position() >= self.end
     }
 
-    /// The next batch; `None` if the file has no more, or it cannot be read here.
+    /// Returns the next batch, or `None` if the file has no more records or cannot be read locally.
     pub fn next_batch(&mut self) -> Option<FetchedBatch> {
         while self.ready.is_empty() && self.expected < self.end {
             self.read()?;
@@ -116,7 +120,7 @@ impl FileReader {
         self.ready.pop_front()
     }
 
-    /// Reads on by at least one item.
+    /// Reads and parses at least one more batch or commit mark.
     fn read(&mut self) -> Option<()> {
         let (mut bytes, before) = (FILE_READ_BYTES, self.position);
         loop {
@@ -132,7 +136,7 @@ impl FileReader {
         }
     }
 
-    /// Up to so many bytes from the position on.
+    /// Reads up to `bytes` bytes at the current position.
     fn load(&mut self, bytes: usize) -> io::Result<Buffer> {
         let spare = std::mem::take(&mut self.spare);
         let mut buffer =
@@ -143,7 +147,7 @@ impl FileReader {
         Ok(buffer.into())
     }
 
-    /// Takes the batches in what lies at the position.
+    /// Parses the batches in `read`, which holds the bytes at the current position.
     fn walk(&mut self, read: &Buffer) -> Stopped {
         let mut at = 0;
         while self.expected < self.end {
@@ -167,7 +171,7 @@ impl FileReader {
         Stopped::AtEnd
     }
 
-    /// Takes a batch, if it belongs there and is sound.
+    /// Accepts a batch if it is valid and starts at the expected offset.
     fn take(&mut self, bytes: &Buffer) -> Option<()> {
         let batch = Batch::parse(bytes).and_then(Batch::verify);
         let header = *batch.ok()?.header();
@@ -179,7 +183,7 @@ impl FileReader {
             let rows = ArrowRows::open(bytes, &mut self.decoder).ok()?;
             let from = self.from.max(header.owner.base_offset);
             let batch = FetchedBatch::new(self.partition, from, rows, self.end);
-            // Compaction may have taken all from there on.
+            // Compaction may have removed all records from `from` on.
             self.ready.extend((!batch.is_empty()).then_some(batch));
         }
         self.expected = next;
@@ -187,14 +191,14 @@ impl FileReader {
     }
 }
 
-/// The key of a file as it is now.
+/// Reads the file's current stamp key from its segment header.
 fn key_of(file: &File) -> Option<StampKey> {
     let mut block = [0; SEGMENT_HEADER_BYTES];
     fill(file, 0, &mut block).ok()?;
     SegmentHeader::decode(&block).map(|header| header.key())
 }
 
-/// Reads at a position until the buffer is full or the file ends, and says how much came.
+/// Reads at `position` until the buffer is full or the file ends. Returns the number of bytes read.
 fn fill(mut file: &File, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
     file.seek(SeekFrom::Start(position))?;
     let mut filled = 0;

@@ -1,19 +1,20 @@
-//! The machine that leases blocks of Scarab ids from a fleet of nodes: whom to ask, when to ask a second one as well, whom
-//! to leave alone, and which answers to believe. It has no I/O and no clock; the shell is `ids`.
+//! The state machine that leases blocks of Scarab ids from a fleet of nodes. It decides which node to use, when to
+//! hedge or back off, and which responses to trust. It has no I/O and no clock; `ids` provides both.
 //!
-//! Any node of a fleet deals ids, so the machine needs one answer from anybody:
+//! Any node of a fleet can issue ids, so one response from any node is enough:
 //!
-//! - It keeps a connection to every node, so that another one can be asked at once. A node that failed rests: exponential
-//!   delays with jitter, then one request to see (a circuit breaker of one step). Among those that do not rest it asks one
-//!   with the fewest requests without an answer, by lot.
-//! - A request that takes longer than 99 of 100 of the node's last answers goes to a second node as well (*hedge*; Dean and
-//!   Barroso, *The Tail at Scale*, 2013), and after twice that to a third. Every answer is used: blocks never meet.
-//! - Nothing is ever asked for again: a request that is lost has lost its ids, and the next one brings others. So no
-//!   answer, repeated or late, makes a duplicate here.
+//! - The state machine keeps a connection to every node, so that it can fail over immediately. After a failure, a node
+//!   gets exponential backoff with jitter and then one probe request (a single-step circuit breaker). Among the
+//!   available nodes, it picks randomly from those with the fewest requests in flight.
+//! - A request that exceeds the node's recent 99th percentile latency is also sent to a second node (a *hedge*; Dean
+//!   and Barroso, *The Tail at Scale*, 2013), and after twice that delay to a third. Every response is used, because
+//!   blocks never overlap.
+//! - No request is ever repeated. The ids of a lost request are lost, and the next request returns new ones. A repeated
+//!   or late response therefore cannot create a duplicate.
 //!
-//! What could make one is an operator: two nodes that were given one slot, or nodes of two clusters. The machine remembers
-//! which node dealt from which slot and which cluster it began with, and when they do not fit it gives up for good
-//! ([`Conflict`]): ids that others hold may be duplicates already, and no answer says which.
+//! Only misconfiguration can create duplicates: two nodes that share a slot, or nodes from two clusters. The state
+//! machine records which node issued ids from each slot, and the first cluster that it saw. On a mismatch it fails
+//! permanently ([`Conflict`]), because ids already in use may be duplicates and no response shows which.
 //!
 //! ```
 //! use std::time::Duration;
@@ -74,125 +75,125 @@ mod model;
 #[cfg(test)]
 mod tests;
 
-/// What the machine is told to keep to.
+/// The settings of the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Ids of one lease.
+    /// The number of ids per lease.
     pub block: u32,
-    /// Leases more when fewer ids than this lie ready.
+    /// The number of available ids below which more are leased.
     pub low_water: u64,
-    /// After this time without an answer a connection is given up.
+    /// The time without a response after which a connection is closed.
     pub lease_timeout: Duration,
-    /// How long a node rests that failed so often in a row.
+    /// The backoff for a node after consecutive failures.
     pub backoff: Backoff,
 }
 
-/// A configured address, by its place. Several may lead to one node.
+/// The index of a configured address. Several addresses may lead to the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member(pub usize);
 
-/// One request for ids, never repeated.
+/// The id of one request for ids. A request is never repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Attempt(pub u64);
 
-/// One who waits for a block that was dealt after it asked.
+/// The id of a caller that waits for a fresh block, which is a block issued after the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
-/// What the shell tells.
+/// An input to the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// So many ids lie ready, and so many more are waited for.
+    /// Reports the current supply of and demand for ids.
     Stock {
-        /// Ids that nobody has taken.
+        /// The number of leased ids that are still available.
         ids: u64,
-        /// Ids that would be taken if they were there.
+        /// The number of additional ids that callers are waiting for.
         wanted: u64,
     },
-    /// Somebody wants ids that are dealt from now on.
+    /// A caller wants fresh ids, which must be issued after this event.
     Fresh {
-        /// Who.
+        /// The waiting caller.
         ticket: Ticket,
-        /// How many, in one block.
+        /// The number of ids, all in one block.
         count: u32,
-        /// When they give up.
+        /// The caller's deadline.
         until: Duration,
     },
-    /// A connection was made.
+    /// A connection was established.
     Connected {
-        /// To whom.
+        /// The address of the connection.
         member: Member,
-        /// As the command called it.
+        /// The connection id from the `Connect` command.
         connection: u64,
-        /// What the node said about itself.
+        /// The identity that the node reported in the handshake.
         identity: Identity,
     },
-    /// A connection could not be made, or has ended.
+    /// A connection attempt failed, or a connection closed.
     Disconnected {
-        /// To whom.
+        /// The address of the connection.
         member: Member,
-        /// As the command called it.
+        /// The connection id from the `Connect` command.
         connection: u64,
     },
-    /// A request has ended.
+    /// A request has finished.
     Answered {
-        /// Which.
+        /// The request that finished.
         attempt: Attempt,
-        /// How.
+        /// The result of the attempt.
         answer: Answer,
     },
-    /// Time has passed.
+    /// Time has advanced.
     Tick,
 }
 
-/// How a request for ids ends.
+/// The result of a request for ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// With ids.
+    /// The node issued ids.
     Dealt(IdsDealt),
-    /// With a refusal.
+    /// The node rejected the request.
     Refused(ErrorReply),
-    /// Without an answer: whatever was dealt is lost.
+    /// No response arrived. Any ids that the node issued are lost.
     Lost,
-    /// With something else: the node is not what it should be.
+    /// The node sent an unexpected response, so it is misbehaving.
     Nonsense,
 }
 
-/// What the shell is to do.
+/// An action that the state machine's caller must execute.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Connect.
+    /// Open a connection.
     Connect {
-        /// To whom.
+        /// The address of the connection.
         member: Member,
-        /// What to call it: unique for the member.
+        /// The id for the new connection, unique per address.
         connection: u64,
     },
-    /// Ask for ids.
+    /// Send a request for ids.
     Send {
-        /// Whom.
+        /// The address to send the request to.
         member: Member,
-        /// Over this connection.
+        /// The id of the connection to use.
         connection: u64,
-        /// What to call the request.
+        /// The id for the request.
         attempt: Attempt,
         /// How many.
         count: u32,
     },
-    /// End the connection: it owes an answer for too long.
+    /// Close the connection, because a response is overdue.
     Reset {
-        /// To whom.
+        /// The address of the connection.
         member: Member,
-        /// Which.
+        /// The id of the connection to close.
         connection: u64,
     },
-    /// Put these ids to those that lie ready.
+    /// Add these ids to the stock of available ids.
     Store(Block),
-    /// Give these ids to the one who waits for them.
+    /// Give these ids to the waiting caller.
     Deliver(Ticket, Block),
-    /// Tell the one who waits that time is up.
+    /// Notify the waiting caller that its deadline has passed.
     Expire(Ticket),
-    /// Deal nothing any more. The machine does nothing from here on.
+    /// Stop issuing ids permanently. The state machine ignores all further events.
     Fail(Conflict),
 }
 
@@ -204,20 +205,20 @@ enum Line {
     Up,
 }
 
-/// A configured address.
+/// The state of one configured address.
 #[derive(Debug)]
 struct Node {
     line: Line,
-    /// The connection that is or was made last.
+    /// The id of the most recent connection or connection attempt.
     connection: u64,
-    /// Failures since ids came from it.
+    /// The number of failures since the node last returned ids.
     failures: u32,
-    /// Neither asked nor connected to before this.
+    /// The end of the backoff. No request or connection attempt starts before it.
     rest_until: Duration,
     latencies: Latencies,
 }
 
-/// A request without an answer.
+/// A request that awaits its response.
 #[derive(Clone, Copy, Debug)]
 struct Out {
     member: Member,
@@ -225,23 +226,24 @@ struct Out {
     sent: Duration,
 }
 
-/// What a lease is for.
+/// The purpose of a lease: to refill the stock, or to serve one waiting caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Stock,
     Fresh { ticket: Ticket, until: Duration },
 }
 
-/// A block that is wanted.
+/// A block of ids that still has to be obtained.
 #[derive(Debug)]
 struct Lease {
     purpose: Purpose,
     count: u32,
-    /// Requests for it without an answer, in the order sent.
+    /// The in-flight requests for this lease, in the order in which they were sent.
     out: Vec<Attempt>,
 }
 
-/// The machine. Invariants: at most one lease is for the stock; a request is in `out` until it has ended, and no longer.
+/// The state machine that leases ids. Invariants: at most one lease refills the stock, and a request is in `out`
+/// exactly until it finishes.
 #[derive(Debug)]
 pub struct Fleet {
     policy: Policy,
@@ -249,7 +251,7 @@ pub struct Fleet {
     now: Duration,
     nodes: Vec<Node>,
     leases: Vec<Lease>,
-    /// Also of leases that were served: their answers are used too.
+    /// All in-flight requests, including those of fulfilled leases, whose responses are used too.
     out: BTreeMap<Attempt, Out>,
     attempts: u64,
     stock: u64,
@@ -259,14 +261,14 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// A machine for so many addresses, with nothing leased.
+    /// Creates a state machine for `members` addresses, with no ids leased.
     ///
     /// # Panics
-    /// Without addresses, or if a block has no ids.
+    /// Panics if `members` is zero or the block size is out of range.
     #[must_use]
     pub fn new(policy: Policy, members: usize, rng: Rng) -> Self {
-        assert!(members > 0, "a fleet has nodes");
-        assert!((1..=IDS_PER_REQUEST_MAX).contains(&policy.block), "a block of {}", policy.block);
+        assert!(members > 0, "a fleet needs at least one node");
+        assert!((1..=IDS_PER_REQUEST_MAX).contains(&policy.block), "invalid block size {}", policy.block);
         let node = || Node {
             line: Line::Down,
             connection: 0,
@@ -289,24 +291,24 @@ impl Fleet {
         }
     }
 
-    /// How many wait for fresh ids. The shell hands over no more than [`FRESH_LEASES_MAX`].
+    /// Returns the number of callers waiting for fresh ids. At most [`FRESH_LEASES_MAX`] may be submitted at a time.
     #[must_use]
     pub fn fresh(&self) -> usize {
         self.leases.iter().filter(|lease| lease.purpose != Purpose::Stock).count()
     }
 
-    /// How many addresses are connected.
+    /// Returns the number of connected addresses.
     #[must_use]
     pub fn connected(&self) -> usize {
         self.nodes.iter().filter(|node| node.line == Line::Up).count()
     }
 
-    /// Takes an event; appends what is to be done.
+    /// Handles an event and appends the resulting commands to `commands`.
     ///
     /// # Panics
-    /// If time goes backwards, or more wait for fresh ids than may.
+    /// Panics if time goes backwards, or if too many callers wait for fresh ids.
     pub fn handle(&mut self, now: Duration, event: Event, commands: &mut Vec<Command>) {
-        assert!(now >= self.now, "time goes from {:?} to {now:?}", self.now);
+        assert!(now >= self.now, "time went backwards from {:?} to {now:?}", self.now);
         self.now = now;
         if self.failed {
             return;
@@ -314,7 +316,7 @@ impl Fleet {
         match event {
             Event::Stock { ids, wanted } => (self.stock, self.wanted) = (ids, wanted),
             Event::Fresh { ticket, count, until } => {
-                assert!(self.fresh() < FRESH_LEASES_MAX, "too many wait for fresh ids");
+                assert!(self.fresh() < FRESH_LEASES_MAX, "too many callers are waiting for fresh ids");
                 let purpose = Purpose::Fresh { ticket, until };
                 self.leases.push(Lease { purpose, count, out: Vec::new() });
             }
@@ -323,7 +325,7 @@ impl Fleet {
             }
             Event::Disconnected { member, connection } => {
                 let node = &self.nodes[member.0];
-                // One that was given up is down already.
+                // A connection that was reset is already marked as down.
                 if node.connection == connection && node.line != Line::Down {
                     self.down(member);
                 }
@@ -336,7 +338,7 @@ impl Fleet {
         }
     }
 
-    /// When the machine wants to be told the time, if nothing else happens before.
+    /// Returns the time at which to send `Event::Tick`, unless another event comes first.
     #[must_use]
     pub fn due(&self) -> Option<Duration> {
         if self.failed {
@@ -354,7 +356,7 @@ impl Fleet {
             if at > self.now {
                 return Some(at);
             }
-            // Nobody can be asked now: when the first has rested. Other changes are events.
+            // No node is available, so wake up when the first backoff ends. Other changes arrive as events.
             let resting = self.nodes.iter().filter(|node| node.line == Line::Up);
             resting.map(|node| node.rest_until).filter(|until| *until > self.now).min()
         });
@@ -373,7 +375,7 @@ impl Fleet {
             return;
         }
         node.line = Line::Up;
-        // One request will show whether it deals ids: `failures` stays until then.
+        // `failures` is kept until a probe request shows that the node issues ids.
         node.rest_until = self.now;
         if let Err(conflict) = self.ledger.greeted(member, identity) {
             self.fail(conflict, commands);
@@ -381,7 +383,7 @@ impl Fleet {
     }
 
     fn answered(&mut self, attempt: Attempt, answer: Answer, commands: &mut Vec<Command>) {
-        // Those of a connection that was given up have ended already.
+        // The requests of a connection that was reset have already been removed.
         let Some(out) = self.out.remove(&attempt) else { return };
         match answer {
             Answer::Dealt(dealt) => self.dealt(attempt, out, dealt, commands),
@@ -392,7 +394,7 @@ impl Fleet {
             }
             Answer::Lost => {
                 self.ended(attempt);
-                // The end of the connection follows and counts. Until then nothing else goes there.
+                // The disconnect event that follows counts the failure. Until then, send nothing to this node.
                 let node = &mut self.nodes[out.member.0];
                 let rest = self.policy.backoff.delay(node.failures.max(1), &mut self.rng);
                 node.rest_until = node.rest_until.max(self.now + rest);
@@ -421,7 +423,7 @@ impl Fleet {
         let node = &mut self.nodes[out.member.0];
         node.latencies.record(self.now.saturating_sub(out.sent));
         node.failures = 0;
-        // The block serves the lease it was asked for; if another one has, it is stock.
+        // The block fulfills its lease. If another response has already done so, it goes to the stock.
         let served = self.leases.iter().position(|lease| lease.out.contains(&attempt));
         let purpose = served.map_or(Purpose::Stock, |index| self.leases.remove(index).purpose);
         match purpose {
@@ -434,14 +436,14 @@ impl Fleet {
         }
     }
 
-    /// An attempt has ended without ids.
+    /// Removes an attempt that returned no ids from its lease.
     fn ended(&mut self, attempt: Attempt) {
         for lease in &mut self.leases {
             lease.out.retain(|out| *out != attempt);
         }
     }
 
-    /// A node failed: it rests as its failures say, and at least so long.
+    /// Counts a failure of the node and backs off accordingly, for at least `at_least`.
     fn failed_at(&mut self, member: Member, at_least: Duration) {
         let node = &mut self.nodes[member.0];
         node.failures = node.failures.saturating_add(1);
@@ -449,7 +451,7 @@ impl Fleet {
         node.rest_until = node.rest_until.max(self.now + rest);
     }
 
-    /// The connection to a node has ended.
+    /// Marks the connection to a node as closed and drops its in-flight requests.
     fn down(&mut self, member: Member) {
         self.nodes[member.0].line = Line::Down;
         self.ledger.left(member);
@@ -470,7 +472,7 @@ impl Fleet {
         self.out.iter().filter(move |(_, out)| out.member == member)
     }
 
-    /// Everything that is to be done now.
+    /// Emits all commands that are due now.
     fn advance(&mut self, commands: &mut Vec<Command>) {
         self.give_up(commands);
         for (index, node) in self.nodes.iter_mut().enumerate() {
@@ -481,7 +483,7 @@ impl Fleet {
                 commands.push(Command::Connect { member, connection });
             }
         }
-        // What nobody was asked for yet is decided anew: more may be wanted now, or nothing.
+        // Recompute a stock lease that has no request in flight, because the demand may have changed.
         self.leases.retain(|lease| lease.purpose != Purpose::Stock || !lease.out.is_empty());
         let stocking = self.leases.iter().any(|lease| lease.purpose == Purpose::Stock);
         if !stocking && (self.stock < self.policy.low_water || self.wanted > 0) {
@@ -494,7 +496,7 @@ impl Fleet {
         }
     }
 
-    /// Connections that owe an answer for too long, and those who have waited for too long.
+    /// Resets connections with overdue responses, and expires callers whose deadline has passed.
     fn give_up(&mut self, commands: &mut Vec<Command>) {
         let (now, after) = (self.now, self.policy.lease_timeout);
         while let Some(out) = self.out.values().find(|out| out.sent + after <= now).copied() {
@@ -511,7 +513,7 @@ impl Fleet {
         });
     }
 
-    /// When the next request for a lease is to go out, if there may be one.
+    /// Returns the time at which to send the next request for a lease, or `None` if the hedge limit is reached.
     fn send_at(&self, lease: &Lease) -> Option<Duration> {
         let Some(last) = lease.out.last() else { return Some(self.now) };
         let hedges = lease.out.len() - 1;
@@ -536,14 +538,14 @@ impl Fleet {
         commands.push(Command::Send { member, connection, attempt, count });
     }
 
-    /// Whom to ask for a lease: one that is there, does not rest and was not asked for it yet. Those that owe no answer for
-    /// longer than usual come first, then those that owe fewer; equals by lot.
+    /// Chooses a node for a lease. It must be connected, not in backoff, and without a request for this lease. Prefers
+    /// nodes with no unusually slow request, then those with fewer requests in flight. Ties are broken randomly.
     fn choose(&mut self, index: usize) -> Option<Member> {
         let asked: Vec<Member> =
             self.leases[index].out.iter().map(|a| self.out[a].member).collect();
         let rank = |member: Member| {
             let (node, owed) = (&self.nodes[member.0], self.out_at(member).count());
-            // One that failed last time gets one request, to see.
+            // A node whose last request failed gets a single probe request.
             let most = if node.failures > 0 { 1 } else { LEASES_PER_NODE_MAX };
             let free = node.line == Line::Up && node.rest_until <= self.now && owed < most;
             if !free || asked.contains(&member) {
@@ -560,11 +562,11 @@ impl Fleet {
     }
 }
 
-/// How long a node is at least left alone that answered this.
+/// Returns the minimum backoff for a node that returned this error.
 pub(crate) fn rest_after(reply: &ErrorReply) -> Duration {
     match reply.detail {
         ErrorDetail::RetryAfter { ms } => Duration::from_millis(ms).min(RETRY_AFTER_MAX),
-        // Its role, or its version: another start of the node may change it, and that ends the connection.
+        // The node has the wrong role or version. Only a restart changes that, which closes the connection.
         _ if reply.is(ErrorCode::WrongRole) || reply.retry == Retry::Never => MISFIT_REST,
         _ => Duration::ZERO,
     }

@@ -1,8 +1,9 @@
-//! A consumer that splits the partitions of a log with the other members of its group, as the server assigns them.
+//! A consumer that shares the partitions of a log with the other members of its consumer group, as assigned by the
+//! server.
 //!
-//! A call of [`GroupConsumer::next`] says that the batches before it are processed. Only there the member commits and lets partitions
-//! go. A task sends the heartbeats, so that a dropped call loses no answer. Between two calls it tells the server that the member
-//! lives and keeps its partitions.
+//! A call to [`GroupConsumer::next`] signals that all previously returned batches are processed. Only at that point
+//! does the member commit offsets and release partitions. A background task sends the heartbeats, so a cancelled call
+//! loses no response. Between calls, the task reports to the server that the member is alive and keeps its partitions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,41 +21,42 @@ use crate::consumer::Consumer;
 use crate::error::ClientError;
 use crate::fetched::FetchedBatch;
 
-/// Time between two commits while records come: what a crash repeats. Each is a write to the server's disk.
+/// The interval between commits while records arrive, which bounds the work repeated after a crash. Each commit is a
+/// write to the server's disk.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pause after a heartbeat that has failed: several fit into the shortest session, which is a second.
+/// The backoff after a failed heartbeat. Several retries fit into the shortest session timeout, which is one second.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The offset of the next record to read, by partition.
 type Positions = BTreeMap<PartitionId, Offset>;
 
-/// A member of a group that reads its part of a log. Every record is read at least once: after a crash, those behind the last
-/// commit come again. Dropping it leaves the group without a commit.
+/// A member of a consumer group that reads its assigned partitions of a log. Delivery is at least once: after a crash,
+/// the records after the last commit are read again. Dropping the consumer leaves the group without a commit.
 #[derive(Debug)]
 pub struct GroupConsumer {
     client: Client,
     config: ConsumerConfig,
     orders: mpsc::Sender<Order>,
-    /// The answer to a heartbeat that is under way. Nothing is handed out meanwhile.
+    /// The receiver for the response to the heartbeat in flight. No batches are returned until it arrives.
     pending: Option<oneshot::Receiver<Result<Assigned, ClientError>>>,
     assigned: Assigned,
-    /// Reads the assigned partitions; `None` until it is needed.
+    /// The consumer of the assigned partitions, created on first use.
     consumer: Option<Consumer>,
 }
 
-/// What the last heartbeat has brought.
+/// The assignment from the last heartbeat response.
 #[derive(Debug)]
 struct Assigned {
     log: RoutedLog,
     positions: Positions,
-    /// When the answer came, by the host's clock.
+    /// The time at which the response arrived, by the host's clock.
     at: Duration,
-    /// How long after that the next heartbeat is due.
+    /// The time from `at` until the next heartbeat is due.
     interval: Duration,
 }
 
-/// Has the task send a heartbeat.
+/// A request for the background task to send a heartbeat.
 #[derive(Debug)]
 struct Order {
     intent: MemberIntent,
@@ -62,7 +64,7 @@ struct Order {
     reply: oneshot::Sender<Result<Assigned, ClientError>>,
 }
 
-/// The task, which owns the number and the epoch of the member.
+/// The state of the heartbeat task, which owns the member's id and epoch.
 struct Heartbeats {
     client: Client,
     log: RoutedLog,
@@ -71,8 +73,9 @@ struct Heartbeats {
 }
 
 impl Client {
-    /// Joins a group whose members split the partitions of a log: consumers like this one, callers over HTTP, and clients of Kafka
-    /// with `group.protocol=consumer`. `config.from` is where a new group begins: `Earliest` or `Latest`.
+    /// Joins a consumer group whose members share the partitions of a log. Members can be consumers like this one, HTTP
+    /// clients, and Kafka clients with `group.protocol=consumer`. `config.from` sets the start position of a new group
+    /// and must be `Earliest` or `Latest`.
     ///
     /// ```no_run
     /// use pyralog_client::{Client, ClientError, ConsumerConfig, ErrorCode};
@@ -90,8 +93,10 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`ClientError::Config`] if `config` names partitions, an end, a trust file or another start; [`ErrorCode::GroupRefused`] if
-    /// the group uses Kafka's classic protocol; [`ErrorCode::UnknownKind`] if the server is too old; or what any call can meet.
+    /// Fails with [`ClientError::Config`] if `config` sets partitions, a stop position, a trust file or an unsupported
+    /// start position. Fails with [`ErrorCode::GroupRefused`] if the group uses Kafka's classic protocol, and with
+    /// [`ErrorCode::UnknownKind`] if the server is too old. Connection errors, timeouts and other server errors are
+    /// also possible.
     pub async fn group_consumer(
         &self,
         group: &str,
@@ -122,13 +127,14 @@ impl Client {
 }
 
 impl GroupConsumer {
-    /// The next batch of the partitions that the member has now. Calling it says that all batches before are processed: it commits
-    /// them about once a second, and before a partition goes to another member. Call it at least every five minutes. May be dropped
-    /// midway: nothing is lost.
+    /// Returns the next batch from the partitions currently assigned to this member. Calling it signals that all
+    /// previously returned batches are processed. Their offsets are committed about once a second, and before a
+    /// partition moves to another member. Call it at least every five minutes. This method is cancel safe: dropping the
+    /// future loses no records.
     ///
     /// # Errors
-    /// [`ErrorCode::MemberFenced`] if the group has left the member out, so that what it had not committed is read again; the next
-    /// call joins anew. Otherwise as [`Consumer::next`].
+    /// Fails with [`ErrorCode::MemberFenced`] if the member was removed from the group. Its uncommitted records are
+    /// then read again, and the next call rejoins the group. Otherwise fails like [`Consumer::next`].
     pub async fn next(&mut self) -> Result<FetchedBatch, ClientError> {
         let host = self.client.host().clone();
         loop {
@@ -151,7 +157,7 @@ impl GroupConsumer {
         }
     }
 
-    /// The partitions that the member has, in order, each with the next offset to be handed out.
+    /// Returns the assigned partitions in order, each with the next offset to read.
     #[must_use]
     pub fn positions(&self) -> Vec<(PartitionId, Offset)> {
         let mut positions = self.assigned.positions.clone();
@@ -159,10 +165,12 @@ impl GroupConsumer {
         positions.into_iter().collect()
     }
 
-    /// Commits everything that [`GroupConsumer::next`] has returned, now. The member may have other partitions afterwards.
+    /// Immediately commits the offsets of all batches that [`GroupConsumer::next`] has returned. The member's
+    /// assignment may change as a result.
     ///
     /// # Errors
-    /// [`ErrorCode::MemberFenced`] as there. Otherwise what any call can meet; the positions are committed or not then.
+    /// Fails with [`ErrorCode::MemberFenced`] if the member was removed from the group. After a connection, timeout or
+    /// other server error, the offsets may or may not be committed.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
         if self.pending.is_none() {
             self.order(MemberIntent::Read)?;
@@ -170,20 +178,21 @@ impl GroupConsumer {
         self.settle().await
     }
 
-    /// Commits, and hands the partitions to the other members.
+    /// Commits the offsets and leaves the group, which reassigns the partitions to the other members.
     ///
     /// # Errors
-    /// As [`GroupConsumer::commit`].
+    /// Fails like [`GroupConsumer::commit`].
     pub async fn leave(mut self) -> Result<(), ClientError> {
         self.settle().await?;
         self.order(MemberIntent::Leave)?;
         self.settle().await
     }
 
-    /// Goes on reading one of its partitions elsewhere: behind damaged records, or back at the first one that was not processed.
+    /// Moves an assigned partition to another position, for example past corrupt records or back to the first
+    /// unprocessed record.
     ///
     /// # Errors
-    /// As [`GroupConsumer::commit`] and [`Consumer::seek`].
+    /// Fails like [`GroupConsumer::commit`] or [`Consumer::seek`].
     pub async fn seek(
         &mut self,
         partition: impl Into<PartitionId>,
@@ -195,7 +204,8 @@ impl GroupConsumer {
         self.consumer().await?.ok_or(unknown)?.seek(partition, to).await
     }
 
-    /// The consumer of the assigned partitions, if there are any.
+    /// Returns the consumer of the assigned partitions and creates it if needed. Returns `None` if no partition is
+    /// assigned.
     async fn consumer(&mut self) -> Result<Option<&mut Consumer>, ClientError> {
         let Assigned { log, positions, .. } = &self.assigned;
         if self.consumer.is_none() && !positions.is_empty() {
@@ -215,13 +225,13 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Takes the answer to the heartbeat that is under way, if there is one.
+    /// Waits for the response to the heartbeat in flight, if any, and applies its assignment.
     async fn settle(&mut self) -> Result<(), ClientError> {
         let Some(pending) = &mut self.pending else { return Ok(()) };
         let answer = pending.await.unwrap_or(Err(ClientError::Closed));
         self.pending = None;
         let assigned = answer.inspect_err(|error| {
-            // The partitions may be another member's now: nothing is read until a heartbeat is answered.
+            // The partitions may now belong to another member, so read nothing until a heartbeat succeeds.
             self.assigned.interval = Duration::ZERO;
             if error.code() == Some(ErrorCode::MemberFenced) {
                 self.assigned.positions.clear();
@@ -237,13 +247,14 @@ impl GroupConsumer {
 }
 
 impl Heartbeats {
-    /// Carries out orders until the consumer is gone.
+    /// Sends the requested heartbeats until the consumer is dropped.
     async fn run(mut self, mut orders: mpsc::Receiver<Order>) {
         let host = self.client.host().clone();
         let busy_max = Duration::from_millis(MEMBER_BUSY_MS_MAX.into());
         let mut ordered = host.now();
         loop {
-            // Longer than the consumer waits, so that one that only waits for records needs no heartbeats of the task.
+            // Wait longer than the consumer's own interval, so that the task sends no extra heartbeats while the
+            // consumer is only waiting for records.
             match host.within(2 * self.interval, orders.recv()).await {
                 Some(Some(Order { intent, positions, reply })) => {
                     self.request.positions = listed(&positions);
@@ -256,18 +267,18 @@ impl Heartbeats {
                         Ok(_) => {}
                     }
                     ordered = host.now();
-                    reply.send(answer).ok(); // Err: the consumer is gone
+                    reply.send(answer).ok(); // An error means that the consumer was dropped.
                 }
                 Some(None) => break,
                 None if self.request.epoch != 0 && host.now() < ordered + busy_max => {
-                    self.beat(MemberIntent::Hold).await.ok(); // the next order meets the same error
+                    self.beat(MemberIntent::Hold).await.ok(); // The next requested heartbeat reports the same error.
                 }
                 None => {}
             }
         }
         if self.request.epoch != 0 {
             self.request.positions.clear();
-            self.beat(MemberIntent::Leave).await.ok(); // Err: the server notices the silence
+            self.beat(MemberIntent::Leave).await.ok(); // On an error, the server removes the member when its heartbeats stop.
         }
     }
 
@@ -278,12 +289,13 @@ impl Heartbeats {
             Err(error) if error.code() == Some(ErrorCode::UnknownKind) => {
                 let version = self.client.server().server_version;
                 let text = format!(
-                    "the server (version {version}) cannot split a log among the members of a group: install a newer one, its data stays"
+                    "the server (version {version}) cannot assign partitions to the members of a \
+                     consumer group: upgrade it, which keeps its data"
                 );
                 return Err(ClientError::Server(ErrorReply::new(ErrorCode::UnknownKind, text)));
             }
             Err(error) => {
-                // Finds another node, or tells what became of the log.
+                // Rerouting finds another node, or reports that the log was deleted or replaced.
                 self.client.reroute(&mut self.log).await?;
                 return Err(error);
             }
@@ -293,7 +305,8 @@ impl Heartbeats {
         let mut positions: Positions =
             answer.positions.iter().map(|it| (it.partition, it.next)).collect();
         if positions.keys().any(|partition| self.log.check(*partition).is_err()) {
-            // The log has grown. If no server tells the route, the next heartbeat brings these partitions again.
+            // Partitions were added to the log. If the route cannot be refreshed, the next heartbeat assigns these
+            // partitions again.
             self.client.reroute(&mut self.log).await?;
             positions.retain(|partition, _| self.log.check(*partition).is_ok());
         }
@@ -309,18 +322,19 @@ fn listed(positions: &Positions) -> Vec<GroupPosition> {
     positions.iter().map(|(&partition, &next)| GroupPosition { partition, next }).collect()
 }
 
-/// Refuses settings that a member of a group cannot keep to.
+/// Rejects settings that a member of a consumer group does not support.
 fn check(config: &ConsumerConfig) -> Result<(), ClientError> {
     let (setting, problem) = if !config.partitions.is_empty() {
-        ("partitions", "the server assigns them")
+        ("partitions", "the server assigns the partitions of a group member")
     } else if config.stop != Stop::Never {
-        ("stop", "a member may get other partitions at any time, so it has no end")
+        ("stop", "a group member cannot stop at the end, because it may be assigned other partitions \
+             at any time")
     } else if config.trust_file.is_some() {
-        ("trust_file", "it cannot follow partitions from member to member")
+        ("trust_file", "a trust file cannot follow partitions that move between group members")
     } else if !matches!(config.from, StartFrom::Earliest | StartFrom::Latest) {
         (
             "from",
-            "a group begins at the earliest or latest record; `pyralog group reset` sets other positions",
+            "a consumer group starts at the earliest or latest record; use `pyralog group reset` to set other offsets",
         )
     } else {
         return config.check();

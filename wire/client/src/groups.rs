@@ -1,12 +1,13 @@
-//! Consumer groups: consumers that go on where the last one of the same group has stopped.
+//! Consumer groups, in which each consumer resumes where the previous consumer of the group stopped.
 //!
-//! The server keeps the positions in an internal log ([`pyralog_wire::positions`] is the format). A group needs nothing more of
-//! the server than append, lookup by key and compaction.
+//! The server stores the committed offsets in an internal log, whose format is defined in [`pyralog_wire::positions`].
+//! These groups need only three server features: append, lookup by key and compaction.
 //!
-//! One consumer at a time reads a log for a group. A consumer that joins first writes its name into the log of positions, then
-//! reads the positions. Before each commit it checks that its name is still there. So when a second consumer joins, the first
-//! one ends with [`ClientError::GroupTaken`] at its next commit. If the first one had checked just before, its commit still
-//! arrives, after the second one has read the positions: some records are read twice then, and none is left out.
+//! Only one consumer at a time reads a log for a group. A joining consumer first writes its name to the offsets log and
+//! then reads the committed offsets. Before each commit, it checks that it is still the registered consumer. When a
+//! second consumer joins, the first one therefore fails with [`ClientError::GroupTaken`] at its next commit. If the
+//! first one had just passed the check, its commit can still arrive after the second one has read the offsets. Some
+//! records are then read twice, but none is skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,28 +32,30 @@ use crate::keyed::KeyReader;
 use crate::producer::Producer;
 use crate::record::Record;
 
-/// The partition of the log of positions: it has one.
+/// The only partition of the offsets log.
 const POSITIONS: PartitionId = PartitionId::ZERO;
 
-/// What a group has read of a log.
+/// The progress of a consumer group in one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupProgress {
     /// Name of the group.
     pub group: String,
-    /// Name of the log.
+    /// The name of the log.
     pub log: String,
-    /// Its id when it was last read: if the log of this name has another one now, the group has read nothing of that.
+    /// The id of the log when the group last read it. If the log with this name now has another id, the group has not
+    /// read the current log.
     pub log_id: LogId,
-    /// The consumer that reads it: it has joined and not left. After a crash it is one that is no more.
+    /// The name of the consumer that has joined and not left, if any. After a crash, that consumer may no longer be
+    /// running.
     pub reader: Option<String>,
-    /// When a consumer last joined or left.
+    /// The time at which a consumer last joined or left.
     pub changed: Timestamp,
-    /// The positions, ordered by partition. Partitions of which nothing was read may be missing.
+    /// The committed offsets, ordered by partition. Partitions that were never read may be missing.
     pub positions: Vec<CommittedPosition>,
 }
 
-/// Up to where a group has read a partition.
+/// The committed offset of a consumer group in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CommittedPosition {
@@ -60,16 +63,16 @@ pub struct CommittedPosition {
     pub partition: PartitionId,
     /// The offset of the next record to read.
     pub next: Offset,
-    /// When it was committed.
+    /// The time of the commit.
     pub committed: Timestamp,
 }
 
-/// The records of the log of positions, the newest of each key, with the times of their commits.
+/// The newest record for each key in the offsets log, with its commit time.
 type PositionRecords = BTreeMap<PositionKey, (Timestamp, Vec<u8>)>;
 
 impl Client {
-    /// Joins a group that reads a log. The consumer that has read it for the group so far, if it still runs, ends at its next
-    /// commit. The first consumer that joins a group creates it; its name follows the rules for names of logs.
+    /// Joins a consumer group as its only reader of a log. If the previous consumer is still running, it fails at its
+    /// next commit. The first consumer to join a group creates it. Group names follow the same rules as log names.
     ///
     /// ```no_run
     /// use pyralog_client::{Client, ClientConfig, ClientError, ConsumerConfig};
@@ -91,7 +94,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`]; [`ClientError::GroupsUnsupported`] if the server is too old; or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, with [`ClientError::GroupsUnsupported`] if the
+    /// server is too old, or with a connection, timeout or server error.
     pub async fn join_group(&self, group: &str, log: &str) -> Result<GroupMember, ClientError> {
         name::check(group).map_err(|error| ClientError::config("group", error.to_string()))?;
         let read = self.route(log).await?;
@@ -121,11 +125,11 @@ impl Client {
         Ok(member)
     }
 
-    /// What every group has read of each log, ordered by group and log. Reads all positions that the server keeps, also those
-    /// of Kafka's clients.
+    /// Returns the progress of every consumer group in each log, ordered by group and log. Reads all committed offsets
+    /// on the server, including those of Kafka clients.
     ///
     /// # Errors
-    /// What any call can meet, and as [`Consumer::next`].
+    /// Fails with a connection, timeout or server error, or with an error of [`Consumer::next`].
     pub async fn groups(&self) -> Result<Vec<GroupProgress>, ClientError> {
         let records = self.position_records().await?;
         let mut groups = Vec::new();
@@ -157,7 +161,7 @@ impl Client {
         Ok(groups)
     }
 
-    /// Adds what Kafka's clients have committed: they write no reader. Positions of logs that are no more mean nothing.
+    /// Adds the offsets committed by Kafka clients, which write no reader record. Ignores the offsets of deleted logs.
     async fn add_positions_without_reader(
         &self,
         records: &PositionRecords,
@@ -192,11 +196,12 @@ impl Client {
         Ok(())
     }
 
-    /// Hands a request of Kafka's protocol, without its length, to the coordinator of consumer groups. Returns the whole frame
-    /// of the answer. `pyralog_kafka::members` makes and reads those about the members of groups.
+    /// Sends a Kafka protocol request, without its length prefix, to the group coordinator. Returns the complete
+    /// response frame. `pyralog_kafka::members` encodes and decodes the messages about group members.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`] if no group was ever there; or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if no consumer group has ever existed, or with a connection, timeout or
+    /// server error.
     pub async fn ask_coordinator(&self, request: Vec<u8>) -> Result<Vec<u8>, ClientError> {
         let log = self.route(POSITIONS_LOG).await?;
         let by = self.deadline("AskCoordinator", self.config().request_timeout);
@@ -206,17 +211,17 @@ impl Client {
         match answered.map_err(ClientError::from)? {
             Answered { reply: Reply::Refused(reply), .. } => Err(ClientError::Server(reply)),
             Answered { reply: Reply::Done(response), payload } => {
-                answer!(AskCoordinator, response, "an answer of the coordinator")?;
+                answer!(AskCoordinator, response, "a response from the group coordinator")?;
                 Ok(payload.unwrap_or_default().to_vec())
             }
         }
     }
 
-    /// Forgets a group and its positions. A consumer of it that still runs ends at its next commit. Returns whether there was
-    /// such a group.
+    /// Deletes a consumer group and its committed offsets. A running consumer of the group fails at its next commit.
+    /// Returns whether the group existed.
     ///
     /// # Errors
-    /// As [`Client::groups`].
+    /// Fails like [`Client::groups`].
     pub async fn delete_group(&self, group: &str) -> Result<bool, ClientError> {
         let mut records = self.position_records().await?;
         records.retain(|key, _| key.group == group);
@@ -232,14 +237,14 @@ impl Client {
         Ok(true)
     }
 
-    /// The log of positions, created if no group has needed it yet.
+    /// Returns a key reader for the offsets log, and creates that log if it does not exist yet.
     async fn position_keys(&self) -> Result<KeyReader, ClientError> {
         let plain = self.plain();
         match plain.keys(POSITIONS_LOG).await {
             Err(ClientError::UnknownLog { .. }) => {}
             outcome => return outcome,
         }
-        // The server knows how it is to be configured.
+        // The server chooses the configuration of this internal log.
         match self.create_or_open_log(POSITIONS_LOG, LogConfig::default()).await {
             Err(error) if error.code() == Some(ErrorCode::InvalidName) => {
                 Err(ClientError::GroupsUnsupported { server: self.server().server_version })
@@ -258,8 +263,9 @@ impl Client {
         self.plain().producer(POSITIONS_LOG, config).await
     }
 
-    /// The first record before `next` that was appended after this time; if there is none `next`, or the end of the partition
-    /// if that comes first. Times of creation would not do: a producer may send after a crash what it made before.
+    /// Returns the offset of the first record below `next` that was appended after `time`. If there is none, returns
+    /// `next` or the end of the partition, whichever is lower. Create times would not work here, because after a crash
+    /// a producer may send records that it created earlier.
     async fn first_appended_after(
         &self,
         time: Timestamp,
@@ -270,7 +276,8 @@ impl Client {
         let ends = self.find(log, partition, StartFrom::Latest).await?;
         let mut first = next.min(ends.high);
         let (mut low, mut high) = (ends.low.get(), first.get());
-        // Most often nothing is lost, and the last record tells. Within a partition these times never go back.
+        // Start the binary search at the last record, which usually shows that nothing was lost. Append times never
+        // decrease within a partition.
         let mut at = high.saturating_sub(1);
         while low < high {
             let batch = self.batch_from(log, partition, at.into()).await?;
@@ -283,7 +290,7 @@ impl Client {
                         low = header.next_offset().get();
                     }
                 }
-                // Compaction took the records from there on, or they are damaged.
+                // The records from this offset on were removed by compaction or are corrupt.
                 _ => high = at,
             }
             at = low.midpoint(high);
@@ -291,7 +298,7 @@ impl Client {
         Ok(first)
     }
 
-    /// The first batch with records at this offset or later that can be read.
+    /// Returns the first readable batch with records at or after `offset`.
     async fn batch_from(
         &self,
         log: &RoutedLog,
@@ -329,7 +336,7 @@ impl Client {
         while let Some(batch) = consumer.next().await? {
             for record in batch.records() {
                 let Some(key) = record.key.and_then(PositionKey::decode) else {
-                    tracing::warn!(offset = %record.offset, "not a position of this version");
+                    tracing::warn!(offset = %record.offset, "skipping a record of unknown format in the offsets log");
                     continue;
                 };
                 match record.value {
@@ -342,7 +349,7 @@ impl Client {
     }
 }
 
-/// A member of a group that reads one log: has the positions of the group, and commits others.
+/// The member of a consumer group that reads one log. It holds the group's committed offsets and commits new ones.
 #[derive(Debug)]
 pub struct GroupMember {
     client: Client,
@@ -351,7 +358,7 @@ pub struct GroupMember {
     me: Reader,
     is_log_replaced: bool,
     previous: Option<String>,
-    /// What is committed.
+    /// The committed offset of each partition.
     positions: BTreeMap<PartitionId, Offset>,
     set_back: Vec<(PartitionId, Offset)>,
     keys: KeyReader,
@@ -359,41 +366,42 @@ pub struct GroupMember {
 }
 
 impl GroupMember {
-    /// The committed positions, ordered by partition: the offset of the next record to read of each.
+    /// Returns the committed offsets, ordered by partition. Each is the offset of the next record to read.
     #[must_use]
     pub fn positions(&self) -> Vec<(PartitionId, Offset)> {
         self.positions.iter().map(|(partition, next)| (*partition, *next)).collect()
     }
 
-    /// Whether the group has read another log of this name, which is no more. It has read nothing of this one then.
+    /// Returns whether the group previously read a different log with this name, which no longer exists. If so, the
+    /// group has not read the current log.
     #[must_use]
     pub const fn is_log_replaced(&self) -> bool {
         self.is_log_replaced
     }
 
-    /// The consumer that has read the log for the group before and has not left: it has crashed, or it still runs and ends at
-    /// its next commit.
+    /// Returns the name of the group's previous consumer of this log, if that consumer did not leave. It has either
+    /// crashed, or it is still running and will fail at its next commit.
     #[must_use]
     pub fn previous(&self) -> Option<&str> {
         self.previous.as_deref()
     }
 
-    /// The partitions of which the server lost records that the group had read, and where the last [`GroupMember::consumer`]
-    /// has begun in each.
+    /// Returns the partitions in which the server lost records that the group had already read. Each comes with the
+    /// offset at which the last [`GroupMember::consumer`] started.
     #[must_use]
     pub fn set_back(&self) -> &[(PartitionId, Offset)] {
         &self.set_back
     }
 
-    /// A consumer that goes on at the committed positions. `config.from` counts for a group that has none yet; if it has read
-    /// other partitions, a partition begins at its oldest record.
+    /// Creates a consumer that resumes at the committed offsets. `config.from` applies only if the group has no
+    /// committed offsets. If the group has offsets for some partitions, the others start at their oldest record.
     ///
-    /// A log whose durability is below `synced` can lose records in a crash that the group has read, and give their offsets to
-    /// new ones. A consumer that begins after the crash goes on at the first new one: see [`GroupMember::set_back`]. One that
-    /// runs during the crash does not notice.
+    /// In a crash, a log with a durability below `synced` can lose records that the group has read, and then reuse
+    /// their offsets for new records. A consumer created after the crash resumes at the first new record; see
+    /// [`GroupMember::set_back`]. A consumer that is running during the crash does not detect the loss.
     ///
     /// # Errors
-    /// As [`Client::consumer`] and [`GroupMember::commit`].
+    /// Fails like [`Client::consumer`] or [`GroupMember::commit`].
     pub async fn consumer(&mut self, config: ConsumerConfig) -> Result<Consumer, ClientError> {
         config.check()?;
         let (log, mut starts) = (self.log.clone(), BTreeMap::new());
@@ -405,7 +413,8 @@ impl GroupMember {
                 }
                 (Some(next), _) => StartFrom::Offset(*next),
                 (None, _) if !self.positions.is_empty() => StartFrom::Earliest,
-                // Fixed here, as the consumer does with `Latest`: what comes between this run and the next belongs to the next.
+                // Resolve the time to an offset now, as the consumer does for `Latest`, so that the next run reads the
+                // records that are appended between the two runs.
                 (None, from @ StartFrom::Time(_)) => {
                     let found = self.client.find(&log, partition, from).await?;
                     StartFrom::Offset(found.offset)
@@ -419,7 +428,8 @@ impl GroupMember {
         Ok(consumer)
     }
 
-    /// Where the group goes on that has read everything before `next`: there, unless a crash took some of it.
+    /// Returns the offset at which to resume after the committed offset `next`. This is `next` unless a crash lost
+    /// earlier records.
     async fn first_unread(
         &mut self,
         partition: PartitionId,
@@ -428,10 +438,10 @@ impl GroupMember {
         let subject = Subject::Position(self.me.log, partition);
         let key = PositionKey { group: self.group.clone(), subject }.encode();
         let Some(committed) = self.keys.latest_in(POSITIONS, &key).await? else {
-            return Ok(next); // The group was deleted: the next commit says so.
+            return Ok(next); // The group was deleted, which the next commit reports.
         };
         let committed = committed.append_time();
-        // A replica that is behind has lost nothing.
+        // Read from the leader, because a lagging replica would look as if it had lost records.
         let client = self.client.plain();
         let first = client.first_appended_after(committed, &self.log, partition, next).await?;
         if first != next {
@@ -445,13 +455,14 @@ impl GroupMember {
         Ok(first)
     }
 
-    /// Makes these the positions of the group: [`Consumer::positions`] when everything that the consumer has handed out is
-    /// done with. They are on stable storage when it resolves. Without a new position it only finds out whether the group is
-    /// still this member's.
+    /// Commits offsets for the group. Pass [`Consumer::positions`] once all records returned by the consumer are
+    /// processed. The offsets are on stable storage when the call returns. If no offset has changed, the call only
+    /// checks that this member still owns the group.
     ///
     /// # Errors
-    /// [`ClientError::GroupTaken`] if another consumer has joined since, or the group was reset or deleted: stop reading.
-    /// Otherwise what any call can meet; the positions are committed or not then, and can be committed again.
+    /// Returns [`ClientError::GroupTaken`] if another consumer has joined, or the group was reset or deleted; stop
+    /// reading in that case. After a connection, timeout or server error, the offsets may or may not be committed, and
+    /// the commit can be retried.
     pub async fn commit(
         &mut self,
         positions: impl IntoIterator<Item = (PartitionId, Offset)>,
@@ -469,16 +480,17 @@ impl GroupMember {
         Ok(())
     }
 
-    /// Leaves the group: [`GroupMember::previous`] of the next member is `None` then. The positions stay as they are.
+    /// Leaves the group without changing the committed offsets. [`GroupMember::previous`] then returns `None` for the
+    /// next member.
     ///
     /// # Errors
-    /// As [`GroupMember::commit`].
+    /// Fails like [`GroupMember::commit`].
     pub async fn leave(mut self) -> Result<(), ClientError> {
         self.check().await?;
         self.write_reader(Reader { member: 0, ..self.me.clone() }).await
     }
 
-    /// Finds out whether the group is still this member's.
+    /// Checks that this member still owns the group.
     async fn check(&mut self) -> Result<(), ClientError> {
         let subject = Subject::Reader(self.log.name().to_owned());
         let reader = latest(&mut self.keys, &self.group, subject, Reader::decode).await?;
@@ -514,7 +526,7 @@ impl GroupMember {
     }
 }
 
-/// The newest value of the group about a subject.
+/// Returns the newest value that the offsets log holds for `group` and `subject`.
 async fn latest<T>(
     keys: &mut KeyReader,
     group: &str,
@@ -526,7 +538,7 @@ async fn latest<T>(
     Ok(found.and_then(|found| decode(found.record().value?)))
 }
 
-/// Waits until what was sent is on stable storage.
+/// Waits until the sent records are on stable storage.
 async fn flush(producer: &mut Producer) -> Result<(), ClientError> {
     producer.flush().await.map_err(|error| match error {
         ClientError::Undelivered { first, .. } => *first,

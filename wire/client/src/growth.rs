@@ -1,7 +1,7 @@
-//! Partitions that a log is given while a consumer reads it.
+//! Discovers partitions that are added to a log while it is being read.
 //!
-//! The server does not announce them, so a reader of all partitions asks now and then. It begins at the first record of a new
-//! partition, wherever it began in the others: everything there is new.
+//! The server does not announce new partitions, so a consumer of all partitions polls for them. It reads a new
+//! partition from its first record, regardless of the configured start position, because all of its records are new.
 
 use std::time::Duration;
 
@@ -15,11 +15,12 @@ use crate::consumer::Start;
 use crate::fetch::{self, Report, What};
 use crate::verify::Verification;
 
-/// How often a client asks for new partitions: one small request, and nobody minds that a new partition is read so much
-/// later.
+/// The interval at which a client polls for new partitions. Each poll is one small request, and this delay before a new
+/// partition is read is acceptable.
 pub(crate) const ROUTES_EVERY: Duration = Duration::from_secs(5);
 
-/// The route of the log once it has more partitions. `None` when nobody listens any more, or another log has the name.
+/// Waits until the log has more partitions, and returns its new route. Returns `None` if the receiver of `listener` is
+/// dropped or the log was replaced.
 pub(crate) async fn next<T>(
     client: &Client,
     log: &RoutedLog,
@@ -28,7 +29,7 @@ pub(crate) async fn next<T>(
     while client.host().within(ROUTES_EVERY, listener.closed()).await.is_none() {
         let Ok(grown) = client.route(log.name()).await else { continue };
         if grown.identity() != log.identity() {
-            return None; // The next fetch or append finds out as well, and reports it.
+            return None; // The next fetch or append also detects this and reports it.
         }
         if grown.partitions() > log.partitions() {
             return Some(grown);
@@ -37,7 +38,8 @@ pub(crate) async fn next<T>(
     None
 }
 
-/// Has partitions that the log gets from now on read as well, if the consumer reads all and goes on at their ends.
+/// Spawns a task that starts reading partitions as they are added to the log. Does nothing unless the consumer reads
+/// all partitions with `Stop::Never`.
 pub(crate) fn follow(
     client: &Client,
     log: &RoutedLog,
@@ -56,7 +58,8 @@ pub(crate) fn follow(
                 let proving = verification
                     .as_ref()
                     .map(|verification| verification.partition(&reading, &grown, partition));
-                // Known before the task begins: the place is taken first.
+                // Reserve the queue slot first, so that the consumer learns of the partition before its task reports
+                // anything.
                 let Ok(place) = reports.reserve().await else { return };
                 let what = match proving.transpose() {
                     Ok(proving) => {

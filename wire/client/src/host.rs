@@ -1,10 +1,10 @@
-//! What a client needs of its surroundings: tasks, time, connections and random numbers.
+//! The client's interface to its environment: tasks, time, connections and random numbers.
 //!
-//! Programs get [`Tokio`]. The simulation (`tools/sim`) brings a host of its own, so the client that ships is the one that is
-//! simulated: nothing else here starts a task, reads a clock, opens a socket or draws entropy. Only trust files and the
-//! blocking client need Tokio itself.
+//! Applications use [`Tokio`]. The simulation (`tools/sim`) supplies its own host, so it tests the same client code
+//! that ships. No other code in this crate spawns a task, reads a clock, opens a socket or draws entropy. Only trust
+//! files and the blocking client depend on Tokio directly.
 //!
-//! For the project's own tools. It may change at any time.
+//! This module is for the project's own tools and may change at any time.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -31,69 +31,69 @@ mod tokio_host;
 pub(crate) use staggered::staggered;
 pub(crate) use tokio_host::Tokio;
 
-/// A task, or a time that is waited for.
+/// A boxed future that represents a task or a timer.
 pub type Job = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A connection that is being made.
+/// A future that resolves to a new connection.
 pub type Dialling = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send>>;
 
-/// Told what becomes of a request: the answer, or what is known without one.
+/// A callback that receives the result of a request: the response, or the request's status if none arrived.
 pub type Listener = Box<dyn FnOnce(Result<&Answered, Fate>) + Send>;
 
-/// The surroundings of a client.
+/// The environment in which a client runs.
 pub trait Host: fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
-    /// Runs a task until it ends.
+    /// Spawns a task and runs it to completion.
     fn spawn(&self, task: Job);
 
-    /// The time since some moment before the client began. It never goes back.
+    /// Returns the monotonic time since an arbitrary point before the client was created.
     fn now(&self) -> Duration;
 
-    /// The time by this machine's wall clock.
+    /// Returns the local wall-clock time.
     fn wall_clock(&self) -> Timestamp;
 
-    /// Resolves when [`Host::now`] has reached `at`.
+    /// Returns a future that resolves when [`Host::now`] reaches `at`.
     fn sleep_until(&self, at: Duration) -> Job;
 
-    /// A number that nobody can guess or repeat.
+    /// Returns an unpredictable random number.
     fn entropy(&self) -> u64;
 
     /// Connects to `host:port`.
     fn dial(&self, address: &str) -> Dialling;
 
-    /// How connections say who they are.
+    /// Returns the credentials and TLS settings for new connections.
     fn security(&self) -> Option<&Security> {
         None
     }
 
-    /// A request is handed to a connection. The listener, if there is one, learns what becomes of it.
+    /// Observes a request that is submitted to a connection. The returned listener, if any, receives its result.
     fn asked(&self, _question: Question<'_>) -> Option<Listener> {
         None
     }
 }
 
-/// A request on its way.
+/// A request that is being submitted to a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Question<'a> {
-    /// The cluster at the other end.
+    /// The cluster that the connection leads to.
     pub cluster: ClusterId,
-    /// The request.
+    /// The request message.
     pub request: &'a Request,
-    /// Its payload: empty if it has none.
+    /// The payload of the request, or an empty slice if it has none.
     pub payload: &'a [u8],
 }
 
-/// A connection: bytes in both directions.
+/// A bidirectional byte stream to a server.
 pub trait Stream: Send {
-    /// Reads what there is into `space`, at least one byte; 0 is the end of the stream.
+    /// Reads the available bytes into `space` and returns their number. Returns 0 only at the end of the stream.
     ///
     /// # Errors
-    /// If the connection broke.
+    /// Fails if the connection is broken.
     fn poll_read(&mut self, cx: &mut Context<'_>, space: &mut [u8]) -> Poll<io::Result<usize>>;
 
-    /// Writes what there is room for, at least one byte; returns how many were taken.
+    /// Writes as many bytes as the connection accepts, at least one, and returns their number.
     ///
     /// # Errors
-    /// If the connection broke.
+    /// Fails if the connection is broken.
     fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -101,10 +101,10 @@ pub trait Stream: Send {
     ) -> Poll<io::Result<usize>>;
 }
 
-/// [`Client::connect`] in other surroundings.
+/// Connects like [`Client::connect`], but through the given `host`.
 ///
 /// # Errors
-/// As there.
+/// Fails like `Client::connect`.
 pub async fn connect(
     host: Arc<dyn Host>,
     addresses: Vec<String>,
@@ -113,10 +113,10 @@ pub async fn connect(
     Client::connect_on(host, addresses, config).await
 }
 
-/// Sends one request, once, and waits for its answer as long as the client's settings say.
+/// Sends one request without retries, and waits up to the client's `request_timeout` for the response.
 ///
 /// # Errors
-/// Why there is no answer, and whether the server may have the request.
+/// Fails if no response arrives. The error gives the cause, and whether the server may have received the request.
 pub async fn ask(
     client: &Client,
     target: Target,
@@ -130,12 +130,12 @@ pub async fn ask(
 }
 
 impl dyn Host + '_ {
-    /// Resolves after this time.
+    /// Returns a future that resolves once `after` has elapsed.
     pub(crate) fn sleep(&self, after: Duration) -> Job {
         self.sleep_until(self.now() + after)
     }
 
-    /// What comes of `work`, if it is done by then.
+    /// Returns the result of `work`, or `None` if it does not complete by time `at`.
     pub(crate) async fn by<T>(&self, at: Duration, work: impl Future<Output = T>) -> Option<T> {
         let (mut work, mut alarm) = (pin!(work), None);
         poll_fn(|cx| {
@@ -148,7 +148,7 @@ impl dyn Host + '_ {
         .await
     }
 
-    /// What comes of `work`, if it is done within this time.
+    /// Returns the result of `work`, or `None` if it does not complete within `after`.
     pub(crate) async fn within<T>(
         &self,
         after: Duration,

@@ -1,11 +1,13 @@
-//! The task that keeps the connections of a client: at most one per shard, opened on first use.
+//! The task that manages a client's connections: at most one per shard, opened on first use.
 //!
-//! Every `Welcome` and every answer to `Metadata` tells the task where the shards listen. All producers and consumers of a client
-//! share its connections. These lead to one cluster, the last one that was greeted; callers keep connections to an earlier one.
+//! Every `Welcome` and every `Metadata` response gives the task the addresses of the shards. All producers and
+//! consumers of a client share its connections. The task keeps only connections to the cluster of the most recent
+//! handshake. Callers that hold a connection to an earlier cluster can keep it.
 //!
-//! Each attempt to connect is a task of its own, so a shard that does not answer does not delay the others. A firewall may pass
-//! only the shared port. Then the client opens a second connection to that port after a moment, and the shard that accepts it
-//! forwards the requests. The client tries the other shard's own port a few more times and moves there if it answers.
+//! Each connection attempt runs in its own task, so an unresponsive shard does not delay the others. A firewall may
+//! allow only the shared port. In that case the client opens a second connection to that port after a short delay, and
+//! the shard that accepts it forwards the requests. The client retries the target shard's own port a few times, and
+//! switches to it if it responds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,20 +23,20 @@ use crate::host::{Host, Stream, staggered};
 use crate::limits::{ADDRESS_ALONE, GREETING_ALONE, HUB_QUEUE_MAX, OWN_PORT_TRIES, SERVER_ALONE};
 use crate::link::{self, Link};
 
-/// What a server said about itself when it was last greeted.
+/// The information that a server sent about itself in the most recent handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerInfo {
-    /// Identity of the node.
+    /// The id of the node.
     pub node: u64,
-    /// Identity of the cluster.
+    /// The id of the cluster.
     pub cluster: u64,
-    /// Version of its program.
+    /// The version of the server software.
     pub server_version: String,
-    /// Version of the protocol that was agreed.
+    /// The negotiated protocol version.
     pub protocol: u16,
-    /// How many shards it has.
+    /// The number of shards that the server reported.
     pub shards: usize,
-    /// The address that was dialled.
+    /// The address that the client connected to.
     pub address: String,
 }
 
@@ -47,12 +49,12 @@ enum Message {
         target: Target,
         result: Result<Connected, ClientError>,
     },
-    /// The client cannot reach the port of a shard and uses the other address instead.
+    /// The client cannot reach a shard's own port and connects through another address instead.
     Detour {
         own_port: String,
         through: String,
     },
-    /// A shard refused what others should do, or did not answer.
+    /// Drop the forwarding connections, because a shard rejected a request meant for another shard or did not respond.
     LeaveDetours,
     Learn {
         cluster: ClusterId,
@@ -60,21 +62,21 @@ enum Message {
     },
 }
 
-/// A new connection.
+/// A newly established connection.
 struct Connected {
     link: Link,
     welcome: Welcome,
     address: String,
 }
 
-/// A handle to the task. Cheap to clone; the task ends with the last one.
+/// A handle to the connection manager task. It is cheap to clone, and the task exits when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Hub {
     messages: mpsc::Sender<Message>,
 }
 
 impl Hub {
-    /// Starts the task. The receiver holds what the server last greeted said.
+    /// Starts the task. The returned receiver holds the server information from the most recent handshake.
     pub(crate) fn start(
         host: &Arc<dyn Host>,
         addresses: Vec<String>,
@@ -96,10 +98,10 @@ impl Hub {
         (Self { messages }, watching)
     }
 
-    /// An open connection.
+    /// Returns an open connection to `target`, and opens one if necessary.
     ///
     /// # Errors
-    /// If there is none and none could be made.
+    /// Fails if no connection exists and none can be opened.
     pub(crate) async fn link(&self, target: Target) -> Result<Link, ClientError> {
         let (reply, answer) = oneshot::channel();
         let message = Message::Find { target, reply };
@@ -107,25 +109,26 @@ impl Hub {
         answer.await.map_err(|_| ClientError::Closed)?
     }
 
-    /// Looks for the shards again that were not reached at their own ports: who stood in for them may be cut off by now.
+    /// Drops the connections that forward to shards whose own ports were unreachable, so that those ports are tried
+    /// again. The forwarding shard may since have been partitioned from the cluster.
     pub(crate) async fn leave_detours(&self) {
-        // If the task has ended, there are no connections.
+        // If the task has exited, there are no connections to drop.
         self.messages.send(Message::LeaveDetours).await.ok();
     }
 
-    /// The shards of a cluster listen there now.
+    /// Updates the addresses of the shards of `cluster`.
     pub(crate) async fn learn(&self, cluster: ClusterId, shards: Vec<ShardAddress>) {
-        // If the task has ended, there are no connections to update.
+        // If the task has exited, there are no connections to update.
         self.messages.send(Message::Learn { cluster, shards }).await.ok();
     }
 }
 
-/// What the server last greeted said, and when.
+/// The server information from the most recent handshake, and the time of that handshake.
 #[derive(Clone, Debug)]
 pub(crate) struct Welcomed {
     pub(crate) info: ServerInfo,
     pub(crate) server_time: pyralog_formats::ids::Timestamp,
-    /// By the host's clock.
+    /// The time of the handshake, by the host's clock.
     pub(crate) at: Duration,
 }
 
@@ -134,11 +137,11 @@ struct HubTask {
     config: Arc<ClientConfig>,
     directory: Directory,
     links: BTreeMap<u16, Link>,
-    /// Who waits for a connection that is being made.
+    /// The callers that are waiting for each connection attempt in progress.
     waiting: BTreeMap<Target, Vec<oneshot::Sender<Result<Link, ClientError>>>>,
     messages: mpsc::WeakSender<Message>,
     welcomed: watch::Sender<Option<Welcomed>>,
-    /// The client has warned that requests take a detour. It does so once.
+    /// Whether the warning about forwarded requests was logged. It is logged only once.
     has_warned: bool,
 }
 
@@ -155,7 +158,7 @@ impl HubTask {
         }
     }
 
-    /// Forgets connections that have ended, and the others to a node that fell silent.
+    /// Removes closed connections, and all connections to a node that has become unresponsive.
     fn tidy(&mut self) {
         let silent: Vec<u16> = self.links.values().filter_map(Link::silent_shard).collect();
         for shard in silent {
@@ -186,7 +189,7 @@ impl HubTask {
         }
     }
 
-    /// Starts to connect.
+    /// Spawns a task that connects to `target`.
     fn connect(&self, target: Target) {
         let connecting = Connecting {
             host: Arc::clone(&self.host),
@@ -199,12 +202,12 @@ impl HubTask {
         self.host.spawn(Box::pin(connecting.run()));
     }
 
-    /// Warns that requests take a detour.
+    /// Logs a warning, once per client, that requests are being forwarded through another port.
     fn warn(&mut self, own_port: &str, through: &str) {
         if !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(
-                "cannot reach {own_port}, so requests for that core go through {through} and are forwarded: open the \
-                 ports of all cores to save the detour"
+                "cannot reach {own_port}, so requests for that core are forwarded through \
+                 {through}: open the ports of all cores to avoid the extra hop"
             );
         }
     }
@@ -220,7 +223,7 @@ impl HubTask {
     fn welcome(&mut self, target: Target, connected: Connected) -> Link {
         let Connected { mut link, welcome, address } = connected;
         link.is_detour = matches!(target, Target::Shard(wanted) if wanted != welcome.shard);
-        // Another connection to it that was made meanwhile stays with those who have it.
+        // If another connection to this shard was opened in the meantime, its current users keep it.
         let shard = self.directory.welcomed(target, &address, &welcome);
         self.links.retain(|_, known| known.cluster() == link.cluster());
         self.links.insert(shard, link.clone());
@@ -239,12 +242,12 @@ impl HubTask {
     }
 }
 
-/// One attempt to get a connection, as a task.
+/// The task for one connection attempt.
 struct Connecting {
     host: Arc<dyn Host>,
     target: Target,
     addresses: Vec<String>,
-    /// Where the shard listens that is wanted, if it is one and that is known.
+    /// The address of the target shard's own port, if the target is a specific shard and its address is known.
     own_port: Option<String>,
     config: Arc<ClientConfig>,
     messages: mpsc::WeakSender<Message>,
@@ -257,7 +260,8 @@ impl Connecting {
         let through = result.as_ref().map_or_else(|_| None, |found| Some(found.address.clone()));
         let detour = self.own_port.clone().zip(through).filter(|(own, through)| own != through);
         let Some((own_port, through)) = detour else { return self.tell(result).await };
-        // A port that refuses connections may belong to a server that is starting. A silent one is behind a firewall.
+        // A port that refuses connections may belong to a server that is starting. A port that does not respond is
+        // blocked by a firewall.
         let is_silent = self.host.now() >= began + ADDRESS_ALONE;
         let detour = Message::Detour { own_port: own_port.clone(), through };
         if is_silent {
@@ -272,7 +276,8 @@ impl Connecting {
         }
     }
 
-    /// Tries the port a few more times. If it answers, new requests go there. Returns whether there is nothing to warn of.
+    /// Retries the shard's own port a few times, and switches new requests to it if it responds. Returns `true` if no
+    /// warning is needed.
     async fn try_again(&self, own_port: &str) -> bool {
         for _ in 0..OWN_PORT_TRIES {
             self.host.sleep(self.config.backoff_max).await;
@@ -293,13 +298,13 @@ impl Connecting {
 
     async fn send(&self, message: Message) {
         if let Some(messages) = self.messages.upgrade() {
-            // If the task has ended, no caller is waiting.
+            // If the task has exited, no caller is waiting.
             messages.send(message).await.ok();
         }
     }
 
-    /// Connects to the first address that answers. The next attempt begins after a while; after `own_port` it begins soon,
-    /// because any other address can replace it.
+    /// Connects to the first address that responds, with staggered attempts. The delay after `own_port` is shorter,
+    /// because any other address can substitute for it.
     async fn first(
         &self,
         addresses: &[String],
@@ -330,12 +335,12 @@ impl Connecting {
                 }
                 Err(error) => last = error,
             }
-            tracing::debug!(address, error = %last, "connecting failed");
+            tracing::debug!(address, error = %last, "failed to connect");
         }
         Err(last)
     }
 
-    /// An open connection, and until when its server must have greeted.
+    /// Opens a connection and returns it with the deadline for its handshake.
     async fn dial(&self, address: &str) -> Result<(Box<dyn Stream>, Duration), ClientError> {
         let until = self.host.now() + self.config.connect_timeout;
         let dialled = self.host.by(until, link::dial(&*self.host, address)).await;
@@ -343,7 +348,7 @@ impl Connecting {
     }
 }
 
-/// The server did not accept or greet in time.
+/// Returns the error for a server that did not accept the connection or complete the handshake in time.
 pub(crate) fn too_late(address: &str) -> ClientError {
     let source = Arc::new(std::io::ErrorKind::TimedOut.into());
     ClientError::Connect { address: address.to_owned(), source }

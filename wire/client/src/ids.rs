@@ -1,11 +1,12 @@
-//! Scarab ids for a program: minted here, from blocks that a fleet of nodes leases.
+//! Generates Scarab ids locally, from blocks that are leased from a fleet of nodes.
 //!
-//! An id costs 10 to 20 ns (measured on a loaded machine, without LTO): it is cut off a block that this handle holds. Behind
-//! the handles lies a stock of blocks, shared by all clones of a source, and a task keeps it filled (`ids/task.rs`, which obeys
-//! the machine `fleet`). The handles and the task share a bounded queue of blocks and two counts; nobody waits for a lock.
+//! An id costs 10 to 20 ns (measured on a loaded host, without LTO), because it comes from a block that the handle
+//! already holds. All clones of a source share a stock of blocks, which a background task refills (`ids/task.rs`,
+//! driven by the state machine in `fleet`). The handles and the task share only a bounded queue of blocks and two
+//! counters, and never wait for a lock.
 //!
-//! Rejected: one counter that all threads add to. It would cost a contended cache line per id, where a block per handle costs
-//! one queue operation per ten thousand.
+//! Rejected alternative: one counter that all threads increment. It would cost a contended cache line per id, whereas a
+//! block per handle costs one queue operation per ten thousand ids.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,21 +36,24 @@ mod task;
 /// Settings of an [`IdSource`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdConfig {
-    /// Name of the program, for the servers' logs.
+    /// The name of the program, shown in the servers' log messages.
     pub name: String,
-    /// Ids of one lease: how long the source goes on alone, against how many a program wastes that ends.
+    /// The number of ids per lease. A larger block lets the source run longer without a server, but wastes more ids
+    /// when the program exits.
     pub block: u32,
-    /// With fewer ids than this lying ready, beside those that handles hold, the source leases more.
+    /// The number of ids in the shared stock below which the source leases more. Ids that handles already hold do not
+    /// count.
     pub low_water: u32,
-    /// How long a call waits for ids if there are none.
+    /// The maximum time that a call waits when no ids are available.
     pub wait: Duration,
-    /// Time to connect and greet one address.
+    /// The timeout for connecting to one address, including the handshake.
     pub connect_timeout: Duration,
-    /// Time for one lease, after which its connection is given up. Another node is asked long before.
+    /// The timeout for one lease request, after which its connection is closed. A hedged request goes to another node
+    /// much earlier.
     pub lease_timeout: Duration,
-    /// How long a node is left alone after its first failure.
+    /// The backoff for a node after its first failure.
     pub backoff_min: Duration,
-    /// How long it is left alone after many.
+    /// The maximum backoff for a node after repeated failures.
     pub backoff_max: Duration,
 }
 
@@ -69,15 +73,15 @@ impl Default for IdConfig {
 }
 
 impl IdConfig {
-    /// Whether every setting is in its range, and they agree.
+    /// Checks that every setting is within its range and consistent with the others.
     ///
     /// # Errors
-    /// [`ClientError::Config`] with the first that is not.
+    /// Returns [`ClientError::Config`] for the first invalid setting.
     pub fn check(&self) -> Result<(), ClientError> {
         range("block", self.block as usize, 1..=ID_BLOCK_MAX as usize)?;
         let most = u64::from(self.block) * u64::from(ID_LOW_WATER_BLOCKS_MAX);
         if self.low_water == 0 || u64::from(self.low_water) > most {
-            let problem = format!("from 1 to {ID_LOW_WATER_BLOCKS_MAX} times `block`");
+            let problem = format!("must be at least 1 and at most {ID_LOW_WATER_BLOCKS_MAX} times `block`");
             return Err(ClientError::config("low_water", problem));
         }
         timeout("wait", self.wait)?;
@@ -86,12 +90,12 @@ impl IdConfig {
         timeout("backoff_min", self.backoff_min)?;
         timeout("backoff_max", self.backoff_max)?;
         if self.backoff_min > self.backoff_max {
-            return Err(ClientError::config("backoff_min", "it is above `backoff_max`"));
+            return Err(ClientError::config("backoff_min", "must not exceed `backoff_max`"));
         }
         Ok(())
     }
 
-    /// What the machine (`crate::fleet`) has to know.
+    /// Returns the settings that the state machine (`crate::fleet`) needs.
     #[must_use]
     pub fn policy(&self) -> Policy {
         Policy {
@@ -103,19 +107,19 @@ impl IdConfig {
     }
 }
 
-/// What handles and the task share.
+/// The state shared by the handles and the task.
 #[derive(Debug)]
 struct Shared {
     host: Arc<dyn Host>,
-    /// Blocks that nobody has taken.
+    /// The leased blocks that no handle has taken yet.
     stock: ArrayQueue<Block>,
-    /// Their ids. Raised before a block is put there and lowered after one was taken: never too low.
+    /// The number of ids in `stock`. It is raised before a push and lowered after a pop, so it is never too low.
     ready: AtomicU64,
-    /// Ids that handles wait for.
+    /// The number of ids that handles are waiting for.
     wanted: AtomicU64,
-    /// Nothing is dealt any more.
+    /// Whether the source has permanently stopped issuing ids.
     failed: AtomicBool,
-    /// Blocks came, or the end did.
+    /// Notified when blocks arrive or the task exits.
     arrived: Notify,
 }
 
@@ -131,7 +135,7 @@ impl Shared {
         }
     }
 
-    /// Adds a block to those that lie ready. Its ids are lost if there is no room.
+    /// Adds a block to the stock. If the stock is full, the ids of the block are discarded.
     fn put(&self, block: Block) {
         let count = u64::from(block.count());
         if count == 0 {
@@ -140,7 +144,7 @@ impl Shared {
         self.ready.fetch_add(count, Ordering::Relaxed);
         if let Err(block) = self.stock.push(block) {
             self.ready.fetch_sub(count, Ordering::Relaxed);
-            tracing::debug!(ids = block.count(), "the stock of ids is full: a block is lost");
+            tracing::debug!(ids = block.count(), "the stock of ids is full: discarding a block");
         }
         self.arrived.notify_waiters();
     }
@@ -156,30 +160,31 @@ impl Shared {
     }
 }
 
-/// What went wrong.
+/// The errors that the task publishes to the handles.
 #[derive(Clone, Debug, Default)]
 struct Trouble {
-    /// Last, if anything.
+    /// The most recent error, if any.
     last: Option<ClientError>,
-    /// For good.
+    /// The conflict that has permanently stopped the source, if any.
     conflict: Option<ClientError>,
 }
 
-/// Somebody wants ids that are dealt from now on.
+/// A request for fresh ids, which must be issued after the request was made.
 #[derive(Debug)]
 struct Ask {
     count: u32,
     reply: oneshot::Sender<Result<Block, ClientError>>,
 }
 
-/// A source of ids that are unique within a cluster: one of these per program, cloned for every thread or task that mints.
+/// A source of ids that are unique within a cluster. Create one per program, and clone it for each thread or task that
+/// generates ids.
 ///
-/// Each handle holds a block of its own and mints from it without talking to anybody, so minting goes on while every node is
-/// down until the blocks run out. What a handle holds goes back to the others when it is dropped; what the last one holds is
-/// lost, which ids may be.
+/// Each handle generates ids from its own block without any communication. It therefore keeps working while all nodes
+/// are down, until the leased blocks run out. A dropped handle returns its unused ids to the other handles. The unused
+/// ids of the last handle are lost, which is allowed because ids may have gaps.
 ///
-/// Ids of one slot rise in the order in which the node dealt them. Blocks come from several slots and several nodes, so the
-/// ids of a source, and even of one handle, need not rise, and their time is that of their lease.
+/// The ids of one slot increase in the order in which the node issued them. Blocks come from several slots and nodes,
+/// so the ids of a source, or even of one handle, do not always increase. The time in an id is the time of its lease.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), pyralog_client::ClientError> {
@@ -195,25 +200,26 @@ struct Ask {
 #[derive(Debug)]
 pub struct IdSource {
     shared: Arc<Shared>,
-    /// What it mints from: the first of them, then the others.
+    /// The blocks from which this handle generates ids, in the order in which they are used.
     held: VecDeque<Block>,
     wait: Duration,
-    /// Wakes the task. It ends when the last of these is gone.
+    /// The channel that wakes the task. The task exits when the last sender is dropped.
     nudge: mpsc::Sender<()>,
     asks: mpsc::Sender<Ask>,
     trouble: watch::Receiver<Trouble>,
 }
 
 impl IdSource {
-    /// A source that leases from these addresses (`host:port`): nodes of one cluster, or several shards of one node.
-    /// Resolves when the first block is there.
+    /// Creates a source that leases ids from `addresses` (`host:port`), which are nodes of one cluster or several
+    /// shards of one node. Waits until the first block has arrived.
     ///
     /// # Errors
-    /// [`ClientError::NoIds`] if no node dealt any in [`IdConfig::wait`]; [`ClientError::SlotConflict`] and
-    /// [`ClientError::MixedClusters`] if ids of these nodes would not be unique; [`ClientError::Config`].
+    /// Returns [`ClientError::NoIds`] if no node issues ids within [`IdConfig::wait`]. Returns
+    /// [`ClientError::SlotConflict`] or [`ClientError::MixedClusters`] if the ids of these nodes would not be unique,
+    /// and [`ClientError::Config`] if a setting is invalid.
     ///
     /// # Panics
-    /// Outside a Tokio runtime with time and I/O: its task lives there.
+    /// Panics if called outside a Tokio runtime with time and I/O enabled. The source's task runs on that runtime.
     pub async fn connect<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         config: IdConfig,
@@ -221,10 +227,10 @@ impl IdSource {
         Self::connect_with(addresses, config, Security::default()).await
     }
 
-    /// As [`IdSource::connect`], to servers with accounts.
+    /// Creates a source like [`IdSource::connect`], with the credentials and TLS settings in `security`.
     ///
     /// # Errors
-    /// As there.
+    /// Fails like `IdSource::connect`.
     pub async fn connect_with<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         config: IdConfig,
@@ -233,7 +239,7 @@ impl IdSource {
         config.check()?;
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
         if !(1..=ADDRESSES_MAX).contains(&addresses.len()) {
-            let problem = format!("give 1 to {ADDRESSES_MAX} addresses, as `host:port`");
+            let problem = format!("expected 1 to {ADDRESSES_MAX} addresses of the form `host:port`");
             return Err(ClientError::config("addresses", problem));
         }
         let shared = Arc::new(Shared::new(Tokio::host(security)));
@@ -253,8 +259,9 @@ impl IdSource {
         Ok(source)
     }
 
-    /// The next id, if one is leased: some ten nanoseconds, no message, never waits. `None` if none is, and after
-    /// [`ClientError::SlotConflict`] or [`ClientError::MixedClusters`]; [`IdSource::next`] waits for more, or says why not.
+    /// Returns the next leased id without waiting or sending a request, in roughly ten nanoseconds. Returns `None` if
+    /// no leased id is left, or after [`ClientError::SlotConflict`] or [`ClientError::MixedClusters`]. In those cases
+    /// [`IdSource::next`] waits for more ids or returns the error.
     pub fn try_next(&mut self) -> Option<ScarabId> {
         if self.shared.failed() {
             return None;
@@ -270,11 +277,12 @@ impl IdSource {
         }
     }
 
-    /// The next id. Waits only if none is leased, [`IdConfig::wait`] at most. Dropping the future loses nothing.
+    /// Returns the next id. If no leased id is left, waits for at most [`IdConfig::wait`]. Dropping the future loses no
+    /// ids.
     ///
     /// # Errors
-    /// [`ClientError::NoIds`] if none came in time: ask again; after [`ClientError::SlotConflict`] or
-    /// [`ClientError::MixedClusters`] this source deals nothing any more.
+    /// Returns [`ClientError::NoIds`] if no ids arrive in time; the call can be retried. After
+    /// [`ClientError::SlotConflict`] or [`ClientError::MixedClusters`], this source never issues ids again.
     pub async fn next(&mut self) -> Result<ScarabId, ClientError> {
         if let Some(id) = self.try_next() {
             return Ok(id);
@@ -283,20 +291,20 @@ impl IdSource {
         self.try_next().ok_or_else(|| self.failure())
     }
 
-    /// The next `count` ids, at most [`IDS_PER_CALL_MAX`]; from one block or several. Waits as [`IdSource::next`], and
-    /// keeps what it has gathered if that is not enough in time.
+    /// Returns the next `count` ids, which may come from several blocks. `count` must be at most [`IDS_PER_CALL_MAX`].
+    /// Waits like [`IdSource::next`]. After a timeout, the handle keeps the ids that it has collected so far.
     ///
     /// # Errors
-    /// As [`IdSource::next`]; [`ClientError::Config`] if they are too many.
+    /// Returns the errors of [`IdSource::next`], or [`ClientError::Config`] if `count` is too large.
     ///
     /// # Panics
-    /// Never: so many were gathered.
+    /// Never panics, because the handle collects `count` ids before it removes them.
     pub async fn next_many(&mut self, count: u32) -> Result<Ids, ClientError> {
         range("count", count as usize, 0..=IDS_PER_CALL_MAX as usize)?;
         self.gather(count.into()).await?;
         let (mut blocks, mut missing) = (VecDeque::new(), count);
         while missing > 0 {
-            let front = self.held.front_mut().expect("so many were gathered");
+            let front = self.held.front_mut().expect("the handle holds at least `count` ids");
             let some = missing.min(front.count());
             blocks.extend(front.cut(some));
             missing -= some;
@@ -307,21 +315,21 @@ impl IdSource {
         Ok(Ids { blocks, left: count as usize })
     }
 
-    /// The time parts of `count` fresh ids, 1 to [`IDS_PER_CALL_MAX`]: asks a node each time, because a block tells when it
-    /// was leased, not what time it is.
+    /// Returns the time parts (ticks) of `count` fresh ids. `count` must be from 1 to [`IDS_PER_CALL_MAX`]. Every call
+    /// sends a request to a node, because a leased block holds the time of its lease and not the current time.
     ///
-    /// What they are: ticks of one slot, dealt to nobody else, rising within the answer, and later than all that the slot
-    /// dealt before; near the time by the clock of the node that answered. What they are not: an order of events. Ticks of
-    /// two slots may be equal and say nothing about which came first, so this is no oracle for snapshot isolation. What is
-    /// unique is a tick with its slot, which is the id.
+    /// The ticks belong to one slot and are issued only to this caller. They increase within the result, are later than
+    /// all earlier ticks of the slot, and are close to the clock of the responding node. They do not define an order of
+    /// events: ticks from two slots may be equal and do not show which came first. This is therefore not a timestamp
+    /// oracle for snapshot isolation. Only a tick combined with its slot, which forms the id, is unique.
     ///
     /// # Errors
-    /// As [`IdSource::next_many`]. Leased blocks do not help here: it needs a node.
+    /// Fails like [`IdSource::next_many`]. This call needs a reachable node even if leased blocks are available.
     pub async fn timestamps(&self, count: u32) -> Result<Timestamps, ClientError> {
         range("count", count as usize, 1..=IDS_PER_CALL_MAX as usize)?;
         let (reply, answer) = oneshot::channel();
         let asking = async {
-            // The task ends only with a conflict, which is told below, or with its runtime.
+            // The task exits only after a conflict, which is reported below, or when its runtime shuts down.
             self.asks.send(Ask { count, reply }).await.ok();
             answer.await.unwrap_or(Err(ClientError::Closed))
         };
@@ -332,23 +340,24 @@ impl IdSource {
         }
     }
 
-    /// How many ids it can deal without any node: those that this handle holds and those that lie ready for all.
+    /// Returns the number of ids available without contacting a node: those held by this handle plus the shared stock.
     #[must_use]
     pub fn leased(&self) -> u64 {
         self.here() + self.shared.ready.load(Ordering::Relaxed)
     }
 
-    /// Ids that this handle holds.
+    /// Returns the number of ids that this handle holds.
     fn here(&self) -> u64 {
         self.held.iter().map(|block| u64::from(block.count())).sum()
     }
 
-    /// Takes a block from the stock.
+    /// Moves a block from the stock to this handle. Returns whether a block was available.
     fn take_block(&mut self) -> bool {
         let block = self.shared.take();
         let taken = block.is_some();
         self.held.extend(block);
-        // Full: the task will look anyway. Closed: it has ended, which `failure` tells.
+        // If the channel is full, the task wakes up anyway. If it is closed, the task has exited, which `failure`
+        // reports.
         self.nudge.try_send(()).ok();
         taken
     }
@@ -359,7 +368,7 @@ impl IdSource {
         let gathered = shared.host.within(self.wait, async {
             let mut want = Want { wanted: &shared.wanted, count: 0 };
             loop {
-                // Before looking: what comes afterwards is not missed.
+                // Register for the notification before checking the stock, so that no later block is missed.
                 let mut arrived = std::pin::pin!(shared.arrived.notified());
                 arrived.as_mut().enable();
                 while self.here() < count && self.take_block() {}
@@ -368,17 +377,17 @@ impl IdSource {
                     return;
                 }
                 want.set(missing);
-                // See `take_block`.
+                // The error can be ignored, as in `take_block`.
                 self.nudge.try_send(()).ok();
                 arrived.await;
             }
         });
-        // Whether time was up or not: what counts is what is here.
+        // Ignore a timeout here: the result depends only on the ids that the handle now holds.
         gathered.await;
         if self.here() >= count && !self.shared.failed() { Ok(()) } else { Err(self.failure()) }
     }
 
-    /// Why there are no ids.
+    /// Returns the error that explains why no ids are available.
     fn failure(&self) -> ClientError {
         let trouble = self.trouble.borrow();
         match (&trouble.conflict, self.nudge.is_closed()) {
@@ -392,7 +401,7 @@ impl IdSource {
 }
 
 impl Clone for IdSource {
-    /// Another handle to the same stock, which holds nothing yet.
+    /// Returns a new handle that shares the same stock and holds no ids yet.
     fn clone(&self) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
@@ -411,7 +420,7 @@ impl Drop for IdSource {
     }
 }
 
-/// A part of what is waited for, until it is dropped.
+/// A guard that adds one caller's demand to the shared `wanted` count until it is dropped.
 struct Want<'a> {
     wanted: &'a AtomicU64,
     count: u64,
@@ -431,7 +440,7 @@ impl Drop for Want<'_> {
     }
 }
 
-/// Ids of [`IdSource::next_many`]. What is not taken from it is lost.
+/// An iterator over the ids returned by [`IdSource::next_many`]. Ids that are not consumed are lost.
 #[derive(Debug)]
 pub struct Ids {
     blocks: VecDeque<Block>,
@@ -458,14 +467,14 @@ impl Iterator for Ids {
 
 impl ExactSizeIterator for Ids {}
 
-/// Ticks of [`IdSource::timestamps`], rising.
+/// An iterator over the ticks returned by [`IdSource::timestamps`], in increasing order.
 #[derive(Debug)]
 pub struct Timestamps {
     block: Block,
 }
 
 impl Timestamps {
-    /// The slot that dealt them.
+    /// Returns the slot that issued the ticks.
     #[must_use]
     pub const fn slot(&self) -> Slot {
         self.block.slot()

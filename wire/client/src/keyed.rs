@@ -1,5 +1,5 @@
-//! Reading the newest record with a key: one request to the shard that owns the key's partition, and a judgement of its
-//! answer that believes nothing.
+//! Reads the newest record for a key. The client sends one request to the shard that owns the key's partition, and
+//! validates the whole response.
 
 use fastrand::Rng;
 use pyralog_formats::batch::{ArrowRows, BatchError, Buffer, Decoder, Flags, Item, Items};
@@ -16,36 +16,37 @@ use crate::limits::RETRY_AFTER_MAX;
 use crate::session_token::SessionToken;
 use pyralog_formats::partitioner::partition_of_key;
 
-/// The newest record with a key. It holds a share of the buffer that its batch was received into.
+/// The newest record for a key. It shares the buffer into which its batch was received.
 #[derive(Clone, Debug)]
 pub struct LatestRecord {
-    /// Begins with the record.
+    /// The batch, positioned so that this record is its first.
     batch: FetchedBatch,
 }
 
 impl LatestRecord {
-    /// The record. One without a value says that the key has none any more.
+    /// Returns the record. A record without a value is a tombstone, which means that the key was deleted.
     ///
     /// # Panics
-    /// Never: it was found.
+    /// Never panics, because the record was found in the batch when this value was created.
     #[must_use]
     pub fn record(&self) -> FetchedRecord<'_> {
         self.batch.records().next().expect("the record was found in the batch")
     }
 
-    /// Its partition.
+    /// Returns the partition that the data was read from.
     #[must_use]
     pub const fn partition(&self) -> PartitionId {
         self.batch.partition()
     }
 
-    /// When the owner of the partition took it.
+    /// Returns the time at which the owner of the partition appended the record.
     #[must_use]
     pub const fn append_time(&self) -> Timestamp {
         self.batch.append_time()
     }
 
-    /// The answer holds for the records of the partition before this offset.
+    /// Returns the partition's high watermark at the time of the lookup. The result covers all records before this
+    /// offset.
     #[must_use]
     pub const fn high_watermark(&self) -> Offset {
         self.batch.high_watermark()
@@ -53,20 +54,20 @@ impl LatestRecord {
 }
 
 impl Client {
-    /// The newest record of a log with this key, or `None`, among those that readers see. The log has to index its keys
-    /// (`key_index`), and its producers to choose partitions by key ([`crate::Partitioner::KeyHash`]). Asks for the route
-    /// first: for many keys, use [`Client::keys`].
+    /// Returns the newest record with this key that is visible to readers, or `None` if there is none. The log must
+    /// have a key index (`key_index`), and its producers must partition by key ([`crate::Partitioner::KeyHash`]). Each
+    /// call first requests the log's route, so use [`Client::keys`] to look up many keys.
     ///
     /// # Errors
-    /// As [`Client::keys`] and [`KeyReader::latest`].
+    /// Fails like [`Client::keys`] or [`KeyReader::latest`].
     pub async fn latest(&self, log: &str, key: &[u8]) -> Result<Option<LatestRecord>, ClientError> {
         self.keys(log).await?.latest(key).await
     }
 
-    /// Reads a log by key.
+    /// Creates a reader that looks up the records of a log by key.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     pub async fn keys(&self, log: &str) -> Result<KeyReader, ClientError> {
         let log = self.route(log).await?;
         self.check_session(&log)?;
@@ -76,13 +77,13 @@ impl Client {
     }
 }
 
-/// Reads one log by key. It is made for that log: when another one has its name, it ends.
+/// Looks up the records of one log by key. The reader is bound to that log, and fails if another log takes its name.
 pub struct KeyReader {
     client: Client,
     log: RoutedLog,
     decoder: Decoder,
     rng: Rng,
-    /// What was seen, so that no answer is older than one before.
+    /// The offsets seen so far, which ensure that no result is older than a previous one.
     token: SessionToken,
 }
 
@@ -92,33 +93,34 @@ impl std::fmt::Debug for KeyReader {
     }
 }
 
-/// What to do after an answer.
+/// The result of validating a response, which determines the next action.
 #[derive(Debug)]
 enum Judged {
     Found(Option<Box<LatestRecord>>),
-    /// It arrived damaged.
+    /// The batch arrived corrupt.
     Corrupt {
         offset: Offset,
         source: BatchError,
     },
-    /// Ask for the route, then again.
+    /// Refresh the route, then retry.
     Reroute,
-    /// Ask again, not before this.
+    /// Retry after at least this delay.
     Later(std::time::Duration),
     Failed(ClientError),
 }
 
 impl KeyReader {
-    /// The newest record with this key, in the partition that [`crate::partition_of_key`] says.
+    /// Returns the newest record with this key, from the partition that [`crate::partition_of_key`] selects.
     ///
-    /// Everything is checked here: the checksums of the batch, that the record has the key, and that no record behind it in
-    /// the batch has it.
+    /// The client validates the response. It checks the batch's checksums, that the record has the key, and that no
+    /// later record in the batch has the key.
     ///
     /// # Errors
-    /// [`ClientError::Server`] with [`ErrorCode::KeysNotIndexed`]; [`ClientError::Damaged`] if the server's copy is;
-    /// [`ClientError::Corrupt`] if the batch arrived damaged twice; [`ClientError::LogReplaced`] and
-    /// [`ClientError::UnknownLog`]; [`ClientError::Timeout`]. What may pass is tried again for the client's
-    /// `request_timeout`.
+    /// Returns [`ClientError::Server`] with [`ErrorCode::KeysNotIndexed`] if the log has no key index. Returns
+    /// [`ClientError::Damaged`] if the server's copy is corrupt, and [`ClientError::Corrupt`] if the batch arrived
+    /// corrupt twice. Returns [`ClientError::LogReplaced`] or [`ClientError::UnknownLog`] if the log was replaced or
+    /// deleted. Transient errors are retried for up to the client's `request_timeout`, after which the call returns
+    /// [`ClientError::Timeout`].
     pub async fn latest(&mut self, key: &[u8]) -> Result<Option<LatestRecord>, ClientError> {
         let partitions = self.log.partitions();
         if partitions == 0 {
@@ -127,10 +129,10 @@ impl KeyReader {
         self.latest_in(partition_of_key(key, partitions), key).await
     }
 
-    /// The newest record with this key in this partition, for producers that choose it themselves.
+    /// Returns the newest record with this key in `partition`. Use it if the producers choose partitions themselves.
     ///
     /// # Errors
-    /// As [`KeyReader::latest`], and [`ClientError::Partition`].
+    /// Returns the errors of [`KeyReader::latest`], or [`ClientError::Partition`] if the partition does not exist.
     pub async fn latest_in(
         &mut self,
         partition: impl Into<PartitionId>,
@@ -174,16 +176,16 @@ impl KeyReader {
         }
     }
 
-    /// Asks which shard owns the partitions.
+    /// Refreshes the route of the log.
     async fn reroute(&mut self) -> Result<(), ClientError> {
         let partitions = self.log.partitions();
         self.client.reroute(&mut self.log).await?;
-        // With more partitions the key may be in another one.
+        // If partitions were added, the key may now map to a different partition.
         if self.log.partitions() == partitions { Ok(()) } else { Err(self.log.replaced()) }
     }
 }
 
-/// What is looked for.
+/// The key to look up and its partition.
 #[derive(Clone, Copy)]
 struct Sought<'k> {
     partition: PartitionId,
@@ -191,7 +193,7 @@ struct Sought<'k> {
 }
 
 impl Sought<'_> {
-    /// What an answer means.
+    /// Validates a response and returns the result or the next action.
     fn judge(self, Answered { reply, payload }: Answered, decoder: &mut Decoder) -> Judged {
         match reply {
             Reply::Done(Response::FetchKey(fetched)) => {
@@ -217,7 +219,7 @@ impl Sought<'_> {
         }
     }
 
-    /// Finds the record in the batch, and that there is no newer one in it.
+    /// Finds the record in the batch, and checks that the batch has no newer record with the key.
     fn found(self, fetched: &KeyFetched, payload: &Buffer, decoder: &mut Decoder) -> Judged {
         let wrong = || {
             Judged::Failed(ClientError::Unexpected { expected: "the newest record with the key" })
@@ -235,7 +237,7 @@ impl Sought<'_> {
         };
         let mut records = batch.records();
         let first = records.next().is_some_and(|record| record.key == Some(self.key));
-        // Those behind it are in the same batch, and so is their end: committed with it.
+        // Later records in the batch were committed together with this one, so none of them may have the key.
         if !first || records.any(|record| record.key == Some(self.key)) {
             return wrong();
         }
@@ -243,8 +245,8 @@ impl Sought<'_> {
         Judged::Found(Some(Box::new(LatestRecord { batch })))
     }
 
-    /// The one batch of the payload, from the record on; `None` if it does not have the record, is the log's own, or if
-    /// there are more or none.
+    /// Returns the payload's only batch, positioned at the record. Returns `None` if the payload does not hold exactly
+    /// one batch, or if that batch is a control batch or lacks the record.
     fn only_batch(
         self,
         fetched: &KeyFetched,
@@ -270,7 +272,7 @@ impl Sought<'_> {
             }
             let rows = ArrowRows::open(&bytes, decoder)?;
             let batch = FetchedBatch::new(self.partition, fetched.offset, rows, fetched.high);
-            // Compaction may have taken the record between the lookup and the read.
+            // Compaction may have removed the record between the lookup and the read.
             if batch.rows().at(fetched.offset).is_none() {
                 return Ok(None);
             }

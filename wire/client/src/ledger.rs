@@ -1,4 +1,4 @@
-//! The budget of a producer and its counters: written by its task once per batch.
+//! The buffer accounting and statistics of a producer, which its task updates once per batch.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -7,38 +7,39 @@ use tokio::sync::Notify;
 
 use crate::error::ClientError;
 
-/// Counters of a producer since it began. Each is exact; together they are of about one moment.
+/// Statistics of a producer since it was created. Each value is exact, but the values are not an atomic snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProducerStats {
-    /// Records acknowledged.
+    /// The number of acknowledged records.
     pub records_delivered: u64,
-    /// Records given up, whatever the reason.
+    /// The number of records that failed, for any reason.
     pub records_failed: u64,
-    /// Batches acknowledged.
+    /// The number of acknowledged batches.
     pub batches_delivered: u64,
-    /// Bytes of these, as sent.
+    /// The size of the acknowledged batches as sent, in bytes.
     pub bytes_delivered: u64,
-    /// Batches of which an earlier attempt had succeeded unseen.
+    /// The number of batches for which an earlier attempt had succeeded but its acknowledgement was lost.
     pub duplicates: u64,
-    /// Batches sent again.
+    /// The number of times that a batch was resent.
     pub retries: u64,
-    /// Bytes of records without outcome (a gauge).
+    /// The current size of the records that are neither acknowledged nor failed, in bytes (a gauge).
     pub buffered_bytes: u64,
 }
 
-/// A batch that was acknowledged.
+/// The statistics of one acknowledged batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DeliveredBatch {
     pub(crate) records: u64,
-    /// As sent.
+    /// The size of the batch as sent, in bytes.
     pub(crate) bytes: u64,
-    /// Bytes of its keys and values.
+    /// The total size of the batch's keys and values, in bytes.
     pub(crate) payload: u64,
-    /// An earlier attempt had succeeded unseen.
+    /// Whether an earlier attempt had succeeded but its acknowledgement was lost.
     pub(crate) is_duplicate: bool,
 }
 
-/// The shared side. Bytes are charged by the producer, who keeps count itself, and released here.
+/// The counters shared by a producer and its task. The producer counts the bytes that it charges to the buffer, and
+/// this type counts the released bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     released: AtomicUsize,
@@ -55,7 +56,8 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// Bytes charged and not released. Both counters wrap together.
+    /// Returns the number of bytes that are charged and not yet released. Both counters wrap around, so their
+    /// difference stays correct.
     pub(crate) fn buffered(&self, charged: usize) -> usize {
         if self.ended.load(Ordering::Relaxed) {
             return 0;
@@ -63,24 +65,24 @@ impl Ledger {
         charged.wrapping_sub(self.released.load(Ordering::Relaxed))
     }
 
-    /// Task: a batch has its outcome.
+    /// Releases the bytes of a resolved batch. Called by the task.
     pub(crate) fn release(&self, bytes: usize) {
         self.released.fetch_add(bytes, Ordering::Relaxed);
         self.room.notify_one();
     }
 
-    /// Task: it is over, nothing will be released any more.
+    /// Records that the task has exited and will release no more bytes.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Relaxed);
         self.room.notify_one();
     }
 
-    /// Producer: resolves after a release that was not waited for yet.
+    /// Waits for a release that has not been awaited yet. Called by the producer.
     pub(crate) async fn released(&self) {
         self.room.notified().await;
     }
 
-    /// Task: a batch is in the log.
+    /// Counts an acknowledged batch. Called by the task.
     pub(crate) fn delivered(&self, batch: &DeliveredBatch) {
         add(&self.payload_delivered, batch.payload);
         add(&self.records_delivered, batch.records);
@@ -89,18 +91,18 @@ impl Ledger {
         add(&self.duplicates, u64::from(batch.is_duplicate));
     }
 
-    /// Task: records were given up.
+    /// Counts failed records and keeps the first error. Called by the task.
     pub(crate) fn failed(&self, records: u64, error: &ClientError) {
         self.failure.get_or_init(|| error.clone());
         add(&self.records_failed, records);
     }
 
-    /// Why the first record that was given up was.
+    /// Returns the error of the first record that failed.
     pub(crate) fn failure(&self) -> Option<&ClientError> {
         self.failure.get()
     }
 
-    /// Bytes of the keys and values that were acknowledged.
+    /// Returns the total size of the acknowledged keys and values, in bytes.
     pub(crate) fn payload_delivered(&self) -> u64 {
         self.payload_delivered.load(Ordering::Relaxed)
     }

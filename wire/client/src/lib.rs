@@ -1,6 +1,7 @@
-//! The native client: router, batcher, retry and sessions, with a Tokio and a blocking shell.
+//! The native Pyralog client, with routing, batching, retries and producer sessions. It has an async API for Tokio and
+//! a blocking API.
 //!
-//! `docs/clients/rust.md` is the guide. How it is made:
+//! The user guide is `docs/clients/rust.md`. The client is structured as follows:
 //!
 //! ```text
 //! Producer --(open batch)--> slot <--(takes it)-- driver --(batches)--> link --> socket
@@ -10,22 +11,20 @@
 //! IdSource <--(blocks of ids)-- ids/task (obeys fleet::Fleet) <-- links of its own, one per node
 //! ```
 //!
-//! What decides is pure: [`dispatch`] and [`window`] (batches of a producer: order, sessions,
-//! retries, deadlines), [`stage`] (from records to the bytes that are sent), [`cursor`] and
-//! [`reading`] (position of a consumer, judgement of an answer), [`verifying`] (whether it is what the server has
-//! stated), [`exchange`] (requests of a
-//! connection), [`directory`] (where shards listen), [`fleet`] (which node is asked for ids, and which
-//! is believed), [`backoff`], the partitioner. They take the
-//! time and a seeded generator as arguments, return commands, and are tested against a model of a
-//! treacherous server. What does is tasks: `driver` and `fetch` carry out the commands, `link` owns a
-//! socket, `hub` the connections, and `ask` says over which of them a request goes, how long and how
-//! often. [`blocking`] runs the same tasks on a thread of its own. Tasks, time, sockets and random
-//! numbers come from a [`host`]: Tokio in programs, a simulated world in `tools/sim`. Every queue
-//! between them has a limit; see [`limits`].
+//! Decisions are made by pure state machines: [`dispatch`] and [`window`] (order, sessions, retries and deadlines of a
+//! producer's batches), [`stage`] (encoding of batches), [`cursor`] and [`reading`] (a consumer's position and the
+//! validation of responses), [`verifying`] (verification against the server's checkpoints), [`exchange`] (the requests
+//! of a connection), [`directory`] (shard addresses), [`fleet`] (selection and validation of the nodes that issue ids),
+//! [`backoff`] and the partitioner. They take the time and a seeded random number generator as arguments, return
+//! commands, and are tested against a model of a faulty server. Tasks do the I/O: `driver` and `fetch` execute the
+//! commands, `link` owns a socket, and `hub` manages the connections. `ask` chooses the connection, timeout and retries
+//! of a request. [`blocking`] runs the same tasks on a background thread. Tasks, time, sockets and random numbers come
+//! from a [`host`], which is Tokio in applications and a simulation in `tools/sim`. Every queue between the tasks is
+//! bounded; see [`limits`].
 //!
-//! Bytes of a record: copied once into the open batch (`pyralog_formats::batch::RowsBuilder`), hashed
-//! once, written to the socket from there. Bytes that are read: from the socket into an aligned
-//! buffer, of which records are views.
+//! The bytes of a produced record are copied once into the open batch (`pyralog_formats::batch::RowsBuilder`), hashed
+//! once, and written to the socket from there. Fetched bytes are read from the socket into an aligned buffer, and
+//! records are views into that buffer.
 #![forbid(unsafe_code)]
 
 pub mod backoff;

@@ -1,20 +1,19 @@
-//! One connection as one task: it owns the socket, obeys the machine of the connection (`exchange`),
-//! and never blocks on either direction.
+//! The task for one connection. It owns the socket, drives the connection's state machine (`exchange`), and never
+//! blocks on reading or writing.
 //!
-//! The task reads, writes and takes requests until none of them goes on, and is woken when one does.
-//! Rejected: a task per direction. It costs a hop per batch (up to 30 us on a virtual machine), and a
-//! writer that waits for the peer while its peer waits for us is a deadlock that one task cannot have.
+//! The task reads, writes and accepts requests until none of these makes progress, and is woken when one can. Rejected
+//! alternative: one task per direction. That costs a task switch per batch (up to 30 us on a virtual machine). It can
+//! also deadlock when the writer and the peer wait for each other, which cannot happen with a single task.
 //!
-//! Cost of a batch of 1 MiB: one hop from the producer's task, its bytes from the buffer they were
-//! built in to the socket by vectored writes, no copy. Cost of a fetch: the payload is read from
-//! the socket into the aligned buffer that records are views of; at most `RECEIVE_BYTES` of it,
-//! what arrived together with the head, is copied once.
+//! Sending a 1 MiB batch costs one handoff from the producer's task and no copy: vectored writes send the bytes from
+//! the buffer in which they were built. A fetch payload is read from the socket directly into the aligned buffer that
+//! its records refer to. Only the part that arrived together with the header, at most `RECEIVE_BYTES`, is copied once.
 //!
-//! Where the records of a fetch end is told as soon as the head of the answer is here, so that the
-//! next fetch can go out while they are received: the server reads the one while it sends the other.
+//! The end offset of a fetch is reported as soon as the response header arrives, so the next fetch can be sent while
+//! the records are still being received. The server then reads the next records while it sends the current ones.
 //!
-//! What becomes of a request is told exactly once, through its [`ReplyTo`]: the answer, or
-//! [`Undone::Unsent`] if it did not leave this process whole, or [`Undone::Lost`].
+//! The result of each request is reported exactly once through its [`ReplyTo`]. It is the response, [`Undone::Unsent`]
+//! if the request was not completely written, or [`Undone::Lost`].
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -34,37 +33,39 @@ use crate::host::{Host, Job, Listener, Question, Stream};
 use crate::limits::LINK_QUEUE_REQUESTS_MAX;
 use crate::security;
 
-/// Slices of one vectored write.
+/// The maximum number of slices in one vectored write.
 const SLICES: usize = 16;
 
-/// Rounds of reading and writing before other tasks get a turn: some MiB, some milliseconds.
+/// The number of read and write rounds before the task yields. That is a few MiB, or a few milliseconds.
 const ROUNDS: usize = 8;
 
-/// How often a connection to a cluster of several nodes looks whether its server still says something.
+/// The interval at which a connection to a multi-node cluster checks that its server is still responsive.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Looks without a word from a server that owes answers, the first of which asks for a sign of life, before it is given up: another
-/// node has taken over by then, or does so soon. A server that is alone is waited for as long as requests may take.
+/// The number of consecutive checks without data from a server with pending requests after which the connection is
+/// closed. The first of these checks sends a ping. By then another node has taken over, or soon will. For a single
+/// server, only the request timeout applies.
 const SILENT_LOOKS_MAX: u32 = 4;
 
-/// Names an attempt of an append: partition, ordinal, attempt. Or one of a lease: zero, attempt, zero.
+/// The id of an attempt: (partition, ordinal, attempt) for an append, and (0, attempt, 0) for a lease.
 pub(crate) type Token = (u32, u64, u64);
 
-/// Who learns what became of a request.
+/// The recipient of a request's result.
 pub(crate) enum ReplyTo {
-    /// One who waits for this.
+    /// A caller that waits for this one request.
     One(oneshot::Sender<Ending>),
-    /// One who waits for records: told first where they end, as soon as the answer says so.
+    /// A caller that waits for a fetch. It first receives the response header with the end offset, and then the whole
+    /// response.
     Fetch(Option<oneshot::Sender<Fetched>>, oneshot::Sender<Ending>),
-    /// A task that waits for many. Unbounded, because requests are: by the queue and the credit of
-    /// their connection.
+    /// A task that waits for many requests. The channel is unbounded, because the queue and the credit of the
+    /// connection already limit the requests.
     Queue(Token, mpsc::UnboundedSender<(Token, Ending)>),
-    /// The host's listener first, then who asked.
+    /// The host's listener, which is notified first, and then the original recipient.
     Heard(Listener, Box<Self>),
 }
 
 impl ReplyTo {
-    /// An answer has begun to arrive.
+    /// Reports that a response has started to arrive.
     fn begun(&mut self, reply: &Reply) {
         if let Self::Heard(_, inner) = self {
             inner.begun(reply);
@@ -94,15 +95,15 @@ impl ReplyTo {
     }
 }
 
-/// What became of a request.
+/// The result of a request.
 pub(crate) type Ending = Result<Answered, Undone>;
 
-/// Why there is no answer.
+/// The reason why a request got no response.
 #[derive(Clone, Debug)]
 pub(crate) enum Undone {
-    /// It was not handed to the socket as a whole, so the server cannot have carried it out.
+    /// The request was not completely written to the socket, so the server cannot have executed it.
     Unsent(ClientError),
-    /// The server may have it.
+    /// The server may have received the request.
     Lost(ClientError),
 }
 
@@ -123,72 +124,73 @@ impl From<Undone> for ClientError {
     }
 }
 
-/// A request on its way to a connection of this shell.
+/// A request to send over a `Link`.
 pub(crate) type Outgoing = exchange::Outgoing<ReplyTo>;
 
-/// A handle to a connection. When the last one is dropped, the connection finishes what is in
-/// flight and closes.
+/// A handle to a connection. When the last handle is dropped, the connection completes its in-flight requests and
+/// closes.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
     host: Arc<dyn Host>,
     cluster: ClusterId,
     queue: mpsc::Sender<Outgoing>,
     reset: mpsc::Sender<()>,
-    /// The shard at the other end.
+    /// The shard that the connection leads to.
     shard: u16,
-    /// The connection ended because nothing came over it.
+    /// Whether the connection was closed because the server was unresponsive.
     fell_silent: Arc<AtomicBool>,
-    /// The node has refused a request that another node may serve.
+    /// Whether the node has rejected a request that another node may serve.
     has_refused: Arc<AtomicBool>,
-    /// The server belongs to a cluster of several nodes.
+    /// Whether the server belongs to a multi-node cluster.
     pub(crate) has_others: bool,
-    /// It leads to another shard than the one that was wanted, which forwards while it can.
+    /// Whether the connection leads to a shard other than the target. That shard forwards requests as long as it can.
     pub(crate) is_detour: bool,
 }
 
 impl Link {
-    /// Whose connection it is, as its Welcome said.
+    /// Returns the cluster that the server reported in its `Welcome`.
     pub(crate) const fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Whether the connection has ended, or is about to.
+    /// Returns whether the connection is closed or about to close.
     pub(crate) fn is_closed(&self) -> bool {
         self.queue.is_closed() || self.reset.capacity() == 0
     }
 
-    /// The shard that owed an answer for too long, if the connection ended for that.
+    /// Returns the connection's shard if the connection was closed because that shard was unresponsive.
     pub(crate) fn silent_shard(&self) -> Option<u16> {
         self.fell_silent.load(Ordering::Relaxed).then_some(self.shard)
     }
 
-    /// Notes that the node has refused a request that another node may serve.
+    /// Records that the node has rejected a request that another node may serve.
     pub(crate) fn note_refusal(&self) {
         self.has_refused.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the shard at the other end if its node has refused such a request since the last call.
+    /// Returns the connection's shard if, since the last call, its node has rejected a request that another node may
+    /// serve.
     pub(crate) fn take_refusal(&self) -> Option<u16> {
         (self.has_refused.swap(false, Ordering::Relaxed) && self.has_others).then_some(self.shard)
     }
 
-    /// Returns the shard at the other end.
+    /// Returns the shard that the connection leads to.
     pub(crate) const fn shard(&self) -> u16 {
         self.shard
     }
 
-    /// Whether it leads to this node.
+    /// Returns whether the connection leads to `node`.
     pub(crate) const fn leads_to(&self, node: u16) -> bool {
         node_of(self.shard) == node
     }
 
-    /// Resolves when the connection has ended.
+    /// Waits until the connection has closed.
     pub(crate) async fn closed(&self) {
         self.queue.closed().await;
     }
 
-    /// Hands a request to the connection; it goes out in the order of the calls. If the connection
-    /// has ended, or too many requests wait already, it is answered as unsent.
+    /// Submits a request. Requests are sent in the order of the calls. The request fails as unsent if the connection is
+    /// closed or its queue is full.
     pub(crate) fn send(&self, mut outgoing: Outgoing) {
         let payload = outgoing.payload.as_ref().map_or(&[][..], |payload| payload.as_slice());
         let question = Question { cluster: self.cluster, request: &outgoing.request, payload };
@@ -204,17 +206,17 @@ impl Link {
         }
     }
 
-    /// Ends the connection now; its requests end as lost.
+    /// Closes the connection immediately. Its in-flight requests fail as lost.
     pub(crate) fn reset(&self) {
-        // Full: it is being reset already. Closed: it has ended.
+        // If the channel is full, a reset is already pending. If it is closed, the connection has already ended.
         self.reset.try_send(()).ok();
     }
 }
 
-/// Connects to `address`, greets, and starts the task of the connection.
+/// Connects to `address`, performs the handshake, and starts the connection's task.
 ///
 /// # Errors
-/// If no connection or no agreement was reached. No time limit: the caller's.
+/// Fails if the connection or the handshake fails. The caller must apply its own timeout.
 pub(crate) async fn connect(
     host: &Arc<dyn Host>,
     address: &str,
@@ -223,20 +225,21 @@ pub(crate) async fn connect(
     greet(host, address, dial(&**host, address).await?, name).await
 }
 
-/// Opens a connection to `address` without greeting.
+/// Opens a connection to `address` without performing the handshake.
 ///
 /// # Errors
-/// If there is no such host, or none of its addresses takes the connection. No time limit: the caller's.
+/// Fails if the host does not exist or none of its addresses accepts the connection. The caller must apply its own
+/// timeout.
 pub(crate) async fn dial(host: &dyn Host, address: &str) -> Result<Box<dyn Stream>, ClientError> {
     let refused =
         |source| ClientError::Connect { address: address.to_owned(), source: Arc::new(source) };
     host.dial(address).await.map_err(refused)
 }
 
-/// Greets over a connection to `address`, starts its task and logs in.
+/// Performs the handshake on a connection to `address`, starts the connection's task, and logs in.
 ///
 /// # Errors
-/// If no agreement was reached. No time limit: the caller's.
+/// Fails if the handshake or the login fails. The caller must apply its own timeout.
 pub(crate) async fn greet(
     host: &Arc<dyn Host>,
     address: &str,
@@ -277,7 +280,7 @@ pub(crate) async fn greet(
     Ok((link, welcome))
 }
 
-/// The task.
+/// The state of the connection's task.
 struct LinkTask {
     host: Arc<dyn Host>,
     address: String,
@@ -285,9 +288,9 @@ struct LinkTask {
     exchange: Exchange<ReplyTo>,
     requests: mpsc::Receiver<Outgoing>,
     resets: mpsc::Receiver<()>,
-    /// There are handles.
+    /// Whether any `Link` handle still exists.
     is_wanted: bool,
-    /// Something came since the last look.
+    /// Whether data has arrived since the last responsiveness check.
     was_heard: bool,
     silent_looks: u32,
     fell_silent: Arc<AtomicBool>,
@@ -306,7 +309,7 @@ impl LinkTask {
         }
     }
 
-    /// `third` is a third of the time after which the server takes a silent connection for dead.
+    /// Runs the connection until it closes. `third` is the keepalive interval, a third of the server's idle timeout.
     async fn run(mut self, third: Duration, has_others: bool) {
         let mut tick = self.host.sleep(third);
         let mut look = has_others.then(|| self.host.sleep(LOOK_EVERY));
@@ -332,7 +335,7 @@ impl LinkTask {
                     Err(cause) => return Poll::Ready(cause),
                 }
             }
-            // Other tasks get a turn.
+            // Yield to other tasks.
             cx.waker().wake_by_ref();
             Poll::Pending
         });
@@ -340,7 +343,8 @@ impl LinkTask {
         self.end(&cause);
     }
 
-    /// Whether the server has said nothing for so long that another one is better asked.
+    /// Runs one responsiveness check. Returns whether the server has been unresponsive for long enough to switch to
+    /// another node.
     fn is_silent(&mut self) -> bool {
         let owes_nothing = std::mem::take(&mut self.was_heard) || self.exchange.is_idle();
         self.silent_looks = if owes_nothing { 0 } else { self.silent_looks + 1 };
@@ -350,14 +354,14 @@ impl LinkTask {
         self.silent_looks >= SILENT_LOOKS_MAX && !self.exchange.waits()
     }
 
-    /// Does what can be done without waiting, once. Returns whether anything was.
+    /// Runs one round of non-blocking work. Returns whether it made progress.
     fn round(&mut self, cx: &mut Context<'_>) -> Result<bool, ClientError> {
         if let Poll::Ready(Some(())) = self.resets.poll_recv(cx) {
             return Err(self.lost(io::ErrorKind::TimedOut.into()));
         }
         let handed = self.take_requests(cx);
         let wrote = self.write(cx);
-        // What came before the connection broke still counts.
+        // Process the data that arrived before the connection broke, even if the write failed.
         let read = self.read(cx)?.is_some();
         if !self.is_wanted && self.exchange.is_idle() {
             return Err(ClientError::Closed);
@@ -365,7 +369,8 @@ impl LinkTask {
         Ok(read || wrote? || handed)
     }
 
-    /// Encodes requests while there is credit and room. Returns whether there were any.
+    /// Encodes queued requests while there is credit and room in the outbox. Returns whether it took any from the
+    /// queue.
     fn take_requests(&mut self, cx: &mut Context<'_>) -> bool {
         if let Err(refused) = self.exchange.resume() {
             tell_refused(refused);
@@ -403,7 +408,8 @@ impl LinkTask {
         Ok(wrote)
     }
 
-    /// Reads once and handles what is complete. Returns the last thing that was.
+    /// Reads from the socket once and handles all complete messages. Returns the last decoding result, or `None` if no
+    /// data was available.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<Option<Got<ReplyTo>>, ClientError> {
         let received = loop {
             match self.stream.poll_read(cx, self.exchange.space()) {
@@ -419,7 +425,7 @@ impl LinkTask {
         loop {
             match self.exchange.step() {
                 Ok(Got::Reply(Some(reply_to), answered)) => {
-                    // The node may be cut off, so the next route should come from another one.
+                    // The node may be partitioned from the cluster, so the next route should come from another node.
                     if matches!(&answered.reply, Reply::Refused(it) if it.is(ErrorCode::NotOwner)) {
                         self.has_refused.store(true, Ordering::Relaxed);
                     }
@@ -445,10 +451,10 @@ impl LinkTask {
         ClientError::Disconnected { address, source }
     }
 
-    /// Tells every caller whose request has no answer.
+    /// Fails every request that has not received a response.
     fn end(mut self, cause: &ClientError) {
         self.requests.close();
-        tracing::debug!(address = %self.address, %cause, "connection ended");
+        tracing::debug!(address = %self.address, %cause, "connection closed");
         for (reply_to, fate) in self.exchange.end() {
             reply_to.tell(Err(match fate {
                 Fate::Unsent => Undone::Unsent(cause.clone()),

@@ -1,4 +1,5 @@
-//! Administration that earlier servers do not know: they refuse it with [`pyralog_wire::ErrorCode::UnknownKind`].
+//! Administrative requests that older servers do not support. Those servers reject them with
+//! [`pyralog_wire::ErrorCode::UnknownKind`].
 
 use pyralog_formats::ids::LogId;
 use pyralog_wire::ErrorCode;
@@ -14,10 +15,10 @@ use crate::client::{Client, checked};
 use crate::error::ClientError;
 
 impl Client {
-    /// Creates a log; what `options` leave out comes from the settings of the server.
+    /// Creates a log. The server's settings supply the values that `options` does not set.
     ///
     /// # Errors
-    /// As [`Client::create_log`].
+    /// Fails like [`Client::create_log`].
     pub async fn create_log_with(
         &self,
         log: &str,
@@ -29,10 +30,11 @@ impl Client {
         answer!(CreateLogWith, created, "the description of a log")
     }
 
-    /// As [`Client::create_log_with`], for a log that the server encrypts at rest. `master` names a master key of the server.
+    /// Creates a log like [`Client::create_log_with`], but encrypted at rest by the server. `master` is the name of one
+    /// of the server's master keys.
     ///
     /// # Errors
-    /// As there; a refusal if the server lacks that key.
+    /// Returns the errors of `create_log_with`, or a server error if the server does not have the master key.
     pub async fn create_encrypted_log(
         &self,
         log: &str,
@@ -48,10 +50,11 @@ impl Client {
         )
     }
 
-    /// Has the key of an encrypted log wrapped with another master key. No record is written again.
+    /// Rewraps the key of an encrypted log with another master key. No records are rewritten.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`]; a refusal if the server lacks the old or the new master key; or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, and with a server error if the server lacks
+    /// the old or the new master key. Connection errors, timeouts and other server errors are also possible.
     pub async fn rewrap_key(&self, log: &str, master: &str) -> Result<LogDescription, ClientError> {
         let request = RewrapKey { name: checked(log)?, master: master.to_owned() };
         answer!(
@@ -61,10 +64,11 @@ impl Client {
         )
     }
 
-    /// The wrapped key of a log; `None` if it is not encrypted.
+    /// Returns the wrapped encryption key of a log, or `None` if the log is not encrypted.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`]; [`ClientError::LogReplaced`] if the log of this name has another id; or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, with [`ClientError::LogReplaced`] if its id
+    /// differs from `id`, or with a connection, timeout or server error.
     pub async fn wrapped_key(
         &self,
         log: &str,
@@ -85,13 +89,14 @@ impl Client {
         }
     }
 
-    /// Gives a log more partitions: `partitions` is how many it has then. Many keys move to another partition, so the order
-    /// of the records of a key is not that of their offsets any more. Running producers and consumers learn of the new
-    /// partitions within seconds.
+    /// Increases the number of partitions of a log to a total of `partitions`. Many keys then map to a different
+    /// partition, so offsets no longer give the order of a key's records. Running producers and consumers discover the
+    /// new partitions within seconds.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`]; a refusal if the log has more partitions already, an index of keys or compaction; or what
-    /// any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist. Fails with a server error if the log already
+    /// has more partitions, has a key index or is compacted. Connection errors, timeouts and other server errors are
+    /// also possible.
     pub async fn add_partitions(
         &self,
         log: &str,
@@ -99,16 +104,16 @@ impl Client {
     ) -> Result<LogDescription, ClientError> {
         name::check_existing(log).map_err(ClientError::Name)?;
         let request = AddPartitions { name: log.to_owned(), partitions };
-        // To set a number twice is to set it.
+        // Setting the number of partitions is idempotent, so the request is safe to retry.
         let grown = named(log, self.call(request, Repeat::Harmless).await)?;
         answer!(AddPartitions, grown, "the description of a log")
     }
 
-    /// How much each partition of these logs holds and how fast it grows, by log and number. Logs that do not exist are left
-    /// out.
+    /// Returns the size and growth rate of each partition of these logs, ordered by log and partition. Logs that do not
+    /// exist are omitted.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn measure_logs<N: AsRef<str>>(
         &self,
         logs: &[N],
@@ -128,10 +133,10 @@ impl Client {
         Ok(usages)
     }
 
-    /// What keeps the node from doing all that it should, and numbers about it.
+    /// Returns the health of the node: the problems that impair it, and related statistics.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn health(&self) -> Result<NodeHealth, ClientError> {
         answer!(Health, self.call(Health {}, Repeat::Harmless).await?, "the health of the node")
     }

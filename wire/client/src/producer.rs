@@ -1,9 +1,8 @@
-//! The producer: fills batches. What becomes of them is its task's business (`driver`).
+//! The producer, which fills batches. Its background task (`driver`) sends them and tracks their outcomes.
 //!
-//! Cost of a record: its partition, one copy of its bytes into the columns of the open batch, some
-//! 30 ns to take the batch and put it back, one relaxed load for the budget. No allocation, no
-//! message. Cost of a batch: two messages to the task, and a yield so that the task gets to run on
-//! a runtime of one thread.
+//! A record costs the choice of its partition, one copy of its bytes into the columns of the open batch, about 30 ns to
+//! take the batch and put it back, and one relaxed load for the buffer limit. It needs no allocation and no message. A
+//! batch costs two messages to the task, and a yield so that the task can run on a single-threaded runtime.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -31,52 +30,53 @@ use crate::record::Record;
 use crate::session_token::SessionToken;
 use crate::slot::{Open, Slot};
 
-/// Messages that one record may cause: two full batches (of its partition, and of the one it moves
-/// on to), the beginning of the next one, and its end if the task is in a hurry.
+/// The maximum number of messages that one record can cause: two full batches (in its partition and in the one that it
+/// moves on to), the opening of the next batch, and the sealing of that batch if the task has already requested it.
 const HANDOFFS_PER_RECORD: usize = 4;
 
-/// What a producer shares with its task.
+/// The state that a producer shares with its task.
 pub(crate) struct Workshop {
     /// The open batches, by partition.
     slots: Vec<OnceLock<Box<Slot>>>,
-    /// How many partitions the task knows. It grows with the log.
+    /// The number of partitions that the task knows. It increases when partitions are added to the log.
     partitions: AtomicU32,
-    /// Emptied builders for use again.
+    /// Empty batch builders kept for reuse.
     pub(crate) spares: ArrayQueue<Box<Open>>,
-    /// Budget and counters.
+    /// The buffer accounting and statistics.
     pub(crate) ledger: Ledger,
     pub(crate) host: Arc<dyn Host>,
-    /// The beginning of the machine's time, by the host's clock.
+    /// The origin of the dispatcher's clock, by the host's clock.
     pub(crate) began: Duration,
     pub(crate) config: ProducerConfig,
 }
 
 impl Workshop {
-    /// The open batch of a partition.
+    /// Returns the slot that holds the open batch of a partition.
     pub(crate) fn slot(&self, partition: u32) -> &Slot {
         self.slots[partition as usize].get_or_init(|| Box::new(Slot::new()))
     }
 
-    /// The task knows so many partitions now: records may go there.
+    /// Publishes the number of partitions that the task knows, so that the producer can send records to them.
     pub(crate) fn grow(&self, partitions: usize) {
         let partitions = u32::try_from(partitions.min(self.slots.len())).unwrap_or(u32::MAX);
         self.partitions.fetch_max(partitions, Ordering::Relaxed);
     }
 
-    /// The time of the machine.
+    /// Returns the time since the producer was created, which is the dispatcher's clock.
     pub(crate) fn now(&self) -> Duration {
         self.host.now().saturating_sub(self.began)
     }
 }
 
-/// Sends records to one log: each exactly once, in order per partition.
+/// Sends records to one log, exactly once and in order within each partition.
 ///
-/// Every record gets exactly one outcome: by its [`Delivery`], and by [`Producer::flush`] for all.
-/// Batches go out by themselves; `flush` waits for them. A producer that is
-/// dropped without a flush goes on delivering in the background as long as its runtime lives, and
-/// logs a warning: nobody learns then what failed.
+/// Every record gets exactly one outcome, which its [`Delivery`] reports individually and [`Producer::flush`] reports
+/// for all records. Batches are sent automatically, and `flush` waits for them. A producer that is dropped without a
+/// flush keeps delivering in the background while its runtime is running. It logs a warning, because the application
+/// can then no longer find out which records failed.
 ///
-/// One producer has one owner. For more, make more: they share connections.
+/// A producer has a single owner. To send from several tasks, create several producers, which share the client's
+/// connections.
 pub struct Producer {
     log: RoutedLog,
     partitions: u32,
@@ -85,33 +85,34 @@ pub struct Producer {
     clock: Clock,
     /// The next ordinal of each partition.
     ordinals: Vec<Ordinal>,
-    /// Where records without a partition of their own go, until that batch is gone.
+    /// The current partition for records that can go to any partition. It changes once its batch is sealed.
     sticky: u32,
-    /// A batch was begun there by such a record.
+    /// Whether such a record has opened a batch in the `sticky` partition.
     stuck: bool,
     /// The last `send` sealed a batch, and the background task has not had a turn since.
     must_yield: bool,
     /// Bytes taken from the budget since the beginning.
     charged: usize,
-    /// Answers to flushes that were dropped midway: the next flush tells what failed.
+    /// The results of cancelled flushes. The next flush reports their failures.
     flushes: Vec<oneshot::Receiver<Result<(), ClientError>>>,
-    /// What its client had seen.
+    /// The session token of the producer's client.
     token: SessionToken,
 }
 
-// Programs catch panics around a producer. What a panic interrupts, the next flush tells: a record has its outcome or none yet.
+// Applications may catch panics around a producer. A panic leaves each record either resolved or pending, and the next
+// flush reports its outcome.
 impl UnwindSafe for Producer {}
 impl RefUnwindSafe for Producer {}
 
-/// A record found its place.
+/// The result of adding a record to a batch.
 struct Pushed {
     delivery: Option<Delivery>,
-    /// A batch was completed: give its task a turn.
+    /// Whether a batch was sealed, in which case the caller should yield to the task.
     sealed: bool,
 }
 
 impl Producer {
-    /// Starts the task.
+    /// Creates a producer and starts its task.
     pub(crate) fn start(
         client: Client,
         log: RoutedLog,
@@ -158,8 +159,9 @@ impl Producer {
     /// This method is cancel safe: if its future is dropped before it completes, the record is not sent.
     ///
     /// # Errors
-    /// If the record was not taken: [`ClientError::Record`], [`ClientError::Partition`],
-    /// [`ClientError::Closed`].
+    /// Returns [`ClientError::Record`] if the record does not fit in a batch, [`ClientError::Partition`] if its
+    /// partition does not exist, or [`ClientError::Closed`] if the producer's task has stopped. In these cases the
+    /// record is not sent.
     pub async fn send(&mut self, record: Record<'_>) -> Result<Delivery, ClientError> {
         self.ready().await?;
         let pushed = self.push(record, true)?;
@@ -167,11 +169,11 @@ impl Producer {
         pushed.delivery.ok_or(ClientError::Closed)
     }
 
-    /// Takes a record; its outcome is counted by [`Producer::flush`] and [`Producer::stats`]. The
-    /// fastest way. Waits only while the buffer is full.
+    /// Adds a record to a batch without tracking it individually, which is the fastest way to send. [`Producer::flush`]
+    /// and [`Producer::stats`] account for its outcome. Waits only while the buffer is full.
     ///
     /// # Errors
-    /// As [`Producer::send`].
+    /// Fails like [`Producer::send`].
     pub async fn send_detached(&mut self, record: Record<'_>) -> Result<(), ClientError> {
         self.ready().await?;
         self.must_yield = self.push(record, false)?.sealed;
@@ -187,11 +189,11 @@ impl Producer {
         self.room().await
     }
 
-    /// As [`Producer::send_detached`], without waiting. In a loop on a runtime of one thread, yield
-    /// now and then, or nothing is sent.
+    /// Adds a record like [`Producer::send_detached`], but never waits. When calling it in a loop on a single-threaded
+    /// runtime, yield periodically, or nothing is sent.
     ///
     /// # Errors
-    /// As [`Producer::send`], and [`ClientError::BufferFull`].
+    /// Returns the errors of [`Producer::send`], or [`ClientError::BufferFull`] if the buffer is full.
     pub fn try_send_detached(&mut self, record: Record<'_>) -> Result<(), ClientError> {
         if self.handoff.is_closed() {
             return Err(ClientError::Closed);
@@ -202,10 +204,10 @@ impl Producer {
         self.push(record, false).map(|_| ())
     }
 
-    /// As [`Producer::send`], without waiting.
+    /// Adds a record like [`Producer::send`], but never waits.
     ///
     /// # Errors
-    /// As [`Producer::send`], and [`ClientError::BufferFull`].
+    /// Returns the errors of [`Producer::send`], or [`ClientError::BufferFull`] if the buffer is full.
     pub fn try_send(&mut self, record: Record<'_>) -> Result<Delivery, ClientError> {
         if self.handoff.is_closed() {
             return Err(ClientError::Closed);
@@ -216,10 +218,10 @@ impl Producer {
         self.push(record, true)?.delivery.ok_or(ClientError::Closed)
     }
 
-    /// [`Producer::send_detached`] for all of them, in order.
+    /// Calls [`Producer::send_detached`] for each record, in order.
     ///
     /// # Errors
-    /// At the first record that is not taken; those before it are.
+    /// Fails at the first record that is not accepted. The records before it remain accepted.
     pub async fn send_all<'r>(
         &mut self,
         records: impl IntoIterator<Item = Record<'r>>,
@@ -230,12 +232,12 @@ impl Producer {
         Ok(())
     }
 
-    /// Sends what is open at once, and resolves when every record so far has its outcome. Dropped midway, nothing is lost:
-    /// the next flush tells what failed.
+    /// Sends all open batches immediately, and waits until every record so far is acknowledged or has failed. This
+    /// method is cancel safe: if the future is dropped, the next flush reports the failures.
     ///
     /// # Errors
-    /// [`ClientError::Undelivered`] if records failed since the last flush that was awaited,
-    /// [`ClientError::Closed`].
+    /// Returns [`ClientError::Undelivered`] if records have failed since the last completed flush, or
+    /// [`ClientError::Closed`] if the producer's task has stopped.
     pub async fn flush(&mut self) -> Result<(), ClientError> {
         let (reply, done) = oneshot::channel();
         let handed = self.handoff.send(Handoff::Flush(reply)).await;
@@ -245,15 +247,15 @@ impl Producer {
             Some(last) => last.await.map_err(|_| ClientError::Closed)?,
             None => Ok(()),
         };
-        // Those before it were answered before, or with it.
+        // Earlier, cancelled flushes received their results no later than this one.
         let given_up = self.flushes.drain(..).filter_map(|mut flush| flush.try_recv().ok());
         given_up.fold(outcome, Result::and)
     }
 
-    /// [`Producer::flush`], then the end.
+    /// Calls [`Producer::flush`] and then closes the producer.
     ///
     /// # Errors
-    /// As [`Producer::flush`].
+    /// Fails like [`Producer::flush`].
     pub async fn close(mut self) -> Result<(), ClientError> {
         self.flush().await
     }
@@ -264,14 +266,15 @@ impl Producer {
         self.log.route.id
     }
 
-    /// How many partitions the log has. If it is given more, the producer uses them within seconds.
+    /// Returns the number of partitions of the log. If partitions are added, the producer starts using them within
+    /// seconds.
     #[must_use]
     pub const fn partitions(&self) -> u32 {
         self.partitions
     }
 
-    /// What this producer has written, after what its client has seen: for [`crate::ReadLevel::Session`]. It names the records that
-    /// were acknowledged, so [`Producer::flush`] first.
+    /// Returns a token for [`crate::ReadLevel::Session`]. It covers this producer's writes, in addition to the session
+    /// token of its client. Only acknowledged records are included, so call [`Producer::flush`] first.
     #[must_use]
     pub fn token(&self) -> SessionToken {
         let mut token = self.token.clone();
@@ -283,19 +286,19 @@ impl Producer {
         token
     }
 
-    /// Counters since the producer began.
+    /// Returns the producer's statistics since it was created.
     #[must_use]
     pub fn stats(&self) -> ProducerStats {
         self.workshop.ledger.stats(self.charged)
     }
 
-    /// Why the first record that was given up was, as soon as that is known.
+    /// Returns the error of the first record that failed, as soon as the failure is known.
     #[must_use]
     pub fn first_failure(&self) -> Option<&ClientError> {
         self.workshop.ledger.failure()
     }
 
-    /// Bytes of the keys and values of all records that were acknowledged.
+    /// Returns the total size of the keys and values of all acknowledged records, in bytes.
     #[must_use]
     pub fn payload_delivered(&self) -> u64 {
         self.workshop.ledger.payload_delivered()
@@ -307,7 +310,7 @@ impl Producer {
             && self.handoff.capacity() >= HANDOFFS_PER_RECORD
     }
 
-    /// Waits for room for a record.
+    /// Waits until the buffer and the queue to the task have room for a record.
     pub(crate) async fn room(&mut self) -> Result<(), ClientError> {
         loop {
             if self.handoff.is_closed() {
@@ -325,7 +328,8 @@ impl Producer {
         }
     }
 
-    /// Puts a record into the open batch of its partition. There is room for the messages.
+    /// Adds a record to the open batch of its partition. The queue to the task must have room for the resulting
+    /// messages.
     fn push(&mut self, record: Record<'_>, tracked: bool) -> Result<Pushed, ClientError> {
         let partitions = self.workshop.partitions.load(Ordering::Relaxed);
         if partitions > self.partitions {
@@ -373,7 +377,7 @@ impl Producer {
                 }
                 Err(error) => {
                     if fresh {
-                        // Full: there are spares enough.
+                        // An error means that the pool of spare builders is full.
                         self.workshop.spares.push(batch).ok();
                     } else {
                         self.put(partition, batch, false);
@@ -384,7 +388,7 @@ impl Producer {
         }
     }
 
-    /// The partition of a record, and whether it goes there only because of its predecessors.
+    /// Returns the partition for a record, and whether it was chosen only because it is the current sticky partition.
     fn place(&self, record: &Record<'_>) -> Result<(u32, bool), ClientError> {
         let partitions = self.partitions();
         let named = record.partition.map(|partition| (partition, false));
@@ -400,7 +404,7 @@ impl Producer {
         Ok((partition.get(), sticks))
     }
 
-    /// The next partition for records without one.
+    /// Advances the sticky partition and returns the new one.
     fn move_on(&mut self) -> u32 {
         self.sticky = (self.sticky + 1) % self.partitions();
         self.stuck = false;
@@ -411,7 +415,7 @@ impl Producer {
         self.workshop.slot(partition)
     }
 
-    /// An empty batch, not yet known to the task.
+    /// Returns an empty batch that has not been announced to the task.
     fn fresh(&self, partition: u32) -> Box<Open> {
         let (ordinal, opened) = (self.ordinals[partition as usize], self.workshop.now());
         if let Some(mut open) = self.workshop.spares.pop() {
@@ -422,7 +426,7 @@ impl Producer {
         Box::new(Open { builder, ordinal, opened, charged: 0, payload: 0, promise: None })
     }
 
-    /// Puts a batch back, or hands it over if the task wants it.
+    /// Puts a batch back into its slot, or hands it to the task if the task has requested it.
     fn put(&mut self, partition: u32, batch: Box<Open>, fresh: bool) {
         if fresh {
             let (ordinal, since) = (batch.ordinal, batch.opened);
@@ -436,10 +440,11 @@ impl Producer {
 
     fn hand(&self, handoff: Handoff) {
         match self.handoff.try_send(handoff) {
-            // Closed: the task is gone with its runtime; the batch settles as closed.
+            // If the channel is closed, the task has stopped with its runtime, and the batch fails with `Closed`.
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
             Err(mpsc::error::TrySendError::Full(_)) => {
-                panic!("room for {HANDOFFS_PER_RECORD} messages was seen, and nobody else sends")
+                panic!("the queue had room for {HANDOFFS_PER_RECORD} messages, and it has no other \
+                     sender")
             }
         }
     }
@@ -452,8 +457,8 @@ impl Drop for Producer {
             tracing::warn!(
                 log = self.log.name(),
                 bytes,
-                "producer dropped with undelivered records: they go on in the background, flush to \
-                 learn their outcome"
+                "producer dropped with undelivered records: delivery continues in the background; \
+                 flush before dropping to learn the outcome"
             );
         }
     }
@@ -466,9 +471,9 @@ impl std::fmt::Debug for Producer {
     }
 }
 
-/// The delivery of the record that was pushed last.
+/// Returns the delivery future for the last record added to `batch`.
 fn track(batch: &mut Open, partition: u32) -> Delivery {
-    let index = u32::try_from(batch.builder.len() - 1).expect("at most 2^20 records in a batch");
+    let index = u32::try_from(batch.builder.len() - 1).expect("a batch has at most 2^20 records");
     let promise = batch.promise.get_or_insert_with(Promise::default);
     promise.delivery(PartitionId::new(partition), index)
 }

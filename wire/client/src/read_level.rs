@@ -1,7 +1,7 @@
-//! How new the answers to reads are, and which replica gives them.
+//! Read consistency levels, and the choice of the replica that serves a read.
 //!
-//! Where any replica may answer, the client asks the one that answers first. After a failure it asks leaders for a while, then looks
-//! for the nearest replica again.
+//! If the level allows any replica, the client reads from the replica that responds first. After a failure it reads
+//! from the leaders for a while, and then looks for the nearest replica again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,25 +18,28 @@ use crate::error::ClientError;
 use crate::host::staggered;
 use crate::session_token::SessionToken;
 
-/// How long leaders are asked after a failure: an election is over by then.
+/// The time for which reads go to the leaders after a failure. It is long enough for an election to finish.
 const LEADERS_FOR: Duration = Duration::from_secs(5);
 
-/// How new the answers to reads are: see [`Client::with_read_level`]. Whatever the level, readers get final records only.
+/// The consistency level of reads; see [`Client::with_read_level`]. At every level, readers receive only committed
+/// records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ReadLevel {
-    /// What the leader of each partition takes for final. A leader that was cut off or halted may answer with older records, until it
-    /// finds out that another one has taken over.
+    /// Read the records that the leader of each partition considers committed. A leader that was partitioned or
+    /// suspended may return stale results until it learns that another node has taken over.
     #[default]
     Committed,
-    /// Every record that a quorum had acknowledged when the read began. Costs a question of the leader to the other replicas.
+    /// Read every record that a quorum had acknowledged when the read started. This costs a round trip from the leader
+    /// to the other replicas.
     Linearizable,
-    /// Everything that the token names, from the nearest replica that has it.
+    /// Read at least the records that the token covers, from the nearest replica that has them.
     Session(SessionToken),
-    /// What the nearest replica knows to be final. It may lack the newest records, for as long as it is cut off.
+    /// Read the records that the nearest replica knows to be committed. The replica may lack the newest records for as
+    /// long as it is partitioned from the cluster.
     Eventual,
 }
 
-/// What a client asks for with its appends and reads.
+/// The acks and read options that a client uses for its requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Terms {
     acks: Acks,
@@ -46,8 +49,9 @@ pub(crate) struct Terms {
 }
 
 impl Client {
-    /// This client, with other acks: its producers have their records acknowledged once these replicas have them, each at the
-    /// durability that [`crate::ProducerConfig::durability`] says. It shares its connections with the present one.
+    /// Returns a client with a different acks setting. Records of its producers are acknowledged once the replicas
+    /// selected by `acks` have stored them, each at the durability set by [`crate::ProducerConfig::durability`]. The
+    /// new client shares this client's connections.
     ///
     /// ```no_run
     /// # use pyralog_client::{Acks, Client, ClientError, ProducerConfig};
@@ -61,8 +65,8 @@ impl Client {
         self.with_terms(Terms { acks, ..self.terms().clone() })
     }
 
-    /// This client, with another read level: its consumers, [`Client::latest`], [`Client::keys`] and [`Client::find_offset`] get
-    /// answers that are at least so new. It shares its connections with the present one.
+    /// Returns a client with a different read level. The level applies to its consumers, [`Client::latest`],
+    /// [`Client::keys`] and [`Client::find_offset`]. The new client shares this client's connections.
     ///
     /// ```no_run
     /// # use pyralog_client::{Client, ClientError, ProducerConfig, ReadLevel};
@@ -81,15 +85,15 @@ impl Client {
         self.with_terms(Terms { reads: level, ..self.terms().clone() })
     }
 
-    /// Returns this client with bounded reads: a consumer that stops [at the end](crate::Stop::AtEnd) reports a failure for a
-    /// partition that has been unavailable for [`request_timeout`](crate::ClientConfig::request_timeout). By default it retries for
-    /// ever. The client shares its connections with the present one.
+    /// Returns a client with bounded reads: a consumer that stops [at the end](crate::Stop::AtEnd) reports a failure
+    /// for a partition that has been unavailable for [`request_timeout`](crate::ClientConfig::request_timeout). By
+    /// default a consumer retries forever. The new client shares this client's connections.
     #[must_use]
     pub fn with_bounded_reads(&self) -> Self {
         self.with_terms(Terms { has_bounded_reads: true, ..self.terms().clone() })
     }
 
-    /// This client as it is without other acks and levels, for what must not miss anything.
+    /// Returns a client with the default acks and read level, for operations that must not miss any record.
     pub(crate) fn plain(&self) -> Self {
         self.with_terms(Terms {
             has_bounded_reads: self.terms().has_bounded_reads,
@@ -101,18 +105,18 @@ impl Client {
         self.terms().acks
     }
 
-    /// Refuses to read a log with the token of another.
+    /// Rejects a session token that belongs to a different log.
     pub(crate) fn check_session(&self, log: &RoutedLog) -> Result<(), ClientError> {
         match &self.terms().reads {
             ReadLevel::Session(token) if token.log() != log.identity() => {
-                let problem = format!("it is of another log than {}", log.name());
+                let problem = format!("the token belongs to a log other than {}", log.name());
                 Err(ClientError::config("session token", problem))
             }
             _ => Ok(()),
         }
     }
 
-    /// What the session of this client has written and read of a log.
+    /// Returns the client's session token for `log`, or an empty token if it has none.
     pub(crate) fn token(&self, log: &RoutedLog) -> SessionToken {
         match &self.terms().reads {
             ReadLevel::Session(token) if token.log() == log.identity() => token.clone(),
@@ -120,7 +124,8 @@ impl Client {
         }
     }
 
-    /// The level of a request about a partition, for a reader that has seen what `token` says.
+    /// Returns the read level to send in a request for `partition`. For session reads, `token` supplies the minimum
+    /// offset.
     pub(crate) fn level(&self, token: &SessionToken, partition: PartitionId) -> message::ReadLevel {
         match self.terms().reads {
             ReadLevel::Committed => message::ReadLevel::Committed,
@@ -130,7 +135,7 @@ impl Client {
         }
     }
 
-    /// Whom to ask about a partition at this level: its owner, or the nearest replica.
+    /// Returns the shard to read a partition from at this level: its owner or the nearest replica.
     pub(crate) async fn source(
         &self,
         log: &RoutedLog,
@@ -153,10 +158,10 @@ impl Client {
         Target::Shard(shard)
     }
 
-    /// The replica that answers first.
+    /// Pings all replicas of a partition and returns the shard that responds first.
     async fn find_nearest(&self, log: &RoutedLog, partition: PartitionId) -> Option<u16> {
         let found = self.call_about(log, FindReplicas { log: log.route.id, partition }).await;
-        // Err: a server of an earlier version. It refuses the read as well, and says why.
+        // An error indicates an older server, which also rejects the read and reports the reason.
         let Response::FindReplicas(found) = found.ok()?.response else { return None };
         let by = self.deadline("Ping", self.config().request_timeout);
         let ping = |shard| async move {
@@ -172,14 +177,14 @@ impl Client {
     }
 }
 
-/// The nearest replicas of the partitions that were read, as far as any replica may answer.
+/// A cache of the nearest replica of each partition that was read at a level that allows any replica.
 #[derive(Debug, Default)]
 pub(crate) struct Nearest(watch::Sender<BTreeMap<LogIdentity, NearestOfLog>>);
 
 #[derive(Debug, Default)]
 struct NearestOfLog {
     shards: BTreeMap<PartitionId, u16>,
-    /// A request has failed: leaders are asked until then.
+    /// The time until which reads go to the leaders because a request has failed.
     leaders_until: Duration,
 }
 
@@ -196,7 +201,7 @@ impl Nearest {
         });
     }
 
-    /// A request about the log has failed.
+    /// Forgets the nearest replicas of a log after a failed request, and directs its reads to the leaders for a while.
     pub(crate) fn forget(&self, log: LogIdentity, now: Duration) {
         self.0.send_if_modified(|logs| {
             let Some(log) = logs.get_mut(&log) else { return false };

@@ -1,6 +1,6 @@
-//! The machine of reading one partition, bytes included: what an answer to a fetch brings, and what
-//! to do then. It is `cursor` with the checksums: what arrives damaged is fetched once more, because
-//! the network or the server's memory may be to blame; what arrives damaged twice is told.
+//! The state machine that decodes the fetch responses of one partition and chooses the next action. It adds checksum
+//! verification to `cursor`. A batch that arrives corrupt is fetched once more, because the network or the server's
+//! memory may be the cause. A batch that arrives corrupt twice is reported.
 
 use fastrand::Rng;
 use pyralog_formats::batch::{Buffer, Decoder};
@@ -12,20 +12,20 @@ use crate::cursor::{Cursor, Next};
 use crate::fetched::{Arrived, FetchedBatch, Opened};
 use crate::verifying::Answer;
 
-/// The machine. Invariant: what was handed out is never handed out again unless a seek says so.
+/// The state machine for reading one partition. Invariant: a record is never returned twice, except after a seek.
 pub struct Reading {
     partition: PartitionId,
     cursor: Cursor,
     decoder: Decoder,
-    /// The last answer was damaged. Twice is a failure.
+    /// Whether the last response was corrupt. A second corrupt response in a row is a failure.
     corrupt: bool,
-    /// Batches are hashed, for whoever verifies them.
+    /// Whether batches are hashed for verification.
     hashes: bool,
     hashed: Option<Answer>,
 }
 
 impl Reading {
-    /// Reads `partition` from where `cursor` is.
+    /// Creates a state machine that reads `partition` from the position of `cursor`.
     #[must_use]
     pub fn new(partition: PartitionId, cursor: Cursor) -> Self {
         Self {
@@ -38,50 +38,50 @@ impl Reading {
         }
     }
 
-    /// The same, with the batches hashed: see [`Reading::take_hashed`].
+    /// Enables the hashing of batches; see [`Reading::take_hashed`].
     #[must_use]
     pub fn hashing(self) -> Self {
         Self { hashes: true, ..self }
     }
 
-    /// What the last answer has brought, for a [`crate::verifying::Verifier`]; once.
+    /// Takes the batch hashes of the last response, for a [`crate::verifying::Verifier`]. Returns them only once.
     pub fn take_hashed(&mut self) -> Option<Answer> {
         self.hashed.take()
     }
 
-    /// Where to fetch.
+    /// Returns the position for the next fetch.
     #[must_use]
     pub fn from(&self) -> FetchFrom {
         self.cursor.from()
     }
 
-    /// The offset to fetch, if it is known.
+    /// Returns the offset for the next fetch, if it is known.
     #[must_use]
     pub const fn offset(&self) -> Option<Offset> {
         self.cursor.offset()
     }
 
-    /// See [`Cursor::ahead`]. The answer to what is asked ahead counts if, when its turn comes, it
-    /// starts at [`Reading::from`]; otherwise it is to be thrown away.
+    /// Returns the position to prefetch; see [`Cursor::ahead`]. Use the prefetched response only if it starts at
+    /// [`Reading::from`] when its turn comes, and discard it otherwise.
     #[must_use]
     pub fn ahead(&self, fetched: &Fetched) -> Option<FetchFrom> {
         self.cursor.ahead(fetched)
     }
 
-    /// The most bytes to fetch, of at most `bytes_max`. After damage it is a single batch, so that what arrives damaged twice is
-    /// that batch, and not its neighbours.
+    /// Returns the size limit for the next fetch, at most `bytes_max`. After a corrupt response it limits the fetch to
+    /// a single batch, so that a second failure affects only that batch and not its neighbors.
     #[must_use]
     pub const fn bytes_max(&self, bytes_max: u32) -> u32 {
         if self.corrupt { 1 } else { bytes_max }
     }
 
-    /// Goes to another position.
+    /// Moves to another position.
     pub fn seek(&mut self, to: StartFrom) {
         self.corrupt = false;
         self.cursor.seek(to);
     }
 
-    /// A fetch was answered: the batches to hand out, in order, and what to do then.
+    /// Handles a fetch response. Returns the batches to deliver, in order, and the next action.
     pub fn answered(
         &mut self,
         (reply, payload): (Reply, Option<Buffer>),
@@ -96,13 +96,13 @@ impl Reading {
         }
     }
 
-    /// A fetch had no answer.
+    /// Handles a fetch that got no response, and returns the next action.
     pub fn failed(&mut self, rng: &mut Rng) -> Next {
         self.cursor.failed(rng)
     }
 
-    /// Takes the payload, so that from here on only the batches hold its buffer: it serves again as
-    /// soon as they go.
+    /// Decodes a successful response. It consumes the payload, so that only the batches hold the buffer and it can be
+    /// reused as soon as they are dropped.
     fn fetched(
         &mut self,
         fetched: &Fetched,
@@ -123,7 +123,7 @@ impl Reading {
         let (handed_out, next) = self.opened(fetched, opened, rng);
         if self.hashes {
             let next = self.cursor.offset();
-            // Of an answer that was not sound all the way, what is asked for again counts then.
+            // If the response was partly corrupt, drop the hashes of the batches that will be fetched again.
             batches.retain(|batch| next.is_none_or(|next| batch.offsets.end <= next));
             let (end, high) = (self.cursor.end(), fetched.high);
             self.hashed = Some(Answer { asked, next, end, high, batches });
@@ -131,7 +131,7 @@ impl Reading {
         (handed_out, next)
     }
 
-    /// Moves on, by what the opened payload has shown.
+    /// Advances the cursor according to the decoded payload.
     fn opened(
         &mut self,
         fetched: &Fetched,
@@ -142,7 +142,7 @@ impl Reading {
             self.corrupt = false;
             return (opened.batches, self.cursor.fetched(fetched));
         };
-        // What is sound before it is handed out; what is sound behind it is fetched again.
+        // Deliver the valid batches before the corrupt one. The batches after it are fetched again.
         let first = self.cursor.offset().map_or(first, |asked| asked.max(first));
         self.cursor.seek(StartFrom::Offset(first));
         let next = if std::mem::replace(&mut self.corrupt, true) {

@@ -1,5 +1,4 @@
-//! Receiving: heads into one buffer that is used again and again, payloads into aligned buffers of
-//! their own.
+//! Receives frames. Headers go into one reused buffer, and each payload goes into its own aligned buffer.
 //!
 //! ```text
 //! socket --> [ head | head | head + start of a payload ]     RECEIVE_BYTES, reused
@@ -13,14 +12,14 @@ use pyralog_wire::message::{Reply, Welcome};
 
 use crate::limits::{RECEIVE_BYTES, SPARE_PAYLOADS_MAX};
 
-/// What was received completely.
+/// The result of decoding the received bytes.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// Nothing more for now.
+    /// More bytes are needed to complete the next message.
     More,
-    /// The handshake is done.
+    /// The handshake is complete.
     Welcome(Welcome),
-    /// An answer.
+    /// A complete response.
     Reply { correlation: Correlation, reply: Reply, payload: Option<Buffer> },
 }
 
@@ -40,8 +39,8 @@ pub(crate) struct Receiver {
     start: usize,
     end: usize,
     incoming: Option<Incoming>,
-    /// Payload buffers that were handed out. Those that nobody else holds any more serve again, so
-    /// that a steady consumer touches no fresh memory.
+    /// The payload buffers that were returned to callers. A buffer is reused once it has no other reference, so a
+    /// consumer in steady state allocates no new memory.
     spares: Vec<Buffer>,
 }
 
@@ -51,7 +50,7 @@ impl Receiver {
         Self { buffer, start: 0, end: 0, incoming: None, spares: Vec::new() }
     }
 
-    /// Where the next bytes of the socket go; never empty.
+    /// Returns the buffer for the next read from the socket. It is never empty.
     pub(crate) fn space(&mut self) -> &mut [u8] {
         match &mut self.incoming {
             Some(incoming) => &mut incoming.payload.as_slice_mut()[incoming.filled..],
@@ -59,7 +58,7 @@ impl Receiver {
         }
     }
 
-    /// `count` bytes were put into [`Receiver::space`].
+    /// Records that `count` bytes were read into [`Receiver::space`].
     pub(crate) fn received(&mut self, count: usize) {
         match &mut self.incoming {
             Some(incoming) => incoming.filled += count,
@@ -67,7 +66,7 @@ impl Receiver {
         }
     }
 
-    /// What the bytes so far make.
+    /// Decodes the next message from the bytes received so far.
     pub(crate) fn next(&mut self, machine: &mut ClientConnection) -> Result<Step, ConnectionError> {
         if self.incoming.is_some() {
             return Ok(self.complete());
@@ -93,12 +92,13 @@ impl Receiver {
         }
     }
 
-    /// The answer whose payload is being received.
+    /// Returns the response whose payload is being received.
     pub(crate) fn incoming(&self) -> Option<(Correlation, &Reply)> {
         self.incoming.as_ref().map(|incoming| (incoming.correlation, &incoming.reply))
     }
 
-    /// A payload follows: takes what is here already, the rest goes to its buffer directly.
+    /// Starts receiving a payload. Copies the bytes that have already arrived; the rest is read directly into the
+    /// payload's buffer.
     fn begin(&mut self, correlation: Correlation, reply: Reply, len: usize) {
         let mut payload = self.payload_buffer(len);
         let filled = len.min(self.end - self.start);
@@ -108,7 +108,7 @@ impl Receiver {
         self.incoming = Some(Incoming { correlation, reply, payload, filled });
     }
 
-    /// The answer whose payload is being received, if it is whole.
+    /// Returns the incoming response if its payload is complete, and `Step::More` otherwise.
     fn complete(&mut self) -> Step {
         let whole = |incoming: &mut Incoming| incoming.filled == incoming.payload.len();
         let Some(incoming) = self.incoming.take_if(whole) else { return Step::More };
@@ -121,11 +121,11 @@ impl Receiver {
         Step::Reply { correlation, reply, payload: Some(payload) }
     }
 
-    /// A buffer of `len` bytes: one of the spares if one is free and large enough.
+    /// Returns a buffer of `len` bytes. Reuses a spare buffer if one is free and large enough.
     fn payload_buffer(&mut self, len: usize) -> MutableBuffer {
         let free = |spare: &Buffer| spare.strong_count() == 1 && spare.capacity() >= len;
         if let Some(index) = self.spares.iter().position(free) {
-            // It fails only for buffers that others hold or that were not allocated by Arrow.
+            // This fails only for buffers that are shared or that Arrow did not allocate.
             if let Ok(mut buffer) = self.spares.remove(index).into_mutable() {
                 buffer.resize(len, 0);
                 return buffer;
@@ -134,7 +134,7 @@ impl Receiver {
         MutableBuffer::from_len_zeroed(len)
     }
 
-    /// Makes room for `at_least` bytes from `start` on.
+    /// Makes room in the buffer for `at_least` bytes from `start` on.
     fn make_room(&mut self, at_least: usize) {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
@@ -146,6 +146,6 @@ impl Receiver {
         if at_least > self.buffer.len() {
             self.buffer.resize(at_least, 0);
         }
-        assert!(self.end < self.buffer.len(), "room for {at_least} bytes");
+        assert!(self.end < self.buffer.len(), "the buffer must have room for {at_least} bytes");
     }
 }

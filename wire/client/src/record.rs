@@ -1,8 +1,8 @@
-//! A record on its way to a producer.
+//! The record type that applications pass to a producer.
 
 use pyralog_formats::ids::{PartitionId, Timestamp};
 
-/// A record to send, borrowed: its bytes are copied once, into the open batch.
+/// A record to send. It borrows its data, which is copied once into the open batch.
 ///
 /// ```
 /// use pyralog_client::Record;
@@ -13,64 +13,64 @@ use pyralog_formats::ids::{PartitionId, Timestamp};
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Key, or `None` without one.
+    /// The key, or `None` for a record without a key.
     pub key: Option<&'a [u8]>,
-    /// Value, or `None` for a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<&'a [u8]>,
-    /// Headers in order; keys may repeat.
+    /// The headers, in order. Header keys may repeat.
     pub headers: &'a [(&'a str, Option<&'a [u8]>)],
-    /// When it was made; `None` is now.
+    /// The create time. `None` uses the current time.
     pub create_time: Option<Timestamp>,
-    /// Where it goes; `None` lets the partitioner choose.
+    /// The destination partition. `None` lets the partitioner choose.
     pub partition: Option<PartitionId>,
 }
 
 impl<'a> Record<'a> {
-    /// A record without a key.
+    /// Creates a record without a key.
     #[must_use]
     pub const fn new(value: &'a [u8]) -> Self {
         Self { key: None, value: Some(value), headers: &[], create_time: None, partition: None }
     }
 
-    /// A record with a key.
+    /// Creates a record with a key.
     #[must_use]
     pub const fn keyed(key: &'a [u8], value: &'a [u8]) -> Self {
         Self { key: Some(key), ..Self::new(value) }
     }
 
-    /// A record that says that the key has no value any more.
+    /// Creates a tombstone, a record that marks `key` as deleted.
     #[must_use]
     pub const fn tombstone(key: &'a [u8]) -> Self {
         Self { key: Some(key), value: None, headers: &[], create_time: None, partition: None }
     }
 
-    /// The same with these headers.
+    /// Returns the record with these headers.
     #[must_use]
     pub const fn with_headers(self, headers: &'a [(&'a str, Option<&'a [u8]>)]) -> Self {
         Self { headers, ..self }
     }
 
-    /// The same, made at this time.
+    /// Returns the record with this create time.
     #[must_use]
     pub const fn created_at(self, time: Timestamp) -> Self {
         Self { create_time: Some(time), ..self }
     }
 
-    /// The same, for this partition whatever the partitioner says.
+    /// Returns the record with an explicit partition, which overrides the partitioner.
     #[must_use]
     pub const fn to_partition(self, partition: PartitionId) -> Self {
         Self { partition: Some(partition), ..self }
     }
 }
 
-/// A record without a key: `"text"`, `b"bytes"`, `&string`, `&vector`.
+/// Converts a value such as `"text"`, `b"bytes"`, `&string` or `&vector` into a record without a key.
 impl<'a, V: AsRef<[u8]> + ?Sized> From<&'a V> for Record<'a> {
     fn from(value: &'a V) -> Self {
         Self::new(value.as_ref())
     }
 }
 
-/// Key and value.
+/// Converts a `(key, value)` pair into a record.
 impl<'a, K: AsRef<[u8]> + ?Sized, V: AsRef<[u8]> + ?Sized> From<(&'a K, &'a V)> for Record<'a> {
     fn from((key, value): (&'a K, &'a V)) -> Self {
         Self::keyed(key.as_ref(), value.as_ref())

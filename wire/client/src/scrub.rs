@@ -1,4 +1,4 @@
-//! Lets a server read what it stores again.
+//! Scrubbing on demand: the server rereads its stored data to detect corruption.
 
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{Scrub, Scrubbed};
@@ -9,15 +9,17 @@ use crate::error::ClientError;
 use crate::limits::TIMEOUT_MAX;
 
 impl Client {
-    /// Lets the server read every closed segment of a partition that it has on disk, and says what is damaged. Resolves when
-    /// all were read, at the pace of the server's background work; a day at most, whatever the request timeout is.
+    /// Makes the server read every closed segment of a partition on its disk, and returns any corruption that it finds.
+    /// The scrub runs at the rate of the server's background work. The call waits for it for up to one day, regardless
+    /// of the request timeout.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], [`ClientError::Partition`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] or [`ClientError::Partition`] if the log or the partition does not exist,
+    /// or with a connection, timeout or server error.
     pub async fn scrub(&self, log: &str, partition: PartitionId) -> Result<Scrubbed, ClientError> {
         let known = self.route_to(log, partition).await?;
         let request = Scrub { log: known.route.id, partition }.into();
         let called = self.call_within(TIMEOUT_MAX, Some(&known), request, Repeat::Harmless).await;
-        answer!(Scrub, named(log, called)?.response, "what a scrub has found")
+        answer!(Scrub, named(log, called)?.response, "the result of a scrub")
     }
 }

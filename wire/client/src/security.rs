@@ -1,4 +1,4 @@
-//! How a client says who it is, and whether it encrypts.
+//! Authentication and encryption settings of a client.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::host::Host;
 use crate::link::{Link, Outgoing, ReplyTo};
 use crate::tls::Tls;
 
-/// What a client needs for a server with accounts or TLS. The default is nothing.
+/// The credentials and TLS settings of a client. The default uses neither authentication nor TLS.
 ///
 /// ```no_run
 /// use pyralog_client::{Client, ClientConfig, ClientError, Security};
@@ -32,23 +32,23 @@ pub struct Security {
 struct Credentials {
     name: String,
     password: String,
-    /// What the last login has made of the password.
+    /// The salted password, cached from the last login.
     salted: Mutex<Option<Salted>>,
 }
 
-// A lock that a panic leaves behind is open, and what it holds is whole.
+// A panic releases the lock and leaves its content valid.
 impl std::panic::RefUnwindSafe for Credentials {}
 
 impl Security {
-    /// Every connection is encrypted. The client never falls back to plain text.
+    /// Encrypts every connection with TLS. The client never falls back to plaintext.
     #[must_use]
     pub fn with_tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
         self
     }
 
-    /// Every connection logs in with this name and password, by SCRAM: the password is not sent. A server without accounts is used
-    /// without a login.
+    /// Authenticates every connection with this name and password. The login uses SCRAM, so the password is never sent.
+    /// If the server has no accounts, the client connects without logging in.
     #[must_use]
     pub fn with_password(mut self, name: &str, password: &str) -> Self {
         let (name, password) = (name.to_owned(), password.to_owned());
@@ -56,10 +56,10 @@ impl Security {
         self
     }
 
-    /// The same with a token, as `pyralog token add` prints it.
+    /// Authenticates every connection with a token, as printed by `pyralog token add`.
     ///
     /// # Errors
-    /// [`ClientError::Config`] if the text is no token.
+    /// Returns [`ClientError::Config`] if the token is malformed.
     pub fn with_token(self, token: &str) -> Result<Self, ClientError> {
         let problem = || ClientError::config("token", "expected USER+LABEL~SECRET");
         let (name, password) = name::split_token(token).ok_or_else(problem)?;
@@ -73,12 +73,12 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Sixteen bytes that nobody can guess.
+/// Returns 16 unpredictable random bytes.
 pub(crate) fn random(host: &dyn Host) -> Random {
     (u128::from(host.entropy()) << 64 | u128::from(host.entropy())).to_le_bytes()
 }
 
-/// Logs a new connection in, if the client has credentials and the server has accounts.
+/// Authenticates a new connection, if the client has credentials and the server has accounts.
 pub(crate) async fn log_in(host: &dyn Host, link: &Link) -> Result<(), ClientError> {
     let Some(credentials) = host.security().and_then(|it| it.credentials.as_deref()) else {
         return Ok(());
@@ -105,7 +105,7 @@ async fn step(link: &Link, message: Vec<u8>) -> Result<LoginStep, ClientError> {
     link.send(Outgoing { request, payload: None, reply_to: ReplyTo::One(reply) });
     match answer.await.map_err(|_dropped| ClientError::Closed)??.reply {
         Reply::Done(Response::Login(step)) => Ok(step),
-        Reply::Done(_) => Err(ClientError::Unexpected { expected: "a step of the login" }),
+        Reply::Done(_) => Err(ClientError::Unexpected { expected: "the next step of the login" }),
         Reply::Refused(reply) => Err(ClientError::Server(reply)),
     }
 }

@@ -1,4 +1,4 @@
-//! What a program has written to a log and read of it, as a text that another program can go on from.
+//! Session tokens, which record a program's reads and writes of a log as text that another program can resume from.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,10 +9,11 @@ use pyralog_wire::limits::PARTITIONS_MAX;
 use crate::directory::{ClusterId, LogIdentity};
 use crate::error::ClientError;
 
-/// Up to where a program has written and read each partition of one log. Who reads with it ([`crate::ReadLevel::Session`]) sees at
-/// least that, whichever replica answers.
+/// The offsets up to which a program has written and read each partition of one log. A reader that uses the token
+/// ([`crate::ReadLevel::Session`]) sees at least those records, regardless of which replica responds.
 ///
-/// As text it has some 20 characters and a few more for each partition, at most 18 KiB, all of `0-9a-f.`. It holds no secret.
+/// The text form has about 20 characters plus a few per partition, at most 18 KiB in total, and uses only the
+/// characters `0-9a-f.`. It contains no secrets.
 ///
 /// ```
 /// use pyralog_client::SessionToken;
@@ -24,12 +25,12 @@ use crate::error::ClientError;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionToken {
     log: LogIdentity,
-    /// By partition, the offset after the last record.
+    /// The offset after the last record written or read, indexed by partition.
     ends: Vec<Offset>,
 }
 
 impl SessionToken {
-    /// Of a program that has neither written nor read anything.
+    /// Creates an empty token, which covers no records.
     pub(crate) const fn new(log: LogIdentity) -> Self {
         Self { log, ends: Vec::new() }
     }
@@ -42,7 +43,7 @@ impl SessionToken {
         self.ends.get(partition.get() as usize).copied().unwrap_or_default()
     }
 
-    /// The program has written or read everything below `end`.
+    /// Records that the program has written or read all records of `partition` below `end`.
     pub(crate) fn note(&mut self, partition: PartitionId, end: Offset) {
         let at = partition.get() as usize;
         if self.ends.len() <= at {
@@ -64,7 +65,7 @@ impl FromStr for SessionToken {
 
     fn from_str(text: &str) -> Result<Self, ClientError> {
         let wrong = || {
-            let problem = "it is no token of `Producer::token`, `Consumer::token` or `pyralog produce --token`";
+            let problem = "expected a token from `Producer::token`, `Consumer::token` or `pyralog produce --token`";
             ClientError::config("session token", problem)
         };
         let number = |digits: &str| u64::from_str_radix(digits, 16).map_err(|_| wrong());

@@ -1,11 +1,11 @@
-//! The open batch of a partition: moved between the producer, which fills it, and its task, which
-//! takes it away when it has lingered long enough.
+//! The slot for a partition's open batch. The producer fills the batch, and its task takes the batch once it has
+//! lingered long enough.
 //!
-//! The batch lies in a place for one. The producer takes it out to push a record and puts it back;
-//! the task takes it for good. Nothing is shared and nobody waits: if the task finds the place
-//! empty because a record is being pushed, it leaves its wish, and the producer gives the batch
-//! away itself when it is done. Per record that is two uncontended compare-and-swaps and a fence,
-//! some 30 ns. Rejected: a channel of records (a hop and a copy each), and a lock.
+//! The slot holds at most one batch. The producer takes the batch out to add a record and then puts it back, while the
+//! task takes it permanently. The batch is never shared, and neither side waits. If the task finds the slot empty
+//! because a record is being added, it leaves a request, and the producer hands over the batch when it has finished.
+//! Each record costs two uncontended compare-and-swaps and a fence, about 30 ns. Rejected alternatives: a channel of
+//! records (a handoff and a copy per record), and a lock.
 
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::time::Duration;
@@ -17,26 +17,26 @@ use pyralog_formats::ids::Offset;
 use crate::delivery::Promise;
 use crate::dispatch::Ordinal;
 
-/// A batch that takes records.
+/// An open batch, which still accepts records.
 pub(crate) struct Open {
     pub(crate) builder: RowsBuilder,
     pub(crate) ordinal: Ordinal,
-    /// When its first record was pushed, since the producer began.
+    /// The time at which the first record was added, measured from the creation of the producer.
     pub(crate) opened: Duration,
-    /// What it takes of the producer's budget, in bytes.
+    /// The number of bytes that the batch has charged to the producer's buffer.
     pub(crate) charged: usize,
-    /// Bytes of its keys and values.
+    /// The total size of the batch's keys and values, in bytes.
     pub(crate) payload: u64,
-    /// Somebody wants to know the outcome of single records.
+    /// The promise for the batch's outcome, if any of its records has a `Delivery`.
     pub(crate) promise: Option<Promise>,
 }
 
-/// The place.
+/// The slot that holds the open batch of one partition.
 pub(crate) struct Slot {
     place: ArrayQueue<Box<Open>>,
-    /// Ordinal of the batch that the task wants, plus one.
+    /// The ordinal of the batch that the task has requested, plus one.
     wanted: AtomicU64,
-    /// Offset after the last record of the partition that was acknowledged.
+    /// The offset after the partition's last acknowledged record.
     end: AtomicU64,
 }
 
@@ -45,33 +45,33 @@ impl Slot {
         Self { place: ArrayQueue::new(1), wanted: AtomicU64::new(0), end: AtomicU64::new(0) }
     }
 
-    /// Task: records up to `end` were acknowledged.
+    /// Records that the records up to `end` were acknowledged. Called by the task.
     pub(crate) fn acknowledged(&self, end: Offset) {
         self.end.fetch_max(end.get(), Ordering::Relaxed);
     }
 
-    /// Offset after the last record that was acknowledged.
+    /// Returns the offset after the last acknowledged record.
     pub(crate) fn end(&self) -> Offset {
         Offset::new(self.end.load(Ordering::Relaxed))
     }
 
-    /// Producer: takes the batch out, if there is one.
+    /// Takes the batch out of the slot, if there is one. Called by the producer.
     pub(crate) fn take(&self) -> Option<Box<Open>> {
         self.place.pop()
     }
 
-    /// Producer: puts the batch back, or keeps it because the task wants it.
+    /// Puts the batch back into the slot, or returns it if the task has requested it. Called by the producer.
     pub(crate) fn put(&self, open: Box<Open>) -> Option<Box<Open>> {
         let ordinal = open.ordinal;
-        assert!(self.place.push(open).is_ok(), "two open batches");
-        // Either we see the wish or the task sees the batch: both sides write, fence, then read.
+        assert!(self.place.push(open).is_ok(), "a partition has at most one open batch");
+        // Both sides write, fence and then read, so either the producer sees the request or the task sees the batch.
         fence(Ordering::SeqCst);
         let wanted = self.wanted.load(Ordering::Relaxed) == ordinal.next().0;
         if wanted { self.place.pop() } else { None }
     }
 
-    /// Task: takes the batch for good. If it is in use, the producer will hand it over. A younger
-    /// batch than the one that is wanted is taken as well: it goes out a little early.
+    /// Takes the batch permanently. Called by the task. If the batch is in use, the producer hands it over later. A
+    /// batch newer than the requested one is also taken, and is then sent slightly early.
     pub(crate) fn collect(&self, ordinal: Ordinal) -> Option<Box<Open>> {
         self.wanted.store(ordinal.next().0, Ordering::Relaxed);
         fence(Ordering::SeqCst);
@@ -110,7 +110,7 @@ mod tests {
         let used = slot.take().unwrap();
         assert!(slot.collect(Ordinal(0)).is_none());
         assert_eq!(slot.put(used).unwrap().ordinal, Ordinal(0));
-        // The wish is for that batch only.
+        // The request applies only to that batch.
         assert!(slot.put(open(1)).is_none());
     }
 

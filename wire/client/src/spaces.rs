@@ -1,11 +1,12 @@
-//! Key-value spaces: making them, and commands on their keys. `docs/clients/redis.md` is the guide.
+//! Creates key-value spaces and runs commands on their keys. The user guide is `docs/clients/redis.md`.
 //!
-//! Commands for one partition go in one request to the shard that owns it, and all partitions are asked at once. A command that changes
-//! something is never sent twice: if its answer is lost, the error says that the outcome is unknown.
+//! The commands for one partition are sent in one request to the shard that owns it, and the requests for all
+//! partitions run concurrently. A write command is never sent twice. If its response is lost, the error reports that
+//! the outcome is unknown.
 
 #![expect(
     clippy::disallowed_types,
-    reason = "the threads of a program share a route and a near cache, and never wait within"
+    reason = "application threads share a route and a near cache, and never wait while holding the lock"
 )]
 
 mod near;
@@ -36,10 +37,11 @@ pub use watch::{KeyChange, KeyWatcher};
 const ODD_REPLY: ClientError = ClientError::Unexpected { expected: "the reply to the command" };
 
 impl Client {
-    /// Creates a space. [`Client::delete_log`] deletes it.
+    /// Creates a key-value space. Use [`Client::delete_log`] to delete it.
     ///
     /// # Errors
-    /// If a log or space has its name or its database, or what any call can meet.
+    /// Fails if a log or space already has the name or the database number, or with a connection, timeout or server
+    /// error.
     pub async fn create_space(&self, create: CreateSpace) -> Result<SpaceInfo, ClientError> {
         let name = checked(&create.name)?;
         let config = create.config;
@@ -48,19 +50,20 @@ impl Client {
         Ok(SpaceInfo { name, log: log.id, partitions, durability, config })
     }
 
-    /// Gives a space another configuration. With less memory, keys are evicted a few at a time.
+    /// Changes the configuration of a key-value space. If the memory limit is lowered, keys are evicted gradually.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the space does not exist, or with a connection, timeout or server
+    /// error.
     pub async fn alter_space(&self, space: &str, config: SpaceConfig) -> Result<(), ClientError> {
         let alter = AlterSpace { name: checked(space)?, config };
         named(space, self.call(alter, Repeat::Harmless).await).map(drop)
     }
 
-    /// The spaces that the account may see, oldest first.
+    /// Returns the key-value spaces that the account is allowed to see, oldest first.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn list_spaces(&self) -> Result<Vec<SpaceInfo>, ClientError> {
         match self.call(ListSpaces {}, Repeat::Harmless).await {
             Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Vec::new()),
@@ -68,7 +71,7 @@ impl Client {
         }
     }
 
-    /// Opens a space.
+    /// Opens a key-value space.
     ///
     /// ```no_run
     /// # async fn example(client: pyralog_client::Client) -> Result<(), pyralog_client::ClientError> {
@@ -80,17 +83,18 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] if the space does not exist, or with a connection, timeout or server
+    /// error.
     pub async fn space(&self, space: &str) -> Result<Space, ClientError> {
         let log = Arc::new(Mutex::new(Arc::new(self.route(space).await?)));
         Ok(Space { client: self.clone(), log, near: None })
     }
 }
 
-/// The keys of one space. Clones share their connections, and calls of several tasks are under way at once.
+/// A handle to one key-value space. Clones share their connections, and calls from several tasks run concurrently.
 ///
-/// Every call may fail as any call of a client can, and with [`ClientError::Command`] if the space refuses it: the key has another
-/// type, say, or the space is full.
+/// Every method can fail with a connection, timeout or server error. It returns [`ClientError::Command`] if the space
+/// rejects the command, for example because the key has another type or the space is full.
 #[derive(Clone, Debug)]
 pub struct Space {
     client: Client,
@@ -98,21 +102,21 @@ pub struct Space {
     near: Option<Arc<Near>>,
 }
 
-/// A value, and the version that [`Space::put_if`] takes.
+/// A value with its version, which can be passed to [`Space::put_if`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versioned {
-    /// `None` without the key.
+    /// The value, or `None` if the key does not exist.
     pub value: Option<Vec<u8>>,
-    /// 0 without the key. A key never has the same version twice.
+    /// The version, or 0 if the key does not exist. A key never has the same version twice.
     pub version: u64,
 }
 
-/// A step of a scan.
+/// One page of a key scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPage {
-    /// In no order, and perhaps none.
+    /// The keys of this page, in no particular order. A page may be empty.
     pub keys: Vec<Vec<u8>>,
-    /// The cursor of the next step; `None` after the last.
+    /// The cursor for the next page, or `None` after the last page.
     pub next: Option<u64>,
 }
 
@@ -144,14 +148,14 @@ fn milliseconds(time: Duration) -> String {
     time.as_nanos().div_ceil(1_000_000).to_string()
 }
 
-/// The words of a command that writes a value, with its time to live.
+/// Returns the arguments of a write command, followed by its time to live if it has one.
 fn expiring<'w>(words: &[&'w [u8]], ms: Option<&'w String>) -> Vec<&'w [u8]> {
     words.iter().copied().chain(ms.into_iter().flat_map(|ms| [b"px", ms.as_bytes()])).collect()
 }
 
-#[expect(clippy::missing_errors_doc, reason = "the type says them")]
+#[expect(clippy::missing_errors_doc, reason = "the errors are documented on the type")]
 impl Space {
-    /// The value of a key.
+    /// Returns the value of a key, or `None` if the key does not exist.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ClientError> {
         match &self.near {
             Some(near) => near.get(self, key).await,
@@ -159,19 +163,19 @@ impl Space {
         }
     }
 
-    /// The values of these keys, in their order.
+    /// Returns the values of several keys, in the order of `keys`.
     pub async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, ClientError> {
         let commands: Vec<_> = keys.iter().map(|key| [b"get", *key]).collect();
         self.all(&commands, Repeat::Harmless).await?.into_iter().map(value).collect()
     }
 
-    /// The value of a key, and its version.
+    /// Returns the value and the version of a key.
     pub async fn get_versioned(&self, key: &[u8]) -> Result<Versioned, ClientError> {
         let [found, version] = pair(self.one(&[b"getver", key], Repeat::Harmless).await?)?;
         Ok(Versioned { value: value(found)?, version: number(version)?.unsigned_abs() })
     }
 
-    /// Gives a key a value. Without a time to live it has that of the space.
+    /// Sets the value of a key. If `ttl` is `None`, the time to live of the space applies.
     pub async fn put(
         &self,
         key: &[u8],
@@ -181,7 +185,7 @@ impl Space {
         self.put_many(&[(key, value)], ttl).await
     }
 
-    /// The same for many keys. If it fails, some of them may have their values.
+    /// Sets the values of several keys, like `put`. If the call fails, some of the keys may have been set.
     pub async fn put_many(
         &self,
         pairs: &[(&[u8], &[u8])],
@@ -194,7 +198,8 @@ impl Space {
         replies.into_iter().try_for_each(|reply| checked_reply(reply).map(drop))
     }
 
-    /// Gives a key a value if it still has this version, or with 0 if it is not there. Returns its new version; `None` if it had another.
+    /// Sets the value of a key only if its current version is `version`, where 0 means that the key must not exist.
+    /// Returns the new version, or `None` if the version did not match.
     pub async fn put_if(
         &self,
         key: &[u8],
@@ -210,29 +215,30 @@ impl Space {
         }
     }
 
-    /// Removes a key. Returns whether it was there.
+    /// Deletes a key. Returns whether the key existed.
     pub async fn delete(&self, key: &[u8]) -> Result<bool, ClientError> {
         Ok(number(self.one(&[b"del", key], Repeat::Harmful).await?)? > 0)
     }
 
-    /// Adds to the number that a key has, or to 0. Returns the sum.
+    /// Adds `by` to the integer value of a key and returns the new value. A missing key counts as 0.
     pub async fn add(&self, key: &[u8], by: i64) -> Result<i64, ClientError> {
         number(self.one(&[b"incrby", key, by.to_string().as_bytes()], Repeat::Harmful).await?)
     }
 
-    /// Has a key expire after this time. Returns whether it is there.
+    /// Sets a key to expire after `ttl`. Returns whether the key exists.
     pub async fn expire(&self, key: &[u8], ttl: Duration) -> Result<bool, ClientError> {
         let ms = milliseconds(ttl);
         Ok(number(self.one(&[b"pexpire", key, ms.as_bytes()], Repeat::Harmful).await?)? > 0)
     }
 
-    /// In how long a key expires; `None` if it never does, or is not there.
+    /// Returns the time until a key expires, or `None` if the key never expires or does not exist.
     pub async fn time_to_live(&self, key: &[u8]) -> Result<Option<Duration>, ClientError> {
         let ms = number(self.one(&[b"pttl", key], Repeat::Harmless).await?)?;
         Ok(u64::try_from(ms).ok().map(Duration::from_millis))
     }
 
-    /// A step through the keys that begin with `prefix`; the first has the cursor 0. A key that is there all the time comes once.
+    /// Returns one page of the keys that begin with `prefix`. Pass cursor 0 for the first page. A key that exists
+    /// during the whole scan is returned exactly once.
     pub async fn scan(&self, prefix: &[u8], cursor: u64) -> Result<KeyPage, ClientError> {
         let pattern: Vec<_> = prefix.iter().flat_map(|byte| [b'\\', *byte]).chain(*b"*").collect();
         let at = cursor.to_string();
@@ -247,7 +253,7 @@ impl Space {
         Ok(KeyPage { keys: keys.collect::<Result<_, _>>()?, next })
     }
 
-    /// The numbers of all partitions together.
+    /// Returns the statistics of the space, summed over all partitions.
     pub async fn stats(&self) -> Result<SpaceStats, ClientError> {
         let ask = |partition| self.ask(partition, &[&[b"stats"]], Repeat::Harmless);
         let mut stats = SpaceStats::default();
@@ -259,8 +265,8 @@ impl Space {
         Ok(stats)
     }
 
-    /// Carries out commands of Redis, each on the partition of its second word. Those of one partition run in their order. Returns a
-    /// reply for each, which may be an error. It takes the permission to write.
+    /// Executes Redis commands. Each command runs on the partition of its first argument, and the commands of one
+    /// partition run in order. Returns one reply per command, which may be an error. Requires the write permission.
     pub async fn run(&self, commands: &[&[&[u8]]]) -> Result<Vec<Reply>, ClientError> {
         self.all(commands, Repeat::Harmful).await
     }
@@ -279,7 +285,7 @@ impl Space {
         repeat: Repeat,
     ) -> Result<Vec<Reply>, ClientError> {
         let keys = commands.iter().map(|words| words.as_ref().get(1).copied().unwrap_or_default());
-        // Also if the caller stops waiting.
+        // The guard invalidates the cached keys even if the caller cancels the call.
         let _changing = self
             .near
             .as_ref()
@@ -303,7 +309,7 @@ impl Space {
         Ok(all)
     }
 
-    /// The replies of a partition to these commands.
+    /// Sends commands to one partition and returns their replies.
     async fn ask(
         &self,
         partition: u32,
@@ -331,7 +337,7 @@ impl Space {
         Ok(replies)
     }
 
-    /// Sends a request to the owner of a partition, and again while that is safe and there is time.
+    /// Sends a request to the owner of a partition. Retries until the request timeout, as long as a retry is safe.
     async fn send(
         &self,
         partition: PartitionId,

@@ -1,30 +1,30 @@
-//! A batch from its records to the bytes that are sent: built once, stamped when it is first sent,
-//! and byte for byte the same in every attempt of a session.
+//! The encoding stages of a batch. A batch is built once and stamped with its producer session when it is first sent.
+//! Every attempt within that session sends identical bytes.
 //!
-//! The invariant that matters: an attempt may still be on its way by a connection that is given up,
-//! so bytes that somebody else holds are never written to. A new stamp goes into a copy then.
+//! Invariant: shared bytes are never modified, because an abandoned connection may still be sending an earlier attempt.
+//! In that case a new stamp is written into a copy.
 
 use std::sync::Arc;
 
 use pyralog_formats::batch::{Session, restamp};
 
-/// Where a batch is on that way. `B` is whatever becomes the bytes: an open builder.
+/// The encoding stage of a batch. `B` is the value that is encoded into the bytes, normally a batch builder.
 #[derive(Debug)]
 pub enum Stage<B> {
-    /// Not sent yet.
+    /// The batch has not been encoded or sent yet.
     Built(B),
-    /// Its bytes, as they were sent.
+    /// The encoded bytes, as they were last sent.
     Stamped(Arc<Vec<u8>>),
-    /// In between, within [`Stage::bytes`] only.
+    /// A temporary state that exists only inside [`Stage::bytes`].
     Nothing,
 }
 
 impl<B> Stage<B> {
-    /// The bytes to send, as `dispatch` demands: `stamp` is that of the command. `finish` makes the
-    /// bytes of a batch that is sent for the first time.
+    /// Returns the bytes to send for a `Send` command from `dispatch`, whose stamp is `stamp`. `finish` encodes a batch
+    /// that is sent for the first time.
     ///
     /// # Panics
-    /// If a batch is sent for the first time without a stamp: the machine never says so.
+    /// Panics if a batch is sent for the first time without a stamp. The dispatcher never emits such a command.
     pub fn bytes(
         &mut self,
         stamp: Option<Session>,
@@ -34,12 +34,12 @@ impl<B> Stage<B> {
             (Self::Built(builder), Some(session)) => Arc::new(finish(builder, session)),
             (Self::Stamped(mut bytes), Some(session)) => {
                 let stamped = restamp(Arc::make_mut(&mut bytes).as_mut_slice(), session);
-                stamped.expect("a batch that was finished can be stamped");
+                stamped.expect("an encoded batch can be restamped");
                 bytes
             }
             (Self::Stamped(bytes), None) => bytes,
             (Self::Built(_) | Self::Nothing, _) => {
-                unreachable!("the machine stamps a batch when it first sends it")
+                unreachable!("the dispatcher stamps a batch when it first sends it")
             }
         };
         *self = Self::Stamped(Arc::clone(&bytes));

@@ -1,9 +1,9 @@
-//! Reading the batches of one partition as they are stored: for whoever keeps them, and not for what is in them.
+//! Reads the batches of one partition in their stored form, for tools that copy batches instead of processing records.
 //!
-//! A consumer opens every batch and hands out records. A backup, a mirror or an auditor wants the bytes, those of the log's own
-//! batches too, and wants to hear of everything that is not there. So this is the machine of a consumer's position
-//! ([`cursor`](crate::cursor)) with the checksums of batches, and without rows. One fetch is under way at a time: the memory
-//! that it takes is one answer.
+//! A consumer decodes every batch and returns records. A backup, a mirror or an auditor needs the raw bytes, including
+//! control batches, and must be notified of all missing data. This reader therefore uses the consumer's position state
+//! machine ([`cursor`](crate::cursor)) and verifies checksums, but decodes no rows. It has one fetch in flight at a
+//! time, so it needs memory for only one response.
 
 use std::sync::Arc;
 
@@ -26,41 +26,41 @@ use crate::error::ClientError;
 use crate::exchange::Answered;
 use crate::limits::STORED_BYTES;
 
-/// What a read of a [`StoredReader`] came to.
+/// The result of one read by a [`StoredReader`].
 #[derive(Clone, Debug)]
 pub enum Stored {
-    /// Batches, each sound, in order.
+    /// Batches with valid checksums, in order.
     Batches(StoredBatches),
-    /// There is nothing (more) at the position: it is the high watermark.
+    /// The position is at the high watermark, so there is currently nothing more to read.
     End,
-    /// The position is not in the partition: what was there has been deleted, or never was there.
+    /// The position is outside the partition's range of offsets. The records were deleted or never existed.
     OutOfRange {
-        /// Oldest offset.
+        /// The oldest offset of the partition.
         low: Offset,
-        /// Offset after the last committed record.
+        /// The offset after the last committed record.
         high: Offset,
     },
-    /// The server cannot read these records. The position stays: seek behind them.
+    /// The server cannot read these records. The position does not change, so seek past them to continue.
     Damaged {
-        /// The first of them.
+        /// The offset of the first corrupt record.
         first: Offset,
-        /// The offset after the last.
+        /// The offset after the last corrupt record.
         next: Offset,
     },
 }
 
-/// Batches as they are stored.
+/// Batches in their stored form.
 #[derive(Clone, Debug)]
 pub struct StoredBatches {
     /// A stream of sealed batches and commit marks.
     pub bytes: Buffer,
-    /// Oldest offset of the partition when they were read.
+    /// The oldest offset of the partition at the time of the read.
     pub low: Offset,
-    /// Offset after the last committed record then.
+    /// The offset after the last committed record at the time of the read.
     pub high: Offset,
 }
 
-/// Reads one partition of one log. It is made for that log: when another one has its name, it ends.
+/// Reads the stored batches of one partition. The reader is bound to its log, and fails if another log takes its name.
 #[derive(Debug)]
 pub struct StoredReader {
     client: Client,
@@ -68,18 +68,19 @@ pub struct StoredReader {
     partition: PartitionId,
     cursor: Cursor,
     rng: Rng,
-    /// The last answer arrived damaged. Twice is a failure.
+    /// Whether the last response was corrupt. A second corrupt response in a row is a failure.
     corrupt: bool,
     keeps_encrypted: bool,
     level: ReadLevel,
 }
 
 impl Client {
-    /// Reads a partition of a log from an offset on, batch by batch as they are stored. The first batch may begin before the
-    /// offset: it is the one that holds it.
+    /// Creates a reader for the stored batches of a partition, starting at offset `from`. The first batch is the one
+    /// that contains `from`, so it may start at an earlier offset.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], [`ClientError::Partition`], or what any call can meet.
+    /// Fails with [`ClientError::UnknownLog`] or [`ClientError::Partition`] if the log or the partition does not exist,
+    /// or with a connection, timeout or server error.
     pub async fn stored(
         &self,
         log: &str,
@@ -103,13 +104,14 @@ impl Client {
 }
 
 impl Client {
-    /// Appends batches at the offsets that they name, all or none, as [`Placer`](pyralog_formats::batch::Placer) makes them: for a
-    /// mirror of another log. Returns where the partition ends then. What is there already stays as it is and is no error, so it can be
-    /// called again whatever came of it.
+    /// Atomically appends batches at the offsets that they specify, for mirroring another log. Prepare the batches with
+    /// [`Placer`](pyralog_formats::batch::Placer). Returns the new end offset of the partition. Batches that already
+    /// exist are left unchanged and cause no error, so the call is safe to retry after any outcome.
     ///
     /// # Errors
-    /// [`ClientError::Server`] with [`ErrorCode::OutOfTurn`] if the partition ends before or within them; or what any call can meet. What
-    /// may pass is tried again for the client's `request_timeout`.
+    /// Returns [`ClientError::Server`] with [`ErrorCode::OutOfTurn`] if the partition ends before the first batch or
+    /// within the batches. Connection errors, timeouts and other server errors are also possible. Transient errors are
+    /// retried for up to the client's `request_timeout`.
     pub async fn append_stored(
         &self,
         log: &str,
@@ -152,40 +154,43 @@ impl Client {
 }
 
 impl StoredReader {
-    /// The cluster that the log is of, and its id there.
+    /// Returns the cluster that the log belongs to, and the log's id in that cluster.
     #[must_use]
     pub const fn log(&self) -> (ClusterId, LogId) {
         (self.log.cluster, self.log.route.id)
     }
 
-    /// Where the next read begins.
+    /// Returns the offset at which the next read starts.
     #[must_use]
     pub fn position(&self) -> Offset {
         self.cursor.offset().unwrap_or_default()
     }
 
-    /// From now on the server does not decrypt the batches of an encrypted log.
+    /// Makes later reads return the batches of an encrypted log without decrypting them.
     pub fn keep_encrypted(&mut self) {
         self.keeps_encrypted = true;
     }
 
-    /// From now on any replica may respond with the committed records that it has, also without a leader.
+    /// Allows any replica to serve later reads from the committed records that it has, even if the partition has no
+    /// leader.
     pub fn read_any_replica(&mut self) {
         self.level = ReadLevel::Eventual;
     }
 
-    /// Goes to another position.
+    /// Moves the reader to offset `to`.
     pub fn seek(&mut self, to: Offset) {
         self.corrupt = false;
         self.cursor.seek(StartFrom::Offset(to));
     }
 
-    /// The next batches, as many as fit [`STORED_BYTES`]; at least one. Does not wait for records to come.
-    /// Dropped midway, nothing is lost: the position moves with the answer.
+    /// Returns the next batches: as many as fit in [`STORED_BYTES`], and at least one. Does not wait for new records.
+    /// This method is cancel safe, because the position advances only when the result is returned.
     ///
     /// # Errors
-    /// [`ClientError::Corrupt`] if they arrived damaged twice; [`ClientError::LogReplaced`] and [`ClientError::UnknownLog`];
-    /// [`ClientError::Server`]; [`ClientError::Timeout`]. What may pass is tried again for the client's `request_timeout`.
+    /// Returns [`ClientError::Corrupt`] if the batches arrived corrupt twice, [`ClientError::LogReplaced`] or
+    /// [`ClientError::UnknownLog`] if the log was replaced or deleted, and [`ClientError::Server`] if the server
+    /// rejects the fetch. Transient errors are retried for up to the client's `request_timeout`, after which the call
+    /// returns [`ClientError::Timeout`].
     pub async fn next(&mut self) -> Result<Stored, ClientError> {
         let by = self.client.deadline("Fetch", self.client.config().request_timeout);
         loop {
@@ -227,7 +232,7 @@ impl StoredReader {
         }
     }
 
-    /// What an answer brings; `None` if it arrived damaged for the first time.
+    /// Validates a response and returns its result, or `None` if it arrived corrupt for the first time.
     fn answered(
         &mut self,
         fetched: &Fetched,
@@ -254,7 +259,7 @@ impl StoredReader {
     }
 }
 
-/// Checks every batch of a payload.
+/// Verifies the checksums of every batch in a payload.
 fn check(bytes: &Buffer) -> Result<(), BatchError> {
     for item in Items::new(bytes) {
         if let Item::Batch(batch) = item? {
@@ -265,10 +270,11 @@ fn check(bytes: &Buffer) -> Result<(), BatchError> {
 }
 
 impl Client {
-    /// Returns a section of the catalog, all pages in one; `None` if the server is too old to export it.
+    /// Returns all pages of a catalog section as one export, or `None` if the server is too old to export it.
     ///
     /// # Errors
-    /// A refusal that names the missing grant, or what any call can meet.
+    /// Fails with a server error that names the missing grant if the account lacks permission. Connection errors,
+    /// timeouts and other server errors are also possible.
     pub async fn export_catalog(
         &self,
         section: CatalogSection,

@@ -1,4 +1,4 @@
-//! TLS for the connections of a client: whom it trusts, which certificate it shows, and errors that say what to do.
+//! TLS for client connections: trusted certificate authorities, client certificates, and errors that suggest a remedy.
 
 use std::io::{self, IoSlice};
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -23,11 +23,12 @@ use tokio_rustls::rustls::{
 use crate::error::ClientError;
 use crate::host::Stream;
 
-/// What is received or sent with one system call. By itself rustls would make one for each record of 16 KiB, or more.
+/// The number of bytes received or sent per system call. Without this buffer, rustls makes at least one call per 16 KiB
+/// TLS record.
 const BUFFER_BYTES: usize = 128 << 10;
 
-/// How a client encrypts its connections. The certificate of each server must be valid for the host name or address by which
-/// the client reaches it.
+/// The TLS settings of a client. The certificate of each server must be valid for the host name or address that the
+/// client uses to reach it.
 ///
 /// ```no_run
 /// use pyralog_client::{Client, ClientConfig, ClientError, Security, Tls};
@@ -40,23 +41,25 @@ const BUFFER_BYTES: usize = 128 << 10;
 #[derive(Clone, Debug)]
 pub struct Tls(Arc<ClientConfig>);
 
-// The settings never change, and no sessions are kept in them.
+// The configuration is immutable and stores no TLS sessions.
 impl RefUnwindSafe for Tls {}
 impl UnwindSafe for Tls {}
 
 impl Tls {
-    /// Trusts the authorities in a PEM file, such as the `ca.pem` of `pyralog tls init`, and no others. Blocks while it reads.
+    /// Trusts only the certificate authorities in a PEM file, such as the `ca.pem` from `pyralog tls init`. Blocks
+    /// while it reads the file.
     ///
     /// # Errors
-    /// [`ClientError::Config`] if the file cannot be read or has no certificate.
+    /// Returns [`ClientError::Config`] if the file cannot be read or contains no certificate.
     pub fn trusting(authorities: impl AsRef<Path>) -> Result<Self, ClientError> {
         Self::new(certificates("client.ca", authorities.as_ref())?)
     }
 
-    /// Trusts the authorities of the operating system, or those that `SSL_CERT_FILE` names. Blocks while it reads.
+    /// Trusts the certificate authorities of the operating system, or those in the file named by `SSL_CERT_FILE`.
+    /// Blocks while it reads them.
     ///
     /// # Errors
-    /// [`ClientError::Config`] if there are none.
+    /// Returns [`ClientError::Config`] if no certificate authority is found.
     pub fn trusting_system() -> Result<Self, ClientError> {
         Self::new(rustls_native_certs::load_native_certs().certs)
     }
@@ -65,22 +68,22 @@ impl Tls {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(authorities);
         if roots.is_empty() {
-            return Err(ClientError::config("client.ca", "found no authority to trust"));
+            return Err(ClientError::config("client.ca", "no usable certificate authority was found"));
         }
         let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
-            .expect("the default ciphers fit the default versions")
+            .expect("the default cipher suites support the default protocol versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
         config.resumption = Resumption::disabled();
         Ok(Self(Arc::new(config)))
     }
 
-    /// Shows this certificate to servers that ask for one; its common name is the account. Both files are PEM. Blocks while
-    /// it reads.
+    /// Presents this client certificate to servers that request one. Its common name is the account name. Both files
+    /// must be in PEM format. Blocks while it reads them.
     ///
     /// # Errors
-    /// [`ClientError::Config`] if a file cannot be read, or the key belongs to another certificate.
+    /// Returns [`ClientError::Config`] if a file cannot be read or the key does not match the certificate.
     pub fn with_certificate(
         mut self,
         certificate: impl AsRef<Path>,
@@ -95,14 +98,14 @@ impl Tls {
         })?;
         let key =
             CertifiedKey::from_der(chain, key, self.0.crypto_provider()).map_err(|error| {
-                refused(format!("cannot be the key of {}: {error}", certificate.display()))
+                refused(format!("the key cannot be used with the certificate {}: {error}", certificate.display()))
             })?;
         Arc::make_mut(&mut self.0).client_auth_cert_resolver =
             Arc::new(SingleCertAndKey::from(key));
         Ok(self)
     }
 
-    /// Does the handshake over a connection to `address`, which is `host:port`.
+    /// Performs the TLS handshake on a connection to `address` (`host:port`).
     pub(crate) async fn secure(
         &self,
         address: &str,
@@ -121,8 +124,8 @@ impl Tls {
 
 impl Stream for TlsStream<BufReader<TcpStream>> {
     fn poll_read(&mut self, cx: &mut Context<'_>, space: &mut [u8]) -> Poll<io::Result<usize>> {
-        // A write resolves before the socket has taken its last records. The task of a connection always reads after it has
-        // written, so they are sent here. If that fails, the read says why.
+        // A write completes before the socket has accepted its last TLS records. The connection's task always reads
+        // after it writes, so they are flushed here. If the flush fails, the read reports the error.
         drop(Pin::new(&mut *self).poll_flush(cx));
         let mut space = ReadBuf::new(space);
         ready!(AsyncRead::poll_read(Pin::new(self), cx, &mut space)).map_err(explain)?;
@@ -150,13 +153,14 @@ fn certificates(
     Err(ClientError::config(setting, format!("{}: {problem}", path.display())))
 }
 
-/// An error of TLS with what to do about it. Its kind is `InvalidData`; errors of the socket stay as they are.
+/// Replaces a known TLS error with an `InvalidData` error that suggests a remedy. Other errors, including socket
+/// errors, are returned unchanged.
 fn explain(error: io::Error) -> io::Error {
     let text = match error.get_ref().and_then(|source| source.downcast_ref::<Error>()) {
         Some(Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        )) => "the server's certificate is from an unknown authority: trust the file that `pyralog tls show` names on the \
-               server, with --ca FILE"
+        )) => "the server's certificate is from an unknown authority: run `pyralog tls show` on the \
+             server to find its CA file, and pass that file with --ca FILE"
             .to_owned(),
         Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
             expected,

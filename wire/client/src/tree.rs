@@ -1,5 +1,5 @@
-//! What a server says about the Merkle tree of a partition: checkpoints, proofs, nodes. Signatures are checked where they are
-//! read; what a proof proves its reader finds out with its own hashes.
+//! Requests for the checkpoints, proofs and nodes of a partition's Merkle tree. Signatures are verified when they are
+//! decoded. The caller must verify proofs against its own hashes.
 
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_formats::merkle::{ConsistencyProof, InclusionProof, NODE_BYTES, Node};
@@ -11,36 +11,37 @@ use crate::ask::{Called, answer};
 use crate::client::Client;
 use crate::error::ClientError;
 
-/// How far the tree of a partition has come, as the server says.
+/// The progress of a partition's Merkle tree, as reported by the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeState {
     /// The newest checkpoint, if there is one.
     pub checkpoint: Option<Checkpoint>,
-    /// The same with its signature, which holds for the key that it names, if the log is `signed`.
+    /// The newest checkpoint with its signature, if the log is `signed`. The signature is valid for the key that the
+    /// checkpoint names.
     pub signed: Option<SignedCheckpoint>,
     /// Offset after the last record that was hashed.
     pub hashed: Offset,
     /// Records on stable storage that were not hashed yet.
     pub lag_records: u64,
-    /// Why the tree stands still, if it does.
+    /// The reason why the tree has stopped growing, if it has.
     pub fault: Option<String>,
 }
 
-/// Nodes of a tree.
+/// A range of nodes of a Merkle tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeNodes {
-    /// In the order of their numbers.
+    /// The nodes, ordered by node number.
     pub nodes: Vec<Node>,
-    /// Batches of the newest checkpoint.
+    /// The number of batches that the newest checkpoint covers.
     pub tree_size: u64,
 }
 
 impl Client {
-    /// The newest checkpoint of a partition, and how far its tree has come.
+    /// Returns the newest checkpoint of a partition and the progress of its Merkle tree.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], [`ClientError::Partition`], `NotProvable` if the log has no proofs, or what any call can
-    /// meet.
+    /// Fails with [`ClientError::UnknownLog`] or [`ClientError::Partition`] if the log or the partition does not exist,
+    /// with `NotProvable` if the log has no proofs, or with a connection, timeout or server error.
     pub async fn checkpoint(
         &self,
         log: &str,
@@ -59,10 +60,12 @@ impl Client {
         })
     }
 
-    /// A proof that some batch holds `offset` in the tree of `tree_size` batches. It is not checked here.
+    /// Returns an inclusion proof for the batch that contains `offset`, in the tree of `tree_size` batches. This method
+    /// does not verify the proof.
     ///
     /// # Errors
-    /// As [`Client::checkpoint`], and `NotInTree` if no such tree was published or it ends before the offset.
+    /// Returns the errors of [`Client::checkpoint`], or `NotInTree` if no tree of that size was published or the tree
+    /// ends before the offset.
     pub async fn prove(
         &self,
         log: &str,
@@ -76,10 +79,11 @@ impl Client {
             .map_err(|_| ClientError::Unexpected { expected: "an inclusion proof" })
     }
 
-    /// A proof that the tree of `first` batches is the beginning of that of `second`. It is not checked here.
+    /// Returns a consistency proof that the tree of `first` batches is a prefix of the tree of `second` batches. This
+    /// method does not verify the proof.
     ///
     /// # Errors
-    /// As [`Client::prove`].
+    /// Fails like [`Client::prove`].
     pub async fn prove_consistency(
         &self,
         log: &str,
@@ -93,10 +97,11 @@ impl Client {
             .map_err(|_| ClientError::Unexpected { expected: "a consistency proof" })
     }
 
-    /// Nodes of the tree of a partition, from a number on: at most `count`, fewer at the end of the newest checkpoint's.
+    /// Returns up to `count` nodes of a partition's Merkle tree, starting at node number `from_node`. Returns fewer at
+    /// the end of the newest checkpoint's tree.
     ///
     /// # Errors
-    /// As [`Client::checkpoint`].
+    /// Fails like [`Client::checkpoint`].
     pub async fn read_tree(
         &self,
         log: &str,
@@ -105,15 +110,15 @@ impl Client {
     ) -> Result<TreeNodes, ClientError> {
         let ask = |log| ReadTree { log, partition, from_node, count }.into();
         let called = self.ask_tree(log, partition, ask).await?;
-        let read = answer!(ReadTree, called.response, "nodes of a tree")?;
+        let read = answer!(ReadTree, called.response, "nodes of a Merkle tree")?;
         let (nodes, rest) = called.payload.as_chunks::<NODE_BYTES>();
         if !rest.is_empty() || nodes.len() as u64 > u64::from(count) {
-            return Err(ClientError::Unexpected { expected: "nodes of a tree" });
+            return Err(ClientError::Unexpected { expected: "nodes of a Merkle tree" });
         }
         Ok(TreeNodes { nodes: nodes.iter().map(Node::decode).collect(), tree_size: read.tree_size })
     }
 
-    /// Asks about a partition of a log by its name.
+    /// Resolves a log name to its id and sends a request about one of its partitions.
     async fn ask_tree(
         &self,
         log: &str,
@@ -125,7 +130,7 @@ impl Client {
     }
 }
 
-/// A checkpoint with or without a signature, or none.
+/// Decodes a signed or unsigned checkpoint. Empty input means that there is no checkpoint.
 fn read_checkpoint(
     bytes: &[u8],
 ) -> Result<(Option<Checkpoint>, Option<SignedCheckpoint>), ClientError> {

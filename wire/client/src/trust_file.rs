@@ -1,5 +1,5 @@
-//! The file in which a consumer keeps the checkpoints that it believed, so that the next run refuses a log that was rolled
-//! back or forked in between.
+//! The trust file, in which a consumer stores its last trusted checkpoints. The next run uses them to reject a log that
+//! was rolled back or forked in the meantime.
 //!
 //! ```text
 //! pyralog trust 1
@@ -8,12 +8,13 @@
 //! crc32c 1a2b3c4d
 //! ```
 //!
-//! The name is there because a checkpoint has none, and its ids are the server's word: a log that comes again under its name
-//! with another id, or from another cluster, would have no past. Names of logs have no spaces.
+//! The file stores the log's name, because a checkpoint contains only ids and the server chooses those. Without the
+//! name, a log that reappears with another id or from another cluster would have no history. Log names contain no
+//! spaces.
 //!
-//! Lines that begin with `#` are for people. The checksum is over everything before its line: it finds accidents. Who can
-//! write the file can make it forget; keep it where the server cannot. It is replaced at once, so a crash leaves the
-//! old one or the new one. It is for one program at a time.
+//! Lines that begin with `#` are comments. The checksum covers everything before its own line and detects accidental
+//! corruption. Anyone who can write the file can erase its history, so store it where the server cannot write. The file
+//! is replaced atomically, so a crash leaves either the old or the new version. Only one program may use it at a time.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -31,44 +32,45 @@ use crate::limits::{TRUST_FILE_BYTES_MAX, TRUST_PARTITIONS_MAX, TRUST_SAVES_MAX}
 const FORMAT: &str = "pyralog trust 1";
 const CHECKSUM: &str = "crc32c ";
 
-/// What was believed last, of each partition. Invariant: a name stands for one log.
+/// The last trusted checkpoint of each partition. Invariant: each name refers to only one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TrustFile {
     known: BTreeMap<Subject, (String, Stated)>,
 }
 
 impl TrustFile {
-    /// What was believed last of a partition of the log with this name.
+    /// Returns the last trusted checkpoint of a partition of the log `name`.
     ///
     /// # Errors
-    /// If the name stood for another log.
+    /// Fails if the file records a different log under this name.
     pub(crate) fn last(&self, name: &str, subject: &Subject) -> Result<Option<Stated>, String> {
         let is_other = |(known, (other, _)): (&Subject, &(String, Stated))| {
             (known.cluster, known.log) != (subject.cluster, subject.log) && other == name
         };
         if self.known.iter().any(is_other) {
             return Err(format!(
-                "it remembers another log `{name}`: the log was deleted and made again, or this is another server. If that is \
-                 meant, use another file"
+                "it remembers another log `{name}`: the log was deleted and recreated, or this is \
+                 a different server. If that is intended, use another trust file"
             ));
         }
         Ok(self.known.get(subject).map(|(_, stated)| *stated))
     }
 
-    /// Remembers a checkpoint instead of the one before it.
+    /// Stores a checkpoint, which replaces the previous checkpoint of its partition.
     fn learn(&mut self, name: &str, stated: Stated) -> Result<(), String> {
         let subject = Subject::of(stated.checkpoint());
         self.last(name, &subject)?;
         if self.known.len() >= TRUST_PARTITIONS_MAX && !self.known.contains_key(&subject) {
             return Err(format!(
-                "it remembers {TRUST_PARTITIONS_MAX} partitions already: use another file for other logs"
+                "the trust file already holds the maximum of {TRUST_PARTITIONS_MAX} partitions: \
+                 use another file for other logs"
             ));
         }
         self.known.insert(subject, (name.to_owned(), stated));
         Ok(())
     }
 
-    /// The text of the file.
+    /// Returns the content of the file as text.
     fn render(&self) -> String {
         let mut text = format!("{FORMAT}\n");
         for (Subject { partition, .. }, (name, stated)) in &self.known {
@@ -87,13 +89,13 @@ impl TrustFile {
         text
     }
 
-    /// Reads what [`TrustFile::render`] wrote, or says what is wrong with it.
+    /// Parses the output of [`TrustFile::render`]. The error describes why the text is invalid.
     fn parse(text: &str) -> Result<Self, String> {
         let first = text.lines().next().unwrap_or_default();
         if first != FORMAT {
             return Err(match first.strip_prefix("pyralog trust ") {
                 Some(version) => {
-                    format!("its format is {version}, which this program does not know")
+                    format!("its format is {version}, which this program does not support")
                 }
                 None => {
                     "it does not begin with `pyralog trust 1`: is it the right file?".to_owned()
@@ -101,8 +103,8 @@ impl TrustFile {
             });
         }
         let damaged = || {
-            "its checksum is wrong: it is damaged, or was cut short. Restore it, or begin without it and \
-             believe the server anew"
+            "its checksum is wrong: the trust file is corrupt or truncated. Restore it, or start \
+             without it and trust the server's current checkpoints"
                 .to_owned()
         };
         let end = text.trim_end_matches('\n').rfind('\n').ok_or_else(damaged)? + 1;
@@ -119,18 +121,18 @@ impl TrustFile {
             let entry =
                 line.split_once(' ').and_then(|(name, digits)| Some((name, unhex(digits)?)));
             let (name, bytes) =
-                entry.ok_or_else(|| format!("line {number} is no name and checkpoint"))?;
+                entry.ok_or_else(|| format!("line {number} is not a log name followed by a checkpoint"))?;
             let stated =
                 Stated::decode(&bytes).map_err(|error| format!("line {number}: {error}"))?;
             if file.known.contains_key(&Subject::of(stated.checkpoint())) {
-                return Err(format!("line {number}: the partition is there twice"));
+                return Err(format!("line {number}: the partition is listed twice"));
             }
             file.learn(name, stated).map_err(|error| format!("line {number}: {error}"))?;
         }
         Ok(file)
     }
 
-    /// Reads the file; one that is not there is empty.
+    /// Reads the file. A missing file is treated as empty.
     fn read(path: &Path) -> Result<Self, String> {
         let mut text = String::new();
         let opened = OpenOptions::new().read(true).open(path);
@@ -139,13 +141,13 @@ impl TrustFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error.to_string()),
             Ok(_) if text.len() as u64 > TRUST_FILE_BYTES_MAX => {
-                Err(format!("it is longer than {TRUST_FILE_BYTES_MAX} bytes"))
+                Err(format!("the trust file is larger than {TRUST_FILE_BYTES_MAX} bytes"))
             }
             Ok(_) => Self::parse(&text),
         }
     }
 
-    /// Puts the file in place at once; it is on stable storage when this returns.
+    /// Replaces the file atomically. The new content is on stable storage when this returns.
     fn write(&self, path: &Path) -> Result<(), String> {
         let mut staged = path.as_os_str().to_owned();
         staged.push(".new");
@@ -163,7 +165,7 @@ impl TrustFile {
     }
 }
 
-/// The bytes of hexadecimal digits, as long as a checkpoint at most.
+/// Decodes hexadecimal digits. Returns `None` if they are invalid or longer than a checkpoint.
 fn unhex(digits: &str) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let (pairs, rest) = digits.as_bytes().as_chunks::<2>();
@@ -177,7 +179,7 @@ fn failed(path: &Path, problem: String) -> ClientError {
     ClientError::TrustFile { path: path.display().to_string(), problem }
 }
 
-/// Runs what blocks on a thread for that.
+/// Runs blocking work on Tokio's blocking thread pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
@@ -187,10 +189,10 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-/// Reads the file.
+/// Reads the trust file without blocking the runtime.
 ///
 /// # Errors
-/// [`ClientError::TrustFile`].
+/// Returns [`ClientError::TrustFile`] if the file is unreadable or invalid.
 pub(crate) async fn load(path: &Path) -> Result<TrustFile, ClientError> {
     let from = path.to_owned();
     blocking(move || TrustFile::read(&from)).await.map_err(|problem| failed(path, problem))
@@ -198,22 +200,23 @@ pub(crate) async fn load(path: &Path) -> Result<TrustFile, ClientError> {
 
 type Save = (String, Stated, oneshot::Sender<Result<(), ClientError>>);
 
-/// Keeps the file of a consumer, for the tasks of its partitions.
+/// A handle through which the partition tasks of a consumer save checkpoints to its trust file.
 #[derive(Clone, Debug)]
 pub(crate) struct Keeper(mpsc::Sender<Save>);
 
 impl Keeper {
-    /// Starts the task that owns the file. It ends with the last of its keepers.
+    /// Starts the task that owns the file. The task exits when the last handle is dropped.
     pub(crate) fn start(file: TrustFile, path: PathBuf) -> Self {
         let (saves, inbox) = mpsc::channel(TRUST_SAVES_MAX);
         tokio::spawn(keep(file, path, inbox));
         Self(saves)
     }
 
-    /// Remembers a checkpoint; it is on stable storage when this resolves.
+    /// Saves a checkpoint. It is on stable storage when the call returns.
     ///
     /// # Errors
-    /// [`ClientError::TrustFile`], [`ClientError::Closed`].
+    /// Returns [`ClientError::TrustFile`] if the checkpoint cannot be saved, or [`ClientError::Closed`] if the task has
+    /// stopped.
     pub(crate) async fn save(&self, log: &str, stated: Stated) -> Result<(), ClientError> {
         let (reply, saved) = oneshot::channel();
         self.0
@@ -224,7 +227,8 @@ impl Keeper {
     }
 }
 
-/// Writes the file once for all who wait: a consumer of a thousand partitions learns as many checkpoints a second.
+/// Saves all queued checkpoints with one write, because a consumer of a thousand partitions receives a thousand
+/// checkpoints per second.
 async fn keep(mut file: TrustFile, path: PathBuf, mut inbox: mpsc::Receiver<Save>) {
     let mut waiting = Vec::new();
     while inbox.recv_many(&mut waiting, TRUST_SAVES_MAX).await > 0 {
@@ -232,7 +236,7 @@ async fn keep(mut file: TrustFile, path: PathBuf, mut inbox: mpsc::Receiver<Save
         for (log, stated, reply) in waiting.drain(..) {
             match file.learn(&log, stated) {
                 Ok(()) => learned.push(reply),
-                // Who asked may have gone elsewhere meanwhile.
+                // The caller may have stopped waiting.
                 Err(problem) => drop(reply.send(Err(failed(&path, problem)))),
             }
         }
@@ -279,7 +283,7 @@ mod tests {
         assert_eq!(TrustFile::parse(&TrustFile::default().render()), Ok(TrustFile::default()));
     }
 
-    /// Saves the checkpoints of 100 partitions at once, and tells how each went.
+    /// Saves the checkpoints of 100 partitions concurrently and returns the result of each save.
     fn save_all(path: &Path) -> Vec<Result<(), ClientError>> {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
@@ -338,14 +342,14 @@ mod tests {
         let said = TrustFile::parse("something else").unwrap_err();
         assert!(said.contains("is it the right file?"), "{said}");
         let said = checked(format!("{FORMAT}\nx abc\n"));
-        assert_eq!(said, "line 2 is no name and checkpoint");
+        assert_eq!(said, "line 2 is not a log name followed by a checkpoint");
         let mut forged = checkpoint(0, 1).sign(&NodeKey::from_seed(&[1; 32])).encode();
         forged[60] ^= 1;
         let said = checked(format!("{FORMAT}\nx {}\n", hex(&forged)));
         assert_eq!(said, "line 2: the signature of the checkpoint is false");
         let line = format!("x {}", hex(&checkpoint(0, 1).encode()));
         let said = checked(format!("{FORMAT}\n{line}\n{line}\n"));
-        assert_eq!(said, "line 3: the partition is there twice");
+        assert_eq!(said, "line 3: the partition is listed twice");
         let mut again = checkpoint(1, 1);
         again.log = LogId::new(8);
         let said = checked(format!("{FORMAT}\n{line}\nx {}\n", hex(&again.encode())));

@@ -1,5 +1,5 @@
-//! The shell of verification: asks the server what the machine of a partition ([`crate::verifying`]) wants to know, and keeps
-//! what it believes.
+//! The I/O layer of verification. It sends the requests that a partition's state machine ([`crate::verifying`]) needs,
+//! and saves the checkpoints that the state machine trusts.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ use crate::limits::VERIFY_POLL;
 use crate::trust_file::{self, Keeper, TrustFile};
 use crate::verifying::{Answer, Ask, Choice, Failure, Step, Told, Verifier};
 
-/// What the partitions of a consumer are verified with.
+/// The verification settings and the trust file that all partitions of a consumer share.
 #[derive(Debug)]
 pub(crate) struct Verification {
     choice: Choice,
@@ -35,10 +35,11 @@ pub(crate) struct Verification {
 }
 
 impl Verification {
-    /// What `config` asks for; `None` if it asks for nothing.
+    /// Creates the verification state that `config` specifies. Returns `None` if verification is off.
     ///
     /// # Errors
-    /// [`ClientError::NotVerifiable`], [`ClientError::TrustFile`].
+    /// Returns [`ClientError::NotVerifiable`] if the log lacks the required proofs or signatures, or
+    /// [`ClientError::TrustFile`] if the trust file cannot be loaded.
     pub(crate) async fn of(
         client: &Client,
         config: &ConsumerConfig,
@@ -76,10 +77,11 @@ impl Verification {
         Ok(Some(Self { choice, staleness_max, keys, kept, path }))
     }
 
-    /// The verification of one partition.
+    /// Creates the verifier for one partition.
     ///
     /// # Errors
-    /// [`ClientError::Unverified`] if what was kept of it is not to be believed with these keys.
+    /// Returns `ClientError::TrustFile` if the stored checkpoint belongs to another log or cannot be trusted with these
+    /// keys.
     pub(crate) fn partition(
         &self,
         client: &Client,
@@ -97,7 +99,7 @@ impl Verification {
         if let Some(last) = kept {
             trust.resume(last).map_err(|distrust| {
                 failed(format!(
-                    "what it remembers is not to be believed: {distrust}. If the key was changed, give the former one too"
+                    "the stored checkpoint cannot be trusted: {distrust}. If the key was changed, give the former one too"
                 ))
             })?;
         }
@@ -115,7 +117,7 @@ impl Verification {
     }
 }
 
-/// The verification of one partition.
+/// The verification state of one partition.
 #[derive(Debug)]
 pub(crate) struct Proving {
     client: Client,
@@ -124,38 +126,39 @@ pub(crate) struct Proving {
     verifier: Verifier,
     staleness_max: Option<Duration>,
     keeper: Option<Keeper>,
-    /// What is in the trust file, or was told without one.
+    /// The last checkpoint saved to the trust file or, without a trust file, the last one accepted.
     kept: Option<Stated>,
     is_pinned: bool,
-    /// Jitter of repetitions.
+    /// The source of jitter for retries.
     rng: Rng,
 }
 
 impl Proving {
-    /// The machine.
+    /// Returns the verification state machine.
     pub(crate) const fn verifier(&self) -> &Verifier {
         &self.verifier
     }
 
-    /// Reading goes on elsewhere.
+    /// Notifies the state machine of a seek.
     pub(crate) fn moved(&mut self) {
         self.verifier.moved();
     }
 
-    /// Takes what a fetch has brought.
+    /// Passes the batch hashes of a fetch response to the state machine.
     ///
     /// # Errors
-    /// [`ClientError::Unverified`].
+    /// Returns [`ClientError::Unverified`] if the response has a gap or ends too early.
     pub(crate) fn received(&mut self, answer: Answer, floor: Offset) -> Result<(), ClientError> {
         let received = self.verifier.received(answer, floor);
         received.map_err(|failure| self.unverified(failure))
     }
 
-    /// Proves what can be proven now; the first time, the newest checkpoint is asked for if nothing else. `false` if
-    /// something is left, which no checkpoint covers yet.
+    /// Verifies as many pending batches as possible. The first call requests the newest checkpoint even if nothing is
+    /// pending. Returns `false` if batches remain that no checkpoint covers yet.
     ///
     /// # Errors
-    /// [`ClientError::Unverified`], [`ClientError::TrustFile`], [`ClientError::LogReplaced`], [`ClientError::UnknownLog`].
+    /// Returns [`ClientError::Unverified`] if verification fails, [`ClientError::TrustFile`] if a checkpoint cannot be
+    /// saved, and [`ClientError::LogReplaced`] or [`ClientError::UnknownLog`] if the log was replaced or deleted.
     pub(crate) async fn prove(&mut self) -> Result<bool, ClientError> {
         if let Some(age) = self.staleness_max {
             self.verifier.refuse_older(self.client.host().wall_clock(), age);
@@ -173,13 +176,13 @@ impl Proving {
         }
     }
 
-    /// Waits until there may be a newer checkpoint.
+    /// Waits for one poll interval, after which a newer checkpoint may exist.
     pub(crate) async fn wait(&mut self) {
         self.client.host().sleep(VERIFY_POLL).await;
         self.verifier.again();
     }
 
-    /// Keeps what is believed now, before anything is handed out because of it.
+    /// Saves the currently trusted checkpoint, before any record that depends on it is returned.
     async fn keep(&mut self) -> Result<(), ClientError> {
         let Some(last) = self.verifier.last().copied().filter(|last| self.kept != Some(*last))
         else {
@@ -187,7 +190,7 @@ impl Proving {
         };
         if let (false, None, Some(signed)) = (self.is_pinned, &self.kept, last.signed()) {
             let (log, partition, key) = (self.log.name(), self.partition, signed.key());
-            tracing::warn!(log, %partition, %key, "no key is pinned: the first one seen is believed");
+            tracing::warn!(log, %partition, %key, "no key is pinned: trusting the first key seen");
         }
         if let Some(keeper) = &self.keeper {
             keeper.save(self.log.name(), last).await?;
@@ -202,7 +205,7 @@ impl Proving {
         ClientError::Unverified { log, partition, offsets, source }
     }
 
-    /// Asks the server, again and again while it cannot be reached.
+    /// Sends a request to the server, and retries for as long as the server is unreachable.
     async fn ask(&mut self, ask: &Ask) -> Result<Told, ClientError> {
         let backoff = self.client.config().backoff();
         let mut failures = 0;
@@ -212,7 +215,7 @@ impl Proving {
                 Err(error) => error,
             };
             match &error {
-                // That it has no such tree is an answer, whatever later ones may be.
+                // `NotInTree` counts as a definite response, even though a later retry might succeed.
                 ClientError::Server(reply)
                     if reply.is(ErrorCode::NotInTree) || !reply.retry.is_retryable() =>
                 {
@@ -224,7 +227,7 @@ impl Proving {
                 | ClientError::Unexpected { .. } => return Err(error),
                 _ => {}
             }
-            tracing::debug!(log = self.log.name(), partition = %self.partition, %error, "no proof");
+            tracing::debug!(log = self.log.name(), partition = %self.partition, %error, "the proof request failed: retrying");
             failures += 1;
             self.client.host().sleep(backoff.delay(failures, &mut self.rng)).await;
         }
@@ -254,7 +257,7 @@ impl Proving {
         }
     }
 
-    /// The leaves of a window: as many as an answer to a fetch has batches at most.
+    /// Reads the leaves of a window, which has at most as many leaves as a fetch response has batches.
     async fn leaves(&self, window: Range<u64>) -> Result<Told, ClientError> {
         let (mut number, end) = (NodeId::leaf(window.start).number(), nodes_before(window.end));
         let (mut next, mut leaves) = (window.start, Vec::new());

@@ -1,19 +1,21 @@
-//! The machine of verification of one partition: whether what a consumer gets is in the tree that the server has stated, and
-//! whether that tree still continues the one it stated before. Pure: it says what to ask for, and takes the answers.
+//! The state machine that verifies one partition. It checks that fetched batches are in the Merkle tree of the server's
+//! checkpoint, and that each new checkpoint extends the previous one. It does no I/O: it returns the requests to send
+//! and consumes the responses.
 //!
-//! *Every* batch: the tree of all batches before the next one is known by its peaks. The first proof of a record gives them (its
-//! left siblings are those peaks), and from then on each batch that arrives is appended to them, hashed here. What the
-//! server still has to show, once per answer and not per batch, is that the tree so made is the beginning of the
-//! checkpoint's: a consistency proof. So nothing that it sends is believed, and a window of a thousand batches costs one request.
-//! What no checkpoint covers yet is held back.
+//! *Every*: the verifier represents the tree of all batches before the next one by its peaks. The first inclusion proof
+//! supplies them, because its left siblings are those peaks. The client then hashes each arriving batch and appends it
+//! to the peaks. The server only has to supply a consistency proof that the resulting tree is a prefix of the
+//! checkpoint's tree, once per response instead of once per batch. No data from the server is trusted, and a window of
+//! a thousand batches costs one request. Batches are withheld until a checkpoint covers them.
 //!
-//! *Sampled*: every so-many-th batch, chosen by a secret, is proven to be in the tree after it was handed out.
+//! *Sampled*: one in N batches, selected by a secret, is checked with an inclusion proof after it was returned.
 //!
-//! Either way the offsets of what arrives have to follow each other without a hole, and a log must not end before a
-//! checkpoint that was believed when it was asked.
+//! In both modes, the offsets of the batches must be contiguous, and the log must not end before a checkpoint that was
+//! trusted when the fetch was sent.
 //!
-//! Rejected: leaves of the window by `ReadTree`, compared one by one. They have to be folded into the root as well, which the
-//! hashes of what arrived do without them. They are asked for when something is wrong, to say which batch it is.
+//! Rejected alternative: reading the window's leaves with `ReadTree` and comparing them one by one. The leaves would
+//! still have to be folded into the root, and the hashes of the received batches suffice for that. Leaves are requested
+//! only after a mismatch, to identify the affected batch.
 
 mod unverified;
 
@@ -31,94 +33,95 @@ use pyralog_formats::proof::{Distrust, Need, Stated, Trust};
 use crate::limits::SAMPLES_DUE_MAX;
 pub use unverified::{Failure, Unverified};
 
-/// A batch as it arrived.
+/// The offsets and hash of a received batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Received {
-    /// Its offsets, as its header says.
+    /// The offsets of the batch, according to its header.
     pub offsets: Range<Offset>,
-    /// The hash of its header and body.
+    /// The hash of the batch's header and body.
     pub hash: Hash,
 }
 
 impl Received {
-    /// Its leaf in the tree, if it is there.
+    /// Returns the leaf that represents this batch in the Merkle tree.
     fn leaf(&self) -> Node {
         leaf(self.hash, self.offsets.end.since(self.offsets.start))
     }
 }
 
-/// The batches of one answer to a fetch.
+/// The batches of one fetch response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// The offset that was asked for, if it was one.
+    /// The requested offset, if the fetch position was an offset.
     pub asked: Option<Offset>,
-    /// Where reading goes on, if that is known.
+    /// The offset at which reading continues, if it is known.
     pub next: Option<Offset>,
-    /// Where reading ends: what begins there or behind it need not be proven.
+    /// The offset at which reading stops. Batches that start at or after it need not be verified.
     pub end: Option<Offset>,
-    /// Where the server says that the log ended.
+    /// The high watermark that the server reported.
     pub high: Offset,
-    /// The batches, in the order in which they came.
+    /// The batches, in the order in which they arrived.
     pub batches: Vec<Received>,
 }
 
-/// What the server has to show.
+/// A request that the verifier needs to send to the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
-    /// The newest checkpoint.
+    /// Request the newest checkpoint.
     Checkpoint,
-    /// That a batch holds `offset` in the tree of `size` batches.
+    /// Request an inclusion proof for the batch that contains `offset`, in the tree of `size` batches.
     Record {
-        /// The offset.
+        /// An offset within the batch.
         offset: Offset,
-        /// Batches of the tree.
+        /// The number of batches in the tree.
         size: u64,
     },
-    /// That the tree of `first` batches is the beginning of that of `second`.
+    /// Request a consistency proof that the tree of `first` batches is a prefix of the tree of `second` batches.
     Consistency {
-        /// Batches of the smaller tree.
+        /// The number of batches in the smaller tree.
         first: u64,
-        /// Batches of the larger.
+        /// The number of batches in the larger tree.
         second: u64,
     },
-    /// Leaves, to say what is wrong.
+    /// Request a range of leaves, to diagnose a mismatch.
     Leaves(Range<u64>),
 }
 
-/// What the server says, as bytes: nothing of it was looked at.
+/// The server's raw response to an `Ask`, not yet validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// A checkpoint, empty if there is none; and why the tree stands still, if it does.
+    /// The encoded checkpoint, which is empty if there is none, and the reason why the tree has stopped growing, if it
+    /// has.
     Checkpoint(Vec<u8>, Option<String>),
-    /// The proof that was asked for.
+    /// The requested proof, still encoded.
     Proof(Vec<u8>),
-    /// Leaves.
+    /// The requested leaves.
     Leaves(Vec<Node>),
-    /// It does not say, for good; and why.
+    /// The server rejected the request permanently, with this message.
     Refused(String),
 }
 
-/// What to do next.
+/// The next action of the verifier's caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Ask, and tell the answer.
+    /// Send this request, and pass the response to `Verifier::told`.
     Ask(Ask),
-    /// What is due is behind the newest checkpoint: wait a while, then [`Verifier::again`].
+    /// No checkpoint covers the pending batches yet. Wait briefly, then call [`Verifier::again`].
     Wait,
-    /// Nothing is due.
+    /// No batches are pending.
     Done,
 }
 
-/// Which batches are proven.
+/// The selection of batches to verify.
 #[derive(Clone, Debug)]
 pub enum Choice {
-    /// Every one, before it is handed out.
+    /// Verify every batch before it is returned.
     Every,
-    /// One of so many.
+    /// Verify a sample of the batches.
     Sampled {
-        /// One of how many, at least 1.
+        /// The sampling rate: one in this many batches. It must be at least 1.
         one_of: u32,
-        /// Entropy: whoever does not know it cannot tell which batches will be proven.
+        /// A random secret. Without it, the server cannot predict which batches are verified.
         secret: Hash,
     },
 }
@@ -137,7 +140,8 @@ impl Choice {
     }
 }
 
-/// A window that did not lead to the checkpoint: its leaves will tell whether the records or the proof are wrong.
+/// A window of batches that did not match the checkpoint. Its leaves show whether the records or the proof are at
+/// fault.
 #[derive(Clone, Debug)]
 struct Suspect {
     before: Frontier,
@@ -146,38 +150,39 @@ struct Suspect {
     error: ProofError,
 }
 
-/// How the leaves of a suspect are bound to the checkpoint.
+/// The proof that links the leaves of a mismatched window to the checkpoint.
 #[derive(Clone, Debug)]
 enum Way {
-    /// The first of them by this proof.
+    /// An inclusion proof for the first leaf.
     Inclusion(InclusionProof, Offset),
-    /// All of them by this one; none if they end the tree.
+    /// A consistency proof for all leaves. It is empty if they are the last leaves of the tree.
     Consistency(ConsistencyProof),
 }
 
-/// The machine. Invariant: what lies before the first batch that is due was proven, in every-batch mode.
+/// The verification state machine of one partition. Invariant with `Choice::Every`: all batches before the first
+/// pending batch are verified.
 #[derive(Clone, Debug)]
 pub struct Verifier {
     trust: Trust,
     choice: Choice,
-    /// Batches that are to be proven, in order.
+    /// The batches that are pending verification, in order.
     due: VecDeque<Received>,
-    /// The tree of what lies before them, once it is known.
+    /// The tree of all batches before the pending ones, once it is known.
     frontier: Option<Frontier>,
-    /// The newest checkpoint was asked for, since the beginning and since the last trouble.
+    /// Whether the newest checkpoint has been requested since the start and since the last problem.
     is_fresh: bool,
-    /// The newest checkpoint does not cover what is due.
+    /// Whether the newest checkpoint does not yet cover the pending batches.
     is_early: bool,
-    /// A checkpoint that will be believed when it is proven to continue the last.
+    /// A checkpoint that becomes trusted once it is proven to extend the last trusted checkpoint.
     candidate: Option<(Stated, Need)>,
     suspect: Option<Suspect>,
     has_refused: bool,
-    /// The time now, and how old the newest checkpoint may be.
+    /// The current time, and the maximum age of the newest checkpoint.
     bound: Option<(Timestamp, Duration)>,
 }
 
 impl Verifier {
-    /// Verifies what `choice` takes, against checkpoints that `trust` believes.
+    /// Creates a verifier that checks the batches selected by `choice` against the checkpoints that `trust` accepts.
     #[must_use]
     pub const fn new(trust: Trust, choice: Choice) -> Self {
         Self {
@@ -194,8 +199,9 @@ impl Verifier {
         }
     }
 
-    /// It is `now`, and a log whose newest checkpoint is older than `age` is refused: its end may be withheld. If the one that is
-    /// known is, the newest is asked for.
+    /// Sets the current time and the maximum checkpoint age. A log whose newest checkpoint is older than `age` is
+    /// rejected, because its latest records may be withheld. If the last trusted checkpoint is too old, the newest one
+    /// is requested.
     pub fn refuse_older(&mut self, now: Timestamp, age: Duration) {
         self.bound = Some((now, age));
         if self.trust.last().is_some_and(|last| self.is_stale(last).is_some()) {
@@ -203,7 +209,7 @@ impl Verifier {
         }
     }
 
-    /// How old a checkpoint is, if it is too old.
+    /// Returns the age of a checkpoint if it exceeds the maximum.
     fn is_stale(&self, stated: &Stated) -> Option<Duration> {
         let (now, most) = self.bound?;
         let us = now.get().saturating_sub(stated.checkpoint().time.get());
@@ -211,7 +217,7 @@ impl Verifier {
         (age > most).then_some(age)
     }
 
-    /// Whether batches are held back until they are proven.
+    /// Returns whether batches are withheld until they are verified.
     #[must_use]
     pub const fn holds_back(&self) -> bool {
         matches!(self.choice, Choice::Every)
@@ -223,26 +229,26 @@ impl Verifier {
         self.trust.last()
     }
 
-    /// The end of the log by the last checkpoint that was believed.
+    /// Returns the end offset of the last trusted checkpoint.
     #[must_use]
     pub fn end(&self) -> Offset {
         self.trust.last().map_or(Offset::ZERO, |last| last.checkpoint().end_offset)
     }
 
-    /// Where the first batch begins that is not proven yet.
+    /// Returns the start offset of the first batch that is pending verification.
     #[must_use]
     pub fn due_from(&self) -> Option<Offset> {
         self.due.front().map(|batch| batch.offsets.start)
     }
 
-    /// Whether so many samples wait that no more should be read.
+    /// Returns whether reading should pause because too many samples are pending.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.due.len() >= SAMPLES_DUE_MAX
     }
 
-    /// Reading goes on elsewhere: what was received and held back is forgotten. What was believed is not, and samples of what
-    /// was handed out stay due.
+    /// Resets the verifier after a seek and discards the withheld batches. Trusted checkpoints are kept, and samples of
+    /// batches that were already returned stay pending.
     pub fn moved(&mut self) {
         if self.holds_back() {
             self.due.clear();
@@ -253,18 +259,19 @@ impl Verifier {
         (self.is_fresh, self.is_early, self.has_refused) = (false, false, false);
     }
 
-    /// A while has passed: there may be a newer checkpoint.
+    /// Signals that a poll interval has passed, so a newer checkpoint may exist.
     pub fn again(&mut self) {
         self.is_early = false;
     }
 
-    /// An answer to a fetch is here, which was sent when the log had at least `floor` records.
+    /// Accepts a fetch response. `floor` is the end offset that the log was known to have reached when the fetch was
+    /// sent.
     ///
     /// # Errors
-    /// If it has a hole, or ends too early: then none of it is to be handed out.
+    /// Fails if the response has a gap or ends too early. None of its batches may then be returned.
     ///
     /// # Panics
-    /// If batches of the answer before are still held back.
+    /// Panics if batches of the previous response are still withheld.
     pub fn received(&mut self, answer: Answer, floor: Offset) -> Result<(), Failure> {
         if answer.high < floor {
             return Err(Failure::changed(answer.high..floor, Change::Dropped));
@@ -272,7 +279,7 @@ impl Verifier {
         follows(&answer)?;
         let Answer { batches, end, .. } = answer;
         if self.holds_back() {
-            assert!(self.due.is_empty(), "one answer at a time");
+            assert!(self.due.is_empty(), "batches of the previous response are still pending");
             let first = batches.first().map(|batch| batch.offsets.start);
             let is_next = |frontier: &Frontier| Some(Offset::new(frontier.records())) == first;
             self.frontier = self.frontier.take().filter(is_next);
@@ -285,10 +292,10 @@ impl Verifier {
         Ok(())
     }
 
-    /// What to do next.
+    /// Returns the next action.
     ///
     /// # Errors
-    /// If what is due is not what was stated.
+    /// Fails if the pending batches do not match the checkpoint.
     pub fn step(&mut self) -> Result<Step, Failure> {
         if let Some((_, Need { first, second })) = self.candidate {
             return Ok(Step::Ask(Ask::Consistency { first, second }));
@@ -307,7 +314,7 @@ impl Verifier {
         };
         let (offset, size) = (front.offsets.start, tree.size);
         if front.offsets.end > self.end() {
-            // A tree ends where a batch ends.
+            // A tree always ends at a batch boundary.
             return Err(Failure::changed(front.offsets.clone(), Change::Altered));
         }
         let window = self.frontier.as_ref().filter(|_| self.holds_back());
@@ -326,10 +333,11 @@ impl Verifier {
         self.step()
     }
 
-    /// The server has answered what was asked.
+    /// Handles the server's response to the last request.
     ///
     /// # Errors
-    /// If the answer shows that something is wrong. Reading can go on elsewhere after [`Verifier::moved`].
+    /// Fails if the response reveals an inconsistency. After [`Verifier::moved`], reading can continue at another
+    /// position.
     pub fn told(&mut self, told: Told) -> Result<(), Failure> {
         match told {
             Told::Checkpoint(bytes, fault) => return self.checkpoint(&bytes, fault),
@@ -345,12 +353,13 @@ impl Verifier {
         Ok(())
     }
 
-    /// The tree that is believed.
+    /// Returns the root of the last trusted checkpoint's tree.
     fn tree(&self) -> Option<Root> {
         self.trust.last().map(|last| last.checkpoint().tree())
     }
 
-    /// What follows from the batches that are due as far as `tree` reaches, and how many they are.
+    /// Appends the pending batches that `tree` covers to a copy of `before`. Returns the result and the number of
+    /// batches.
     fn after(&self, before: &Frontier, tree: &Root) -> (Frontier, u64) {
         let room = tree.size.saturating_sub(before.size());
         let end = Offset::new(tree.node.records);
@@ -363,13 +372,13 @@ impl Verifier {
         (after, count)
     }
 
-    /// The first `count` batches that are due are proven, and make the tree `after`.
+    /// Marks the first `count` pending batches as verified. `after` is the tree that includes them.
     fn proven(&mut self, after: Frontier, count: u64) {
-        self.due.drain(..usize::try_from(count).expect("they are in memory"));
+        self.due.drain(..usize::try_from(count).expect("the count of batches in memory fits in a `usize`"));
         self.frontier = Some(after);
     }
 
-    /// What a failure is about that concerns everything that is due.
+    /// Returns the offset range to report for a failure that affects all pending batches.
     fn all_due(&self) -> Range<Offset> {
         match (self.due.front(), self.due.back()) {
             (Some(first), Some(last)) => first.offsets.start..last.offsets.end,
@@ -417,7 +426,7 @@ impl Verifier {
         self.trust.advance(stated, proof).map_err(|distrust| distrusted(&stated, distrust))
     }
 
-    /// The proof that a newer checkpoint continues the last one.
+    /// Checks the consistency proof that a newer checkpoint extends the last trusted one.
     fn continued(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let Some((stated, _)) = self.candidate.take() else { return Ok(()) };
         let proof = ConsistencyProof::decode(bytes).map_err(|error| self.no_proof(error))?;
@@ -428,7 +437,7 @@ impl Verifier {
         self.failed(Unverified::Proof(error))
     }
 
-    /// The proof that what arrived continues what was proven, up to the checkpoint.
+    /// Checks the consistency proof that links the verified and the pending batches to the checkpoint.
     fn window(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let proof = ConsistencyProof::decode(bytes).map_err(|error| self.no_proof(error))?;
         let (Some(tree), Some(before)) = (self.tree(), self.frontier.clone()) else {
@@ -445,7 +454,7 @@ impl Verifier {
         Ok(())
     }
 
-    /// The proof of the first batch that is due.
+    /// Checks the inclusion proof for the first pending batch.
     fn record(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let proof = InclusionProof::decode(bytes).map_err(|error| self.no_proof(error))?;
         let (Some(tree), Some(front)) = (self.tree(), self.due.front()) else { return Ok(()) };
@@ -467,8 +476,8 @@ impl Verifier {
         }
     }
 
-    /// What the leaves tell about a window: the first batch that is not the one that was stated, or that the server proves
-    /// nothing.
+    /// Diagnoses a mismatched window from its leaves. Reports the first batch that differs from the checkpoint's tree,
+    /// or else that the server's proof is invalid.
     fn judge(&mut self, leaves: &[Node]) -> Failure {
         let (Some(suspect), Some(tree)) = (self.suspect.take(), self.tree()) else {
             return self.no_proof(ProofError::Root);
@@ -498,7 +507,8 @@ impl Verifier {
         self.no_proof(suspect.error)
     }
 
-    /// A refusal may mean that the log was rolled back meanwhile, which its newest checkpoint tells. Twice means no.
+    /// Handles a rejected request. The log may have been rolled back, so the first rejection triggers a request for the
+    /// newest checkpoint. A second rejection is a failure.
     fn refused(&mut self, why: String) -> Result<(), Failure> {
         if let Some(suspect) = self.suspect.take() {
             return Err(self.no_proof(suspect.error));
@@ -512,7 +522,7 @@ impl Verifier {
     }
 }
 
-/// A checkpoint that is not believed, with the offsets that it concerns.
+/// Returns the failure for an untrusted checkpoint, with the affected offsets.
 fn distrusted(stated: &Stated, distrust: Distrust) -> Failure {
     let offsets = match &distrust {
         Distrust::Rollback { known, found, .. } => *found..*known,
@@ -523,12 +533,12 @@ fn distrusted(stated: &Stated, distrust: Distrust) -> Failure {
     Failure { offsets, why: Unverified::Distrust(distrust) }
 }
 
-/// Checks that the batches begin where it was asked for, follow each other, and end where reading goes on.
+/// Checks that the batches start at the requested offset, are contiguous, and end where reading continues.
 fn follows(answer: &Answer) -> Result<(), Failure> {
     let mut expected = answer.asked;
     for (index, batch) in answer.batches.iter().enumerate() {
         let Range { start, end } = batch.offsets;
-        // The first one holds the offset that was asked for.
+        // The first batch only has to contain the requested offset.
         let begins = |expected: Offset| {
             start == expected || (index == 0 && start < expected && end > expected)
         };

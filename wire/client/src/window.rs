@@ -1,22 +1,20 @@
-//! The window of one partition: which batches wait, fly, are sent again, and how each ends.
+//! The send window of one partition, which tracks queued, in-flight and retried batches and their outcomes.
 //!
-//! Exactly-once rests on three rules, and the tests try to break each of them:
+//! Exactly-once delivery depends on three rules, and the tests try to break each of them:
 //!
-//! 1. Batches are numbered (*sequences*, counted in records, per session) when they are first sent,
-//!    in the order in which they were filled, and an attempt never overtakes an earlier batch:
-//!    after any failure the window *drains* (every attempt out there gets its answer, or its
-//!    connection is gone) and then sends everything unresolved again, in order, byte for byte the
-//!    same.
-//! 2. An attempt without an answer taints its batch (`unknown`): its bytes may still arrive
-//!    at the server by a dying connection, at any later time. Within the session that is harmless,
-//!    because the server knows the sequence.
-//! 3. So a batch may leave its session (be *stamped* anew) only if it is not tainted. If the
-//!    session is lost, tainted batches end as [`Failure::OutcomeUnknown`], the others go on in a
-//!    new one.
+//! 1. Batches get their *sequence numbers* (counted in records, per producer session) when they are first sent, in the
+//!    order in which they were filled. An attempt never overtakes an earlier batch. After any failure the window
+//!    *drains*: it waits until every in-flight attempt has a response or has lost its connection. It then resends all
+//!    unresolved batches in order, with identical bytes.
+//! 2. An attempt without a response taints its batch (`unknown`), because a dying connection may still deliver its
+//!    bytes to the server at any later time. Within the session this is harmless, because the server recognizes the
+//!    sequence number.
+//! 3. A batch may therefore move to a new session (be *restamped*) only if it is not tainted. If the session is lost,
+//!    tainted batches fail with [`Failure::OutcomeUnknown`], and the others continue in a new session.
 //!
-//! Rejected: to take a `SequenceGap` as proof that a tainted batch was not appended. It proves that
-//! it was not appended *yet*; the old connection's bytes may follow and then a second copy under
-//! another session would be a duplicate record.
+//! Rejected alternative: treating a `SequenceGap` as proof that a tainted batch was not appended. It only proves that
+//! the batch was not appended *yet*. The bytes from the old connection may still arrive, and a second copy in another
+//! session would then be a duplicate.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -28,44 +26,44 @@ use pyralog_formats::ids::{PartitionId, SessionId};
 use crate::backoff::Backoff;
 use crate::dispatch::{Answer, Appended, Attempt, Command, Failure, Ordinal, Outcome, Refusal};
 
-/// A batch that cannot be sent takes records for at most this share of the delivery timeout. Its records are then nearly
-/// of one age and are given up together without taking a young one along.
+/// A batch that cannot be sent stays open for at most the delivery timeout divided by this number. Its records then
+/// have nearly the same age, so they can time out together without failing a recent record.
 const OPEN_SHARE: u32 = 16;
 
-/// What a producer's configuration says about windows.
+/// The producer settings that apply to its windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Batches that may be in flight, 1 to [`crate::limits::IN_FLIGHT_MAX`].
+    /// The maximum number of batches in flight, from 1 to [`crate::limits::IN_FLIGHT_MAX`].
     pub in_flight_max: usize,
-    /// How long an open batch waits for company.
+    /// The time that an open batch waits for more records.
     pub linger: Duration,
-    /// How long a record may wait for its outcome. A batch is given up when its last record has waited that long.
+    /// The time allowed for delivering a record. A batch fails once its last record has waited this long.
     pub delivery_timeout: Duration,
-    /// From an attempt to its answer; then the connection is given up.
+    /// The timeout for the response to one attempt, after which the connection is reset.
     pub request_timeout: Duration,
-    /// Delays between attempts.
+    /// The backoff between attempts.
     pub backoff: Backoff,
 }
 
 impl Policy {
-    /// The longest time that a batch takes records.
+    /// Returns the maximum time that a batch stays open.
     fn open_max(&self) -> Duration {
         self.linger.max(self.delivery_timeout / OPEN_SHARE)
     }
 }
 
-/// A batch as the machine knows it: the bytes stay with the shell.
+/// The state machine's description of a sealed batch. The caller keeps the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sealed {
-    /// Its place among the batches of the partition, counted by the producer from zero.
+    /// The index of the batch within its partition, which the producer counts from zero.
     pub ordinal: Ordinal,
-    /// How many records it has, at least one.
+    /// The number of records, at least one.
     pub records: u32,
-    /// When its first record was pushed.
+    /// The time at which the first record was added.
     pub opened: Duration,
 }
 
-/// What a window needs to act: shared by all windows of a producer.
+/// The inputs and the command output that all windows of a producer share.
 pub(crate) struct Context<'c> {
     pub(crate) policy: &'c Policy,
     pub(crate) rng: &'c mut Rng,
@@ -73,63 +71,66 @@ pub(crate) struct Context<'c> {
     pub(crate) out: &'c mut Vec<Command>,
 }
 
-/// A batch without an outcome.
+/// An unresolved batch.
 #[derive(Clone, Debug)]
 struct Entry {
     sealed: Sealed,
     deadline: Duration,
-    /// Session and sequence under which it is sent, once it was.
+    /// The producer session and sequence number, assigned when the batch is first sent.
     stamp: Option<Session>,
-    /// The attempt that has no answer yet.
+    /// The attempt that awaits its response, if any.
     flight: Option<BatchInFlight>,
-    /// Attempts made.
+    /// The number of attempts so far.
     attempts: u32,
-    /// Some attempt ended without an answer: the server may have, or get, the batch.
+    /// Whether an attempt ended without a response, so that the server may have the batch or may still receive it.
     unknown: bool,
-    /// The refusal that is responsible for the last failed attempt, to be reported at the deadline.
+    /// The rejection that caused the last failed attempt. It is reported if the batch times out.
     refusal: Option<Refusal>,
 }
 
-/// An attempt on its way.
+/// An attempt that awaits its response.
 #[derive(Clone, Copy, Debug)]
 struct BatchInFlight {
     attempt: Attempt,
     shard: u16,
     sent: Duration,
-    /// No earlier batch was unresolved when it was sent: a gap is then not of our making.
+    /// Whether all earlier batches were resolved when this attempt was sent. If so, reordering cannot explain a
+    /// sequence gap.
     led: bool,
-    /// Its connection was already given up.
+    /// Whether a reset of the attempt's connection was already requested.
     reset: bool,
 }
 
-/// What the window may do.
+/// The sending state of a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Send.
+    /// Batches are sent normally.
     Flowing,
-    /// Something must be sent again: wait until nothing is in flight.
+    /// A batch must be resent, so the window waits until no attempt is in flight.
     Draining,
-    /// Nothing is in flight: send everything again at this time.
+    /// No attempt is in flight, and all unresolved batches are resent at this time.
     Paused { until: Duration },
 }
 
-/// A batch that takes records.
+/// A batch that still accepts records.
 #[derive(Clone, Copy, Debug)]
 struct OpenBatch {
     ordinal: Ordinal,
     since: Duration,
-    /// Somebody waits for it: do not linger.
+    /// Whether a caller is waiting for the batch, so that it must not linger.
     urgent: bool,
-    /// The shell was told to collect it.
+    /// Whether a `Collect` command was already emitted for the batch.
     collecting: bool,
 }
 
-/// The window. Invariant: entries in order of ordinal; those in flight come first while flowing.
+/// The send window of one partition. Invariant: entries are ordered by ordinal, and in the `Flowing` phase the
+/// in-flight entries come first.
 #[derive(Debug)]
 pub(crate) struct Window {
     partition: PartitionId,
     entries: VecDeque<Entry>,
-    /// Batches that arrived before an earlier one: collected here, handed over there.
+    /// Batches that arrived before an earlier one. This can happen because the task collects some batches and the
+    /// producer hands over others.
     early: BTreeMap<Ordinal, Sealed>,
     next_ordinal: Ordinal,
     open: Option<OpenBatch>,
@@ -138,17 +139,17 @@ pub(crate) struct Window {
     next_attempt: u64,
     phase: Phase,
     in_flight: usize,
-    /// Failed rounds since the last acknowledgement.
+    /// The number of failed rounds since the last acknowledgement.
     failures: u32,
-    /// The longest delay that an answer of this round asks for; `None` if it asks for none.
+    /// The longest backoff that a response in this round requires, or `None` if none requires one.
     delay: Option<Duration>,
-    /// The session is over: begin another before anything is sent again.
+    /// Whether the producer session is lost, so that a new one must start before any batch is resent.
     renew: bool,
 }
 
 impl Window {
     pub(crate) fn new(partition: PartitionId, session: SessionId) -> Self {
-        assert_ne!(session, SessionId::ZERO, "zero stands for no session");
+        assert_ne!(session, SessionId::ZERO, "session id zero means no session");
         Self {
             partition,
             entries: VecDeque::new(),
@@ -166,12 +167,12 @@ impl Window {
         }
     }
 
-    /// Whether every batch has its outcome and none is open.
+    /// Returns whether every batch is resolved and no batch is open.
     pub(crate) fn is_idle(&self) -> bool {
         self.open.is_none() && self.entries.is_empty() && self.early.is_empty()
     }
 
-    /// The producer began a batch at `since`.
+    /// Records that the producer opened a batch at time `since`.
     pub(crate) fn opened(&mut self, ordinal: Ordinal, since: Duration) {
         if ordinal >= self.next_ordinal && !self.early.contains_key(&ordinal) {
             let open = OpenBatch { ordinal, since, urgent: false, collecting: false };
@@ -179,10 +180,10 @@ impl Window {
         }
     }
 
-    /// A batch takes no more records.
+    /// Adds a sealed batch to the window.
     pub(crate) fn sealed(&mut self, cx: &Context<'_>, sealed: Sealed) {
-        assert!(sealed.records > 0, "an empty batch of {}", self.partition);
-        assert!(sealed.ordinal >= self.next_ordinal, "{sealed:?} was already there");
+        assert!(sealed.records > 0, "empty batch in partition {}", self.partition);
+        assert!(sealed.ordinal >= self.next_ordinal, "{sealed:?} was sealed twice");
         if self.open.is_some_and(|open| open.ordinal <= sealed.ordinal) {
             self.open = None;
         }
@@ -191,7 +192,7 @@ impl Window {
             self.next_ordinal = self.next_ordinal.next();
             self.entries.push_back(Entry {
                 sealed: next,
-                // Its last record was pushed just now.
+                // The deadline counts from the last record, which was added just now.
                 deadline: cx.now + cx.policy.delivery_timeout,
                 stamp: None,
                 flight: None,
@@ -202,15 +203,15 @@ impl Window {
         }
     }
 
-    /// Somebody waits for all that was sent so far.
+    /// Marks the open batch as urgent, because a caller is waiting for all records sent so far.
     pub(crate) fn hurry(&mut self) {
         if let Some(open) = &mut self.open {
             open.urgent = true;
         }
     }
 
-    /// An attempt ended. Returns whether the route of the partition is doubtful. Answers to
-    /// attempts whose batch already has its outcome are late and ignored.
+    /// Handles the result of an attempt. Returns whether the partition's route may be stale. Late responses for batches
+    /// that are already resolved are ignored.
     pub(crate) fn answered(
         &mut self,
         cx: &mut Context<'_>,
@@ -249,7 +250,7 @@ impl Window {
         self.resolve(cx, index, Outcome::Appended(appended));
     }
 
-    /// The server said no. See the table in `docs/clients/rust.md`.
+    /// Handles a rejection by the server, as described by the table in `docs/clients/rust.md`.
     fn refused(&mut self, cx: &mut Context<'_>, index: usize, led: bool, refusal: Refusal) -> bool {
         let mut stale = false;
         match &refusal {
@@ -259,7 +260,8 @@ impl Window {
                 stale = true;
                 self.again(Duration::ZERO);
             }
-            // Behind an unresolved batch both are a matter of order: the server may not have the beginning of the session yet.
+            // If an earlier batch was unresolved, both errors can result from ordering: the server may not have
+            // received the start of the session yet.
             Refusal::Gap { .. } | Refusal::SessionLost => {
                 self.renew |= led;
                 self.again(Duration::ZERO);
@@ -269,7 +271,7 @@ impl Window {
                 self.again(cx.policy.backoff.min);
             }
             Refusal::Final(reply) => {
-                // It speaks of this attempt. An earlier one without an answer may have been taken.
+                // The rejection applies only to this attempt. An earlier attempt without a response may have succeeded.
                 let entry = &self.entries[index];
                 let failure = if entry.unknown {
                     Failure::OutcomeUnknown { attempts: entry.attempts }
@@ -284,7 +286,7 @@ impl Window {
         stale
     }
 
-    /// Everything unresolved is to be sent again, not before `delay` (before it grows).
+    /// Schedules all unresolved batches to be resent after `delay`, which the backoff may extend.
     fn again(&mut self, delay: Duration) {
         self.phase = Phase::Draining;
         if !delay.is_zero() {
@@ -292,7 +294,7 @@ impl Window {
         }
     }
 
-    /// The partition is gone for good: everything unresolved ends.
+    /// Fails all unresolved batches, because the partition no longer exists.
     pub(crate) fn fail_all(&mut self, cx: &mut Context<'_>, failure: &Failure) {
         while !self.entries.is_empty() {
             let entry = &mut self.entries[0];
@@ -308,13 +310,13 @@ impl Window {
     }
 
     fn resolve(&mut self, cx: &mut Context<'_>, index: usize, outcome: Outcome) {
-        let entry = self.entries.remove(index).expect("the caller looked it up");
-        assert!(entry.flight.is_none(), "{:?} ends in flight", entry.sealed);
+        let entry = self.entries.remove(index).expect("the caller looked up the index");
+        assert!(entry.flight.is_none(), "{:?} is resolved while it is in flight", entry.sealed);
         let (partition, ordinal) = (self.partition, entry.sealed.ordinal);
         cx.out.push(Command::Resolve { partition, ordinal, outcome });
     }
 
-    /// Does what can be done now: ends what is overdue, sends, asks for the open batch.
+    /// Performs all actions that are due: expires overdue batches, sends batches, and requests the open batch.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_>, route: Option<u16>) {
         self.expire(cx);
         self.give_up_connections(cx);
@@ -333,10 +335,10 @@ impl Window {
             self.send(cx, shard);
         }
         self.collect(cx, flowing && route.is_some());
-        assert!(self.in_flight <= cx.policy.in_flight_max, "{} in flight", self.in_flight);
+        assert!(self.in_flight <= cx.policy.in_flight_max, "too many batches in flight: {}", self.in_flight);
     }
 
-    /// Ends batches at their deadline. An attempt in flight is abandoned: its answer comes late.
+    /// Fails batches whose deadline has passed. An attempt in flight is abandoned, and its late response is ignored.
     fn expire(&mut self, cx: &mut Context<'_>) {
         while let Some(entry) = self.entries.front_mut()
             && entry.deadline <= cx.now
@@ -352,7 +354,7 @@ impl Window {
         }
     }
 
-    /// Asks to reset connections that owe an answer for too long; their attempts end as lost.
+    /// Emits a reset for each connection with an overdue response. Its attempts then end as lost.
     fn give_up_connections(&mut self, cx: &mut Context<'_>) {
         let near = self.entries.iter_mut().take(cx.policy.in_flight_max);
         for flight in near.filter_map(|entry| entry.flight.as_mut()) {
@@ -363,13 +365,12 @@ impl Window {
         }
     }
 
-    /// Nothing is in flight and something failed: begin a new session if need be, then pause.
+    /// Finishes draining after a failure: starts a new producer session if necessary, then backs off.
     fn drained(&mut self, cx: &mut Context<'_>) {
         if std::mem::take(&mut self.renew) {
             self.begin_session(cx);
         }
-        // The first failure of a row that asks for no delay is a matter of order: repair it at
-        // once.
+        // A first failure that requires no delay is caused by ordering, so retry it immediately.
         let wanted = self.delay.take();
         let grown = cx.policy.backoff.delay(self.failures, cx.rng);
         let first = wanted
@@ -378,9 +379,9 @@ impl Window {
         self.phase = Phase::Paused { until: cx.now + grown.max(first) };
     }
 
-    /// Rule 3: what may lie at the server ends here, the rest forgets its number.
+    /// Starts a new producer session by rule 3: tainted batches fail, and the others lose their sequence numbers.
     fn begin_session(&mut self, cx: &mut Context<'_>) {
-        assert_eq!(self.in_flight, 0, "a session ends when nothing is in flight");
+        assert_eq!(self.in_flight, 0, "a session ends only when nothing is in flight");
         self.session = session_id(cx.rng);
         self.next_sequence = 0;
         let mut index = 0;
@@ -395,7 +396,7 @@ impl Window {
         }
     }
 
-    /// Sends what the window has room for, in order.
+    /// Sends batches in order while the window has room.
     fn send(&mut self, cx: &mut Context<'_>, shard: u16) {
         let mut led = true;
         for entry in &mut self.entries {
@@ -430,7 +431,7 @@ impl Window {
         }
     }
 
-    /// Asks for the open batch once waiting longer gains nothing.
+    /// Requests the open batch once waiting for more records has no benefit.
     fn collect(&mut self, cx: &mut Context<'_>, can_send: bool) {
         let unsent = self.entries.len() > self.in_flight || !self.early.is_empty();
         let room = can_send && !unsent && self.in_flight < cx.policy.in_flight_max;
@@ -448,7 +449,7 @@ impl Window {
         }
     }
 
-    /// When [`Window::advance`] has to be called again if nothing happens before.
+    /// Returns the time at which [`Window::advance`] must be called again, unless an event comes first.
     pub(crate) fn due(&self, policy: &Policy, now: Duration) -> Option<Duration> {
         let deadline = self.entries.front().map(|entry| entry.deadline);
         let overdue = self
@@ -464,7 +465,8 @@ impl Window {
             Phase::Flowing | Phase::Draining => None,
         };
         let linger = self.open.filter(|open| !open.collecting).map(|open| {
-            // If it lingered already, something else holds it back, and that will be an event.
+            // If the linger time has passed, something else is blocking the batch, and an event will signal when that
+            // changes.
             let lingered = open.since + policy.linger;
             if lingered > now { lingered } else { open.since + policy.open_max() }
         });
@@ -472,7 +474,7 @@ impl Window {
     }
 }
 
-/// A session id from the producer's generator: any number but zero.
+/// Returns a random nonzero session id from the producer's generator.
 pub(crate) fn session_id(rng: &mut Rng) -> SessionId {
     SessionId::new(rng.u64(1..))
 }

@@ -1,16 +1,16 @@
-//! Keeping web pages of other sites away from records. Accounts are the business of `guard`.
+//! Prevents web pages of other sites from accessing records. Authentication is handled in `guard`.
 //!
-//! A browser sends requests for every page that it shows, also to the machine that it runs on. Three checks keep pages of others
-//! out, and programs such as `curl` pass them without any effort:
+//! Any web page can make a browser send requests, including to the host that the browser runs on. Three checks block
+//! pages of other sites, while programs such as `curl` pass them by default:
 //!
-//! | header | must be | or else |
+//! | header | must be | attack that the check prevents |
 //! |---|---|---|
-//! | `Host` | an address, or a name that this server goes by | a page could give its own name the address of this server (DNS rebinding) |
-//! | `Origin` | absent, or the same host and port | a page of another site could send records |
-//! | `Sec-Fetch-Site` | absent, `same-origin` or `none` | the same for requests that carry no `Origin` |
+//! | `Host` | an IP address, or one of this server's names | a page points its own domain name at this server (DNS rebinding) |
+//! | `Origin` | absent, or the same host and port | a page of another site sends records |
+//! | `Sec-Fetch-Site` | absent, `same-origin` or `none` | a page of another site sends a request without `Origin` |
 //!
-//! An append also needs a content type that a page may not send without asking first. Nothing here answers such questions, so a
-//! browser takes the answer as no.
+//! An append also requires a content type that a page cannot send without a CORS preflight request. This server
+//! approves no preflight requests, so the browser blocks the append.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -18,40 +18,41 @@ use axum::http::{HeaderMap, StatusCode, header};
 
 use crate::refusal::Refusal;
 
-/// What the listener of records is told.
+/// The settings of the HTTP listener for records.
 #[derive(Clone, Debug)]
 pub struct HttpConfig {
-    /// Address to listen on; port 0 takes any free one.
+    /// The address to listen on. Port 0 selects any free port.
     pub address: SocketAddr,
-    /// Names that clients use for this server, besides `localhost`.
+    /// The host names that clients use for this server, in addition to `localhost`.
     pub names: Vec<String>,
-    /// Whether records may be read and written from other machines, where anybody can say to be anybody.
+    /// Whether other hosts may read and write records without authentication.
     pub insecure: bool,
 }
 
 impl HttpConfig {
-    /// Whether records are served without accounts and TLS: to this machine always, to others only if that is wanted.
+    /// Returns whether records are served without accounts and TLS. That is always the case on a loopback address, and
+    /// otherwise only with `insecure`.
     #[must_use]
     pub fn serves_records(&self) -> bool {
         self.insecure || self.address.ip().is_loopback()
     }
 
-    /// Refuses what comes from a web page of another site.
+    /// Rejects requests that come from a web page of another site.
     ///
     /// # Errors
-    /// The refusal says what to do.
+    /// Fails if the `Host` header is unknown or the request is cross-site. The error explains the remedy.
     pub fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let host = text(headers, header::HOST.as_str()).unwrap_or_default();
         if !self.goes_by(host) {
             let text = format!(
-                "this server does not go by the name {host:?}: use its address, or set server.advertised to that name"
+                "unknown host name {host:?}: use the server's IP address, or set server.advertised to that name"
             );
             return Err(Refusal::new(StatusCode::FORBIDDEN, "UnknownHost", text));
         }
         check_origin(headers)
     }
 
-    /// Whether the value of a `Host` header is an address or one of our names.
+    /// Returns whether the value of a `Host` header is an IP address or one of the server's names.
     fn goes_by(&self, host: &str) -> bool {
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -63,7 +64,7 @@ impl HttpConfig {
     }
 }
 
-/// Refuses what a web page of another site has asked for: a browser would add the password that it has kept.
+/// Rejects cross-site requests, because a browser would attach the user's saved password to them.
 pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), Refusal> {
     let host = text(headers, header::HOST.as_str()).unwrap_or_default();
     let is_ours = text(headers, header::ORIGIN.as_str()).is_none_or(|origin| {
@@ -71,7 +72,7 @@ pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), Refusal> {
         site.is_some_and(|site| site.eq_ignore_ascii_case(host))
     });
     if !is_ours || !matches!(text(headers, "sec-fetch-site"), None | Some("same-origin" | "none")) {
-        let text = "a web page of another site asked for this: records are for programs and for pages of this server";
+        let text = "cross-site request rejected: only programs and this server's own pages may access records";
         return Err(Refusal::new(StatusCode::FORBIDDEN, "ForeignPage", text));
     }
     Ok(())
@@ -81,7 +82,7 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
-/// Whether a body may hold records: newline-delimited JSON, under the names that are in use for it.
+/// Checks that the request body is uncompressed and has one of the common content types for newline-delimited JSON.
 pub(crate) fn check_content(headers: &HeaderMap) -> Result<(), Refusal> {
     let kind = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let kind = kind.unwrap_or_default().split(';').next().unwrap_or_default().trim();
@@ -89,13 +90,14 @@ pub(crate) fn check_content(headers: &HeaderMap) -> Result<(), Refusal> {
         ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/json"];
     if !known.iter().any(|known| known.eq_ignore_ascii_case(kind)) {
         let text = format!(
-            "expected a JSON document on each line, and not {kind:?}: say so with the header Content-Type: application/x-ndjson"
+            "unsupported content type {kind:?}: send one JSON document per line, with the header \
+             Content-Type: application/x-ndjson"
         );
         return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType", text));
     }
     match headers.get(header::CONTENT_ENCODING) {
         Some(encoding) if encoding != "identity" => {
-            let text = format!("the body is packed as {encoding:?}: send it as it is");
+            let text = format!("unsupported content encoding {encoding:?}: send the body uncompressed");
             Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedEncoding", text))
         }
         _ => Ok(()),
@@ -136,7 +138,8 @@ mod tests {
 
     #[test]
     fn pages_of_other_sites_stay_out() {
-        // A name of the attacker that stands for 127.0.0.1 now: the browser takes it for the same site.
+        // With DNS rebinding, an attacker's name resolves to 127.0.0.1, and the browser treats the request as
+        // same-site.
         for host in
             ["evil.example:7480", "127.0.0.1.evil.example", "localhost.evil.example", "", "a:b"]
         {
@@ -144,7 +147,7 @@ mod tests {
         }
         assert_eq!(local(&[]).as_deref(), Some("UnknownHost"));
         let host = ("host", "localhost:7480");
-        // Another site, another port of this machine, a file or a frame without rights.
+        // These origins are another site, other ports of this host, and a local file or sandboxed frame.
         for origin in ["https://evil.example", "http://localhost:3000", "http://localhost", "null"]
         {
             assert_eq!(
@@ -171,7 +174,8 @@ mod tests {
         };
         assert!(checked(Some("application/x-ndjson")));
         assert!(checked(Some("Application/JSON; charset=utf-8")));
-        // What a page can send to any site without asking, and what curl says unless told otherwise.
+        // A page can send these content types to any site without a preflight request. The last one is also curl's
+        // default.
         for kind in
             ["text/plain", "multipart/form-data; boundary=x", "application/x-www-form-urlencoded"]
         {

@@ -1,8 +1,8 @@
-//! A listener that bounds how many connections are served at once and how long a silent one is kept.
+//! A listener that limits the number of concurrent connections and closes idle ones.
 //!
-//! A connection holds a permit for as long as it lives; without one left, `accept` waits and newcomers queue in the
-//! kernel's backlog, whose length is bounded too. A peer that neither sends nor takes anything for [`IDLE_MAX`] loses its
-//! connection.
+//! Each connection holds a permit until it closes. When no permit is left, `accept` waits and new connections queue in
+//! the kernel's backlog, which is also bounded. A connection is closed if its peer neither sends nor receives data for
+//! [`IDLE_MAX`].
 
 use std::future::Future;
 use std::io;
@@ -25,7 +25,7 @@ pub(crate) struct Admission {
     permits: Arc<Semaphore>,
 }
 
-/// A connection that gives its permit back when it is dropped.
+/// A connection that releases its permit when it is dropped.
 pub(crate) struct Admitted {
     stream: Box<dyn tls::Stream>,
     silence: Pin<Box<Sleep>>,
@@ -96,7 +96,7 @@ impl AsyncWrite for Admitted {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // TLS says goodbye, which waits for a peer that does not read.
+        // A TLS shutdown sends a closing alert, which would wait forever for a peer that does not read.
         if self.silence.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

@@ -1,11 +1,12 @@
-//! The two formats of `/metrics`, which of them a client gets, and how one becomes the other.
+//! The two formats of `/metrics`, content negotiation between them, and conversion from one to the other.
 //!
-//! | `Accept` | answer |
+//! | `Accept` | response format |
 //! |---|---|
 //! | `application/openmetrics-text`, version 1.0.0 or none | `OpenMetrics` 1.0.0 |
-//! | `text/plain`, `*/*`, nothing, or nothing that we have | the text format of Prometheus, 0.0.4 |
+//! | `text/plain`, `*/*`, absent, or no supported type | Prometheus text format 0.0.4 |
 //!
-//! With several, the one with the greatest `q` counts, and the first of equals (RFC 9110, section 12.5.1).
+//! If several types match, the one with the highest `q` is used, and the first one wins a tie (RFC 9110, section
+//! 12.5.1).
 
 use std::fmt::Write;
 
@@ -18,7 +19,7 @@ pub(crate) enum Format {
     PrometheusText,
 }
 
-/// What the headers of a request ask for.
+/// Returns the format that the request's `Accept` headers prefer.
 pub(crate) fn wanted(headers: &HeaderMap) -> Format {
     let lines = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut best = (0.0, Format::PrometheusText);
@@ -30,7 +31,7 @@ pub(crate) fn wanted(headers: &HeaderMap) -> Format {
     best.1
 }
 
-/// The quality and format of one media range, if it is one that we have.
+/// Returns the quality value and the format of one media range, or `None` if it is not supported.
 fn offered(range: &str) -> Option<(f32, Format)> {
     let mut parts = range.split(';').map(str::trim);
     let (format, ours) = match parts.next()?.to_ascii_lowercase().as_str() {
@@ -49,14 +50,15 @@ fn offered(range: &str) -> Option<(f32, Format)> {
     Some((quality, format))
 }
 
-/// `OpenMetrics` text in the text format of Prometheus. Samples are the same in both. The older format names a counter in full
-/// in its comments, knows no units and no end mark, calls `unknown` `untyped`, and escapes no quotes in help texts.
+/// Converts `OpenMetrics` text to the Prometheus text format. Sample lines are identical in both. The Prometheus format
+/// uses a counter's full name in comments, has no units and no end marker, writes `untyped` for `unknown`, and does not
+/// escape quotes in help texts.
 pub(crate) fn prometheus_text(openmetrics: &str) -> String {
     let mut text = String::with_capacity(openmetrics.len());
     let mut help = None;
     for line in openmetrics.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
-            // It comes before the type, which decides the name.
+            // The `HELP` line precedes the `TYPE` line, which determines the metric's name, so keep it until then.
             help = rest.split_once(' ');
         } else if let Some((name, kind)) =
             line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' '))
@@ -95,7 +97,7 @@ mod tests {
     #[test]
     fn a_client_gets_the_format_that_it_prefers_among_ours() {
         use Format::{OpenMetrics, PrometheusText};
-        // What Prometheus 2.5, 2.50 and 3 send, curl, a browser, and others.
+        // These are the `Accept` headers of Prometheus 2.5, 2.50 and 3, curl, a browser and other clients.
         let prometheus_2_5 =
             "application/openmetrics-text; version=0.0.1,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
         let prometheus_2_50 = "application/openmetrics-text;version=1.0.0;q=0.5,application/openmetrics-text;\

@@ -1,4 +1,4 @@
-//! What a cursor does after each kind of answer.
+//! Tests of the cursor's action after each kind of response.
 
 use quickcheck::quickcheck;
 
@@ -74,7 +74,7 @@ fn the_end_is_that_of_the_first_answer() {
     assert!(cursor.wants((offset(10), offset(20))));
     assert!(!cursor.wants((offset(20), offset(30))));
     assert_eq!(cursor.fetched(&fetched(10, 30, 30)), Next::Finish);
-    // An empty partition ends at once.
+    // An empty partition finishes immediately.
     let mut empty = Cursor::new(StartFrom::Latest, Stop::AtEnd, OnOutOfRange::Error, BACKOFF);
     assert_eq!(empty.fetched(&fetched(0, 0, 0)), Next::Finish);
 }
@@ -95,7 +95,7 @@ fn what_is_asked_ahead_starts_where_the_answer_ends() {
 #[test]
 fn nothing_is_asked_behind_the_end() {
     let mut cursor = Cursor::new(StartFrom::Earliest, Stop::AtEnd, OnOutOfRange::Error, BACKOFF);
-    assert_eq!(cursor.ahead(&fetched(0, 20, 20)), None, "the first answer fixes the end");
+    assert_eq!(cursor.ahead(&fetched(0, 20, 20)), None, "the first response fixes the end offset");
     assert_eq!(cursor.ahead(&fetched(0, 10, 20)), Some(FetchFrom::Offset(offset(10))));
     assert_eq!(cursor.fetched(&fetched(0, 10, 20)), Next::Go);
     assert_eq!(cursor.ahead(&fetched(10, 20, 30)), None);
@@ -103,8 +103,8 @@ fn nothing_is_asked_behind_the_end() {
 }
 
 quickcheck! {
-    /// Whatever a server answers: what is asked ahead is what is asked then, and whoever is to go on
-    /// with records had something to ask.
+    /// For any responses, the prefetch position equals the position of the next fetch, and a prefetch position exists
+    /// whenever a response with records lets reading continue.
     fn what_is_asked_ahead_is_what_is_asked_next(at: u8, stops: bool, answers: Vec<(u8, u8, u8)>) -> bool {
         let stop = if stops { Stop::AtEnd } else { Stop::Never };
         let from = match at {
@@ -145,7 +145,8 @@ fn out_of_range_follows_the_policy() {
     }
 }
 
-/// One that has read up to offset 4 of the 7 that there were, when the log was cut before offset `low`.
+/// Returns a cursor that had read up to offset 4 of 7 when the log was truncated before offset `low`, and its next
+/// action.
 fn overtaken(policy: OnOutOfRange, stop: Stop, low: u64) -> (Cursor, Next) {
     let mut cursor = Cursor::new(StartFrom::Earliest, stop, policy, BACKOFF);
     assert_eq!(cursor.fetched(&fetched(0, 4, 7)), Next::Go);
@@ -162,7 +163,7 @@ fn a_reader_that_retention_overtakes_gets_the_range_and_can_go_on_at_its_beginni
     assert_eq!(
         cursor.offset(),
         Some(offset(4)),
-        "it stays where it was until it is told otherwise"
+        "the cursor keeps its position until a seek"
     );
     cursor.seek(StartFrom::Offset(offset(6)));
     assert!(!cursor.wants((offset(4), offset(6))));
@@ -175,7 +176,7 @@ fn a_reader_that_retention_overtakes_gets_the_range_and_can_go_on_at_its_beginni
 fn a_reader_that_retention_overtakes_goes_on_by_itself_if_it_may_and_keeps_its_end() {
     let (mut cursor, next) = overtaken(OnOutOfRange::Earliest, Stop::AtEnd, 6);
     assert_eq!((next, cursor.from()), (Next::Retry(Duration::ZERO), FetchFrom::Earliest));
-    assert!(cursor.wants((offset(6), offset(8))), "what is left before its end");
+    assert!(cursor.wants((offset(6), offset(8))), "the remaining records before the end offset are wanted");
     assert_eq!(cursor.fetched(&fetched(6, 8, 12)), Next::Finish, "the end is that of its start");
     let (mut cursor, _) = overtaken(OnOutOfRange::Earliest, Stop::AtEnd, 9);
     assert!(!cursor.wants((offset(9), offset(12))), "all that it was to read is gone");
@@ -220,7 +221,7 @@ fn who_reads_to_the_end_hears_of_reads_that_fail_and_who_follows_waits() {
             assert!(matches!(ask(), Next::Retry(_)));
         }
         assert_eq!(matches!(ask(), Next::Refused(_)), gives_up);
-        // An answer is a new beginning.
+        // A successful response resets the failure count.
         cursor.fetched(&fetched(0, 1, 9));
         let next = cursor.refused(ErrorReply::from(ErrorCode::ReadFailed), &mut rng);
         assert!(matches!(next, Next::Retry(_)));

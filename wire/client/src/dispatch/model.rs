@@ -1,7 +1,6 @@
-//! The machine against a model of everything that can go wrong behind it: a server that is busy,
-//! forgets sessions, moves partitions, crashes and loses what it had not promised yet; connections
-//! that break and whose bytes arrive all the same, later; producers that hand batches over out of
-//! order. The properties are those that users rely on, see [`World::check`].
+//! Tests the dispatcher against a model with faults. The server can be busy, forget sessions, move partitions, and
+//! crash and lose unacknowledged batches. Connections can break and still deliver their bytes later. Producers can hand
+//! over batches out of order. [`World::check`] asserts the properties that users rely on.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,7 +10,7 @@ use crate::backoff::Backoff;
 const PARTITIONS: u32 = 2;
 const SHARDS: u16 = 2;
 const DELIVERY: Duration = Duration::from_secs(4);
-/// Batches whose offsets the server remembers per session.
+/// The number of batches per producer session whose offsets the server remembers.
 const WINDOW: usize = 16;
 
 fn policy(rng: &mut Rng) -> Policy {
@@ -24,7 +23,7 @@ fn policy(rng: &mut Rng) -> Policy {
     }
 }
 
-/// A batch on its way to the server.
+/// A batch in transit to the server.
 #[derive(Clone, Copy, Debug)]
 struct Frame {
     partition: u32,
@@ -34,14 +33,14 @@ struct Frame {
     records: u32,
 }
 
-/// A connection: what the server has not read, and what the client has not.
+/// A connection, with the requests that the server has not read and the responses that the client has not read.
 #[derive(Debug, Default)]
 struct Wire {
     there: VecDeque<Frame>,
     back: VecDeque<(Frame, Answer)>,
 }
 
-/// A batch in the log of the model.
+/// A batch stored in the model's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stored {
     ordinal: u64,
@@ -56,7 +55,7 @@ struct Stored {
 struct Partition {
     owner: u16,
     log: Vec<Stored>,
-    /// Batches that are acknowledged: they survive a crash.
+    /// The number of acknowledged batches, which survive a crash.
     promised: usize,
     forgotten: BTreeSet<u64>,
 }
@@ -66,8 +65,8 @@ impl Partition {
         self.log.last().map_or(0, |last| last.base + u64::from(last.records))
     }
 
-    /// As `pyralog_formats::sessions`, but that a forgotten session stays forgotten: real servers
-    /// forget sessions only after thousands of younger ones.
+    /// Appends like `pyralog_formats::sessions`, except that a forgotten session is never accepted again. A real server
+    /// forgets a session only after thousands of newer ones.
     fn append(&mut self, frame: &Frame) -> Answer {
         let (session, sequence) = (frame.stamp.id.get(), frame.stamp.first_sequence);
         let of_session = |stored: &&Stored| stored.session == session;
@@ -98,7 +97,7 @@ fn at(base: u64, duplicate: bool) -> Appended {
     Appended { base_offset, append_time: Timestamp::ZERO, duplicate }
 }
 
-/// A batch as the producer knows it.
+/// The producer's view of a batch.
 #[derive(Debug)]
 struct Made {
     sealed: Sealed,
@@ -111,11 +110,11 @@ struct World {
     now: Duration,
     machine: Dispatcher,
     wires: BTreeMap<u16, Wire>,
-    /// Frames of broken connections that may still arrive.
+    /// Frames from broken connections that may still reach the server.
     zombies: Vec<Frame>,
     partitions: Vec<Partition>,
     made: Vec<Vec<Made>>,
-    /// Sealed batches that are still on their way to the machine.
+    /// Sealed batches that have not yet reached the dispatcher.
     handed: Vec<(u32, Sealed)>,
     refreshing: bool,
     faults: bool,
@@ -146,20 +145,20 @@ impl World {
         for command in commands {
             self.obey(command);
         }
-        assert!(self.machine.due().is_none_or(|due| due > self.now), "it would spin");
+        assert!(self.machine.due().is_none_or(|due| due > self.now), "a timer that is already due would cause a busy loop");
     }
 
     fn obey(&mut self, command: Command) {
         match command {
-            // The open batches of this world are sealed by themselves.
+            // The model seals its batches without a `Collect` command.
             Command::Collect { .. } => {}
             Command::Send { partition, ordinal, attempt, shard, stamp } => {
                 let made = &mut self.made[index(partition)][usize::try_from(ordinal.0).unwrap()];
-                assert_eq!(made.outcome, None, "sent after its outcome");
+                assert_eq!(made.outcome, None, "a batch was sent after it was resolved");
                 if stamp.is_some() {
                     made.stamp = stamp;
                 }
-                let stamp = made.stamp.expect("stamped when it is first sent");
+                let stamp = made.stamp.expect("a batch is stamped when it is first sent");
                 let records = made.sealed.records;
                 let (partition, ordinal) = (partition.get(), ordinal.0);
                 let frame = Frame { partition, ordinal, attempt: attempt.0, stamp, records };
@@ -168,12 +167,12 @@ impl World {
             Command::Resolve { partition, ordinal, outcome } => {
                 let made = &mut self.made[index(partition)][usize::try_from(ordinal.0).unwrap()];
                 let deadline = made.sealed.opened + DELIVERY;
-                assert!(self.now <= deadline, "{outcome:?} at {:?}, after {deadline:?}", self.now);
-                assert_eq!(made.outcome.replace(outcome), None, "two outcomes");
+                assert!(self.now <= deadline, "{outcome:?} at {:?}, after the deadline {deadline:?}", self.now);
+                assert_eq!(made.outcome.replace(outcome), None, "a batch was resolved twice");
             }
             Command::Reset { shard } => self.break_wire(shard),
             Command::Refresh => {
-                assert!(!self.refreshing, "two refreshes at once");
+                assert!(!self.refreshing, "two route refreshes are in flight");
                 self.refreshing = true;
             }
         }
@@ -188,7 +187,7 @@ impl World {
         self.handed.push((partition, sealed));
     }
 
-    /// One of the batches on their way arrives, in any order.
+    /// Delivers a randomly chosen sealed batch to the dispatcher.
     fn hand_over(&mut self) {
         if !self.handed.is_empty() {
             let pick = self.rng.usize(..self.handed.len());
@@ -197,7 +196,7 @@ impl World {
         }
     }
 
-    /// The server reads the next frame of a connection.
+    /// Lets the server process the next frame of a random connection.
     fn serve(&mut self) {
         let shard = self.rng.u16(..SHARDS);
         let Some(frame) = self.wires.get_mut(&shard).and_then(|wire| wire.there.pop_front()) else {
@@ -218,13 +217,13 @@ impl World {
             }
             _ => partition.append(&frame),
         };
-        let wire = self.wires.get_mut(&shard).expect("it was read from");
-        // Answers may overtake each other.
+        let wire = self.wires.get_mut(&shard).expect("the frame was read from this connection");
+        // Responses may arrive out of order.
         let place = wire.back.len() - self.rng.usize(..=wire.back.len().min(2));
         wire.back.insert(place, (frame, answer));
     }
 
-    /// The client reads the next answer of a connection.
+    /// Delivers the next response of a random connection to the client.
     fn answer(&mut self) {
         let shard = self.rng.u16(..SHARDS);
         let wire = self.wires.get_mut(&shard);
@@ -244,7 +243,7 @@ impl World {
         self.feed(Event::Answered { partition, ordinal, attempt, answer });
     }
 
-    /// A connection breaks: the last frames may never have left, the others may arrive yet.
+    /// Breaks a connection. The last frames may be unsent, and the others may still reach the server.
     fn break_wire(&mut self, shard: u16) {
         let Some(wire) = self.wires.remove(&shard) else { return };
         let unsent = self.rng.usize(..=wire.there.len());
@@ -265,7 +264,7 @@ impl World {
         }
     }
 
-    /// Bytes of a broken connection arrive; nobody waits for the answer.
+    /// Delivers a frame from a broken connection to the server, and discards the response.
     fn rise(&mut self) {
         if !self.zombies.is_empty() {
             let pick = self.rng.usize(..self.zombies.len());
@@ -274,7 +273,7 @@ impl World {
         }
     }
 
-    /// The server crashes: what was not promised may be gone, and all connections are.
+    /// Crashes the server. Unacknowledged batches may be lost, and all connections break.
     fn crash(&mut self) {
         for partition in &mut self.partitions {
             let kept = self.rng.usize(partition.promised..=partition.log.len());
@@ -291,7 +290,7 @@ impl World {
         }
     }
 
-    /// Time passes, to the machine's timer at most. What the producer sealed is there by then.
+    /// Delivers all sealed batches, then advances time, at most to the dispatcher's next timer.
     fn pass(&mut self) {
         while !self.handed.is_empty() {
             self.hand_over();
@@ -333,28 +332,28 @@ impl World {
         }
     }
 
-    /// Safety: no record twice, whatever became of it; what is acknowledged is where the
-    /// acknowledgement says, in order; what is said to be absent is absent.
+    /// Checks the safety properties. No record is stored twice, regardless of its outcome. Acknowledged batches are
+    /// stored in order at their acknowledged offsets. Batches reported as not appended are absent.
     fn check(&self) {
         for (made, partition) in self.made.iter().zip(&self.partitions) {
             let mut places: BTreeMap<u64, &Stored> = BTreeMap::new();
             for stored in &partition.log {
                 let again = places.insert(stored.ordinal, stored);
-                assert_eq!(again, None, "batch {} is there twice", stored.ordinal);
+                assert_eq!(again, None, "batch {} is stored twice", stored.ordinal);
             }
             let mut end = 0;
             for made in made {
                 let ordinal = made.sealed.ordinal.0;
                 match &made.outcome {
                     Some(Outcome::Appended(appended)) => {
-                        let stored = places.get(&ordinal).expect("acknowledged and not there");
+                        let stored = places.get(&ordinal).expect("an acknowledged batch is in the log");
                         assert_eq!(stored.base, appended.base_offset.get());
-                        assert!(stored.base >= end, "batch {ordinal} is before an earlier one");
+                        assert!(stored.base >= end, "batch {ordinal} is stored before an earlier batch");
                         end = stored.base + u64::from(stored.records);
                     }
                     Some(Outcome::Failed(
                         Failure::TimedOut { maybe_appended: false, .. } | Failure::Refused(_),
-                    )) => assert!(!places.contains_key(&ordinal), "{ordinal} is there after all"),
+                    )) => assert!(!places.contains_key(&ordinal), "batch {ordinal} is in the log although it was reported as not appended"),
                     Some(Outcome::Failed(_)) | None => {}
                 }
             }
@@ -363,8 +362,8 @@ impl World {
 }
 
 impl Partition {
-    /// Whether this attempt would append the batch: only then may the model refuse it for good, for
-    /// a real server says the same of a batch every time.
+    /// Returns whether this attempt would append the batch. Only then may the model reject it permanently, because a
+    /// real server makes the same decision on every attempt of a batch.
     fn append_is_new(&mut self, frame: &Frame) -> bool {
         let before = self.log.len();
         self.append(frame);
@@ -374,7 +373,7 @@ impl Partition {
     }
 }
 
-/// Names the seed if its world fails.
+/// A guard that prints the seed if its simulation run panics.
 struct Named(u64);
 
 impl Drop for Named {
@@ -385,7 +384,7 @@ impl Drop for Named {
     }
 }
 
-/// Runs a world: faults first, then peace. Returns it for other questions.
+/// Runs a simulation, first with faults and then without. Returns its final state for further checks.
 fn run(seed: u64, steps: usize) -> World {
     let _named = Named(seed);
     let mut world = World::new(seed);
@@ -393,7 +392,7 @@ fn run(seed: u64, steps: usize) -> World {
         world.step();
         world.check();
     }
-    // Liveness: faults stop, and everything ends before its deadline.
+    // Liveness: once faults stop, every batch is resolved before its deadline.
     world.faults = false;
     for _ in 0..200 * steps {
         if world.handed.is_empty() && world.machine.is_idle() {
@@ -406,7 +405,7 @@ fn run(seed: u64, steps: usize) -> World {
     }
     world.check();
     let open = world.made.iter().flatten().filter(|made| made.outcome.is_none()).count();
-    assert_eq!(open, 0, "batches without outcome");
+    assert_eq!(open, 0, "some batches were never resolved");
     world
 }
 
@@ -427,7 +426,7 @@ fn every_batch_has_one_outcome_and_every_record_is_there_at_most_once() {
         }
     }
     for end in ["appended", "duplicate", "unknown", "refused", "timed out"] {
-        assert!(ends.contains_key(end), "no batch ended as {end}: {ends:?}");
+        assert!(ends.contains_key(end), "no batch had the outcome {end}: {ends:?}");
     }
-    assert!(ends["appended"] > ends.values().sum::<u32>() / 2, "mostly it works: {ends:?}");
+    assert!(ends["appended"] > ends.values().sum::<u32>() / 2, "most batches should be appended: {ends:?}");
 }

@@ -1,4 +1,4 @@
-//! What the machine commands after each event, whole lists compared.
+//! Tests that compare the dispatcher's complete list of commands after each event.
 
 use super::*;
 use crate::backoff::Backoff;
@@ -17,7 +17,7 @@ fn policy() -> Policy {
     }
 }
 
-/// A machine and a clock.
+/// A dispatcher with a simulated clock.
 struct Bench {
     machine: Dispatcher,
     now: Duration,
@@ -43,7 +43,7 @@ impl Bench {
         self.on(Event::Tick)
     }
 
-    /// Goes to the machine's next timer.
+    /// Advances the clock to the dispatcher's next timer.
     fn wait_due(&mut self) -> Vec<Command> {
         self.now = self.machine.due().expect("it waits for something");
         self.on(Event::Tick)
@@ -86,7 +86,7 @@ fn failed(ordinal: u64, failure: Failure) -> Command {
     resolved(ordinal, Outcome::Failed(failure))
 }
 
-/// Sends of partition 0 as (ordinal, attempt, first sequence if stamped anew).
+/// Returns the sends of partition 0 as (ordinal, attempt, first sequence number if the batch is newly stamped).
 fn sends(commands: &[Command]) -> Vec<(u64, u64, Option<u64>)> {
     let send = |command: &Command| match command {
         Command::Send { partition: P0, ordinal, attempt, shard: 5, stamp } => {
@@ -282,7 +282,8 @@ fn a_final_refusal_fails_its_batch_and_those_behind_go_on() {
     let reply = ErrorReply::from(ErrorCode::InvalidBatch);
     let commands = bench.answer(0, 0, refused(Refusal::from(reply.clone())));
     assert_eq!(commands, [failed(0, Failure::Refused(reply))]);
-    // The hole it leaves: refused twice, because the first time another was before it.
+    // The failed batch leaves a sequence gap. The next batch is rejected twice before it gets a new session, because
+    // its first attempt was sent while the earlier batch was unresolved.
     let mut commands = bench.answer(1, 1, refused(Refusal::Gap { expected: 0 }));
     assert_eq!(sends(&commands), [(1, 2, None)]);
     commands = bench.answer(1, 2, refused(Refusal::Gap { expected: 0 }));
@@ -309,7 +310,7 @@ fn a_record_is_not_given_up_because_an_older_one_is_in_its_batch() {
     let mut bench = Bench::new(&[5]);
     bench.seal(P0, 0);
     bench.answer(0, 0, refused(Refusal::Elsewhere));
-    // The route is not known: the batch takes records for a sixteenth of the ten seconds, and no longer.
+    // While the route is unknown, the batch stays open for at most a sixteenth of the 10 s delivery timeout.
     let (partition, ordinal, since) = (P0, Ordinal(1), bench.now);
     bench.on(Event::Opened { partition, ordinal, since });
     assert_eq!(bench.wait(Duration::from_millis(624)), []);

@@ -1,4 +1,4 @@
-//! Tests of the machine of a connection, against the server's machine.
+//! Tests of the client's connection state machine against the server's.
 
 use pyralog_formats::durability::Durability;
 use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
@@ -8,11 +8,11 @@ use pyralog_wire::server::{RequestToken, ServerConfig, ServerConnection, ServerS
 
 use super::*;
 
-/// Both ends of a connection, and what was asked and not answered.
+/// Both ends of a connection, and the requests that the server has not yet responded to.
 struct Pair {
     exchange: Exchange<u32>,
     server: ServerConnection,
-    /// Bytes on their way to the server.
+    /// Bytes in transit to the server.
     up: Vec<u8>,
     asked: Vec<(RequestToken, Request)>,
 }
@@ -60,7 +60,7 @@ impl Pair {
         while self.write(usize::MAX) > 0 {}
     }
 
-    /// Gives the client bytes, some at a time, and returns what they make.
+    /// Feeds bytes to the client in small chunks and returns the decoded messages.
     fn receive(&mut self, mut bytes: &[u8]) -> Vec<Got<u32>> {
         let mut all = Vec::new();
         while !bytes.is_empty() {
@@ -79,7 +79,7 @@ impl Pair {
         all
     }
 
-    /// Lets the server see what was written.
+    /// Lets the server process the written bytes.
     fn serve(&mut self) {
         let mut out = Vec::new();
         loop {
@@ -95,7 +95,7 @@ impl Pair {
         }
     }
 
-    /// Answers the `index`th request without an answer, a Ping.
+    /// Responds to the pending request at `index`, which must be a `Ping`.
     fn pong(&mut self, index: usize) -> Vec<Got<u32>> {
         let (token, request) = self.asked.remove(index);
         let Request::Ping(Ping { token: number }) = request else { panic!("{request:?}") };
@@ -117,7 +117,7 @@ fn append(reply_to: u32, bytes: usize) -> Outgoing<u32> {
     Outgoing { request, payload: Some(Arc::new(vec![7; bytes])), reply_to }
 }
 
-/// Credit for so many requests.
+/// Returns a server configuration that grants credit for `requests` requests.
 fn credit(requests: u32) -> ServerConfig {
     let mut config = ServerConfig::default();
     config.limits.credit_requests = requests;
@@ -186,7 +186,7 @@ fn what_left_as_a_whole_is_lost_and_the_rest_is_unsent() {
     for reply_to in 1..4 {
         pair.exchange.hand(append(reply_to, 100)).unwrap();
     }
-    // Two frames, and the third but for its last byte.
+    // Write two whole frames, and all but the last byte of the third.
     pair.write(whole + 1);
     pair.write(whole - 1);
     pair.write(whole - 1);

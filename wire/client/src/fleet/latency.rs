@@ -1,25 +1,25 @@
-//! How long a node usually takes to answer: the last answers, and the time that 99 of 100 of them came within.
+//! Tracks a node's recent response times and their 99th percentile.
 //!
-//! A window of exact samples, not a sketch. Leases are rare (one per block), so sorting a copy of 128 numbers per lease
-//! costs nothing, the window forgets a bad hour after 128 answers, and the figure is exact: the second largest of 128.
-//! A histogram (HDR) remembers everything alike and would have to be aged; a streaming estimate (P2, frugal) needs hundreds
-//! of samples before its tail is worth anything.
+//! This uses a window of exact samples instead of a sketch. Leases are rare (one per block), so sorting a copy of 128
+//! numbers per lease is cheap. The window forgets a slow period after 128 responses, and the result is exact: the
+//! second largest of 128. An HDR histogram weights all samples equally and would need aging. A streaming estimate (P2,
+//! frugal) needs hundreds of samples before its tail is useful.
 
 use std::time::Duration;
 
 use crate::limits::{HEDGE_DELAY_MAX, HEDGE_DELAY_MIN, LATENCY_SAMPLES_MAX, LATENCY_SAMPLES_MIN};
 
-/// The last answers of a node.
+/// The recent response times of a node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Latencies {
-    /// At most [`LATENCY_SAMPLES_MAX`], a ring once it is full.
+    /// At most [`LATENCY_SAMPLES_MAX`] samples, used as a ring buffer once full.
     samples: Vec<Duration>,
-    /// Where the next one goes.
+    /// The index for the next sample.
     next: usize,
 }
 
 impl Latencies {
-    /// An answer took this long.
+    /// Records one response time.
     pub(super) fn record(&mut self, took: Duration) {
         if self.samples.len() < LATENCY_SAMPLES_MAX {
             self.samples.push(took);
@@ -29,7 +29,7 @@ impl Latencies {
         self.next = (self.next + 1) % LATENCY_SAMPLES_MAX;
     }
 
-    /// The time that 99 of 100 answers came within, if there were enough to say.
+    /// Returns the 99th percentile of the response times, or `None` if there are too few samples.
     fn p99(&self) -> Option<Duration> {
         if self.samples.len() < LATENCY_SAMPLES_MIN {
             return None;
@@ -40,7 +40,7 @@ impl Latencies {
         Some(*p99)
     }
 
-    /// How long to wait for an answer before another node is asked as well.
+    /// Returns the time to wait for a response before sending a hedged request to another node.
     pub(super) fn hedge_delay(&self) -> Duration {
         let usual = self.p99().unwrap_or(HEDGE_DELAY_MAX);
         usual.clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX)

@@ -1,4 +1,4 @@
-//! Who deals from which slot: what tells a duplicate before it is handed out.
+//! Tracks which node issues ids from each slot, to detect duplicates before they are returned.
 
 use std::collections::BTreeMap;
 
@@ -8,62 +8,62 @@ use pyralog_formats::scarab::Slot;
 use super::Member;
 use crate::directory::ClusterId;
 
-/// A node, as its Welcome named it.
+/// The identity of a node, as reported in its `Welcome`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
-    /// The node.
+    /// The id of the node.
     pub node: u64,
-    /// Its cluster.
+    /// The cluster that the node belongs to.
     pub cluster: ClusterId,
 }
 
-/// Which node, and the configured address that led to it.
+/// A node, and the configured address at which it was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The address.
+    /// The configured address.
     pub member: Member,
-    /// The node.
+    /// The identity of the node.
     pub identity: Identity,
 }
 
-/// Why no id can be trusted to be unique.
+/// A misconfiguration because of which ids are no longer guaranteed to be unique.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Conflict {
-    /// Two nodes deal from one slot.
+    /// Two nodes issue ids from the same slot.
     Slot {
-        /// The slot.
+        /// The slot that both nodes use.
         slot: Slot,
-        /// Who dealt from it first.
+        /// The node that first issued ids from the slot.
         first: Claim,
-        /// Who did then.
+        /// The node that issued ids from the slot afterwards.
         second: Claim,
     },
-    /// The nodes are of two clusters.
+    /// The nodes belong to two different clusters.
     Clusters {
-        /// Who was greeted first.
+        /// The node that completed its handshake first.
         first: Claim,
-        /// Who is of another one.
+        /// The node that belongs to a different cluster.
         second: Claim,
     },
 }
 
-/// Who dealt from a slot last.
+/// The node that most recently issued ids from a slot.
 #[derive(Clone, Copy, Debug)]
 struct Dealer {
     claim: Claim,
-    /// Ticks before this one were another node's.
+    /// The first tick that this node may use. Earlier ticks belong to another node.
     begin: u64,
-    /// No tick from this one on was seen.
+    /// The tick after the highest one seen in this slot.
     end: u64,
 }
 
-/// What is known. At most 1024 slots and the configured addresses.
+/// The known owners of slots and addresses. It is bounded by the 1024 slots and the number of configured addresses.
 #[derive(Debug)]
 pub(super) struct Ledger {
-    /// Who is at each address, as long as there is a connection.
+    /// The node at each address, while it is connected.
     members: Vec<Option<Identity>>,
-    /// Who was greeted first of all.
+    /// The first node that completed a handshake.
     began: Option<Claim>,
     slots: BTreeMap<Slot, Dealer>,
 }
@@ -73,10 +73,10 @@ impl Ledger {
         Self { members: vec![None; members], began: None, slots: BTreeMap::new() }
     }
 
-    /// A node was greeted at an address.
+    /// Records a handshake with the node at an address.
     ///
     /// # Errors
-    /// If it is of another cluster than those before: ids are unique within one.
+    /// Fails if the node belongs to a different cluster than the earlier nodes. Ids are unique only within one cluster.
     pub(super) fn greeted(&mut self, member: Member, identity: Identity) -> Result<(), Conflict> {
         let second = Claim { member, identity };
         let first = *self.began.get_or_insert(second);
@@ -87,20 +87,21 @@ impl Ledger {
         Ok(())
     }
 
-    /// The connection to an address has ended.
+    /// Records that the connection to an address has closed.
     pub(super) fn left(&mut self, member: Member) {
         self.members[member.0] = None;
     }
 
-    /// The node at an address, which was greeted, dealt a block.
+    /// Records that the node at an address issued a block. The node must have completed its handshake.
     ///
-    /// A node may go on with the slots of one that is gone: its heir, at whichever address. But not where that one has been:
-    /// then one of them did not keep what it promised. One that was only away is found out when it comes back and deals.
+    /// A successor, at any address, may take over the slots of a node that is no longer connected. It must not issue
+    /// ticks that its predecessor has reached, because then one of them has broken its guarantee. A predecessor that
+    /// was only temporarily unreachable is detected when it returns and issues ids.
     ///
     /// # Errors
-    /// If the slot is another node's.
+    /// Fails if the slot belongs to another node.
     pub(super) fn dealt(&mut self, member: Member, block: &Block) -> Result<(), Conflict> {
-        let identity = self.members[member.0].expect("only those who were greeted are asked");
+        let identity = self.members[member.0].expect("requests are sent only after the handshake");
         let (claim, slot) = (Claim { member, identity }, block.slot());
         let (first, end) = (block.first().get(), block.first().get() + u64::from(block.count()));
         let dealer = self.slots.entry(slot).or_insert(Dealer { claim, begin: 0, end });

@@ -1,6 +1,6 @@
-//! The machine against a model of everything that can go wrong behind it: nodes that crash and come back, hang, refuse, and
-//! deal what nobody hears of; connections that break; operators that give one slot to two nodes. The property is the one that
-//! users rely on: no id is handed out twice.
+//! Tests the fleet state machine against a model with faults. Nodes crash and restart, hang, reject requests, and issue
+//! ids whose responses are lost. Connections break, and operators assign one slot to two nodes. The test checks the
+//! property that users rely on: no id is returned twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,24 +9,24 @@ use crate::directory::ClusterId;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// How a node treats requests.
+/// The behavior of a model node toward requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Mood {
     Well,
-    /// Requests lie there.
+    /// The node leaves requests unprocessed.
     Hung,
     Refusing(ErrorCode),
 }
 
-/// What a configured address leads to: a shard of a node, with its slots.
+/// The shard of a node that a configured address leads to, with its slots.
 #[derive(Debug)]
 struct Server {
     node: u64,
-    /// The next tick of each of its slots: it survives crashes, and may jump.
+    /// The next tick of each slot. It survives crashes and may jump ahead.
     slots: Vec<(u16, u64)>,
     up: bool,
     mood: Mood,
-    /// The connection that is open, and what is on it.
+    /// The open connection. `there` and `back` hold its queued requests and responses.
     connection: Option<u64>,
     there: VecDeque<(Attempt, u32)>,
     back: VecDeque<(Attempt, Answer)>,
@@ -38,19 +38,19 @@ struct World {
     fleet: Fleet,
     servers: Vec<Server>,
     dialling: Vec<(Member, u64)>,
-    /// Ends of requests and connections that the machine will hear of.
+    /// Events for finished requests and closed connections that the state machine has not yet received.
     ends: Vec<Event>,
     stock: VecDeque<Block>,
     wanted: u64,
-    /// Every id that the machine handed out: from and to of each slot.
+    /// Every id that the state machine has returned, as tick ranges per slot.
     handed: BTreeMap<u16, BTreeMap<u64, u64>>,
-    /// Every block that a node dealt.
+    /// Every block that a node has issued.
     dealt: BTreeSet<(u16, u64, u32)>,
     waiting: BTreeMap<Ticket, Duration>,
     tickets: u64,
     conflict: bool,
     faults: bool,
-    /// What happened, for the question whether the model meets everything.
+    /// The count of each kind of event, to check that the model covers every case.
     seen: BTreeMap<&'static str, u32>,
 }
 
@@ -58,7 +58,7 @@ impl World {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         let members = rng.usize(1..=4);
-        // Two addresses may lead to one node, whose shards keep to their slots; two nodes may have been given one slot.
+        // Two addresses may lead to one node whose shards use separate slots, or two nodes may share a slot.
         let shards = rng.bool();
         let theft = !shards && rng.u32(..2) == 0;
         let server = |index: usize| {
@@ -72,7 +72,7 @@ impl World {
         let policy = Policy {
             block: rng.u32(1..=200),
             low_water: rng.u64(1..=400),
-            // A node that is well answers in less.
+            // A healthy node responds faster than this.
             lease_timeout: rng.u32(300..3000) * MS,
             backoff: Backoff { min: 10 * MS, max: 1000 * MS },
         };
@@ -107,7 +107,7 @@ impl World {
         for command in commands {
             self.obey(command);
         }
-        assert!(self.fleet.due().is_none_or(|due| due > self.now), "it would spin");
+        assert!(self.fleet.due().is_none_or(|due| due > self.now), "a timer that is already due would cause a busy loop");
         let stocking = |lease: &&Lease| lease.purpose == Purpose::Stock;
         assert!(self.fleet.leases.iter().filter(stocking).count() <= 1);
         assert_eq!(
@@ -116,12 +116,12 @@ impl World {
         );
         for index in 0..self.servers.len() {
             let owed = self.fleet.out_at(Member(index)).count();
-            assert!(owed <= LEASES_PER_NODE_MAX, "{owed} requests at one node");
+            assert!(owed <= LEASES_PER_NODE_MAX, "{owed} requests in flight at one node");
         }
     }
 
     fn obey(&mut self, command: Command) {
-        assert!(!self.conflict, "it does something after the end: {command:?}");
+        assert!(!self.conflict, "command after a conflict: {command:?}");
         match command {
             Command::Connect { member, connection } => self.dialling.push((member, connection)),
             Command::Send { member, connection, attempt, count } => {
@@ -146,13 +146,13 @@ impl World {
             }
             Command::Deliver(ticket, block) => {
                 self.note("fresh");
-                let until = self.waiting.remove(&ticket).expect("it waits");
+                let until = self.waiting.remove(&ticket).expect("the caller is waiting");
                 assert!(self.now < until, "late");
                 self.hand_out(&block);
             }
             Command::Expire(ticket) => {
                 self.note("expired");
-                let until = self.waiting.remove(&ticket).expect("it waits");
+                let until = self.waiting.remove(&ticket).expect("the caller is waiting");
                 assert!(self.now >= until, "early");
             }
             Command::Fail(_) => {
@@ -162,19 +162,19 @@ impl World {
         }
     }
 
-    /// The oracle: no id twice, and none that no node has dealt.
+    /// Checks that no id is returned twice, and that every returned id was issued by a node.
     fn hand_out(&mut self, block: &Block) {
         let (slot, from) = (block.slot().get(), block.first().get());
         let to = from + u64::from(block.count());
-        assert!(self.dealt.contains(&(slot, from, block.count())), "nobody dealt {block:?}");
+        assert!(self.dealt.contains(&(slot, from, block.count())), "no node issued {block:?}");
         let handed = self.handed.entry(slot).or_default();
         let before = handed.range(..to).next_back();
-        assert!(before.is_none_or(|(_, end)| *end <= from), "{block:?} again, after {before:?}");
+        assert!(before.is_none_or(|(_, end)| *end <= from), "{block:?} overlaps the earlier range {before:?}");
         handed.insert(from, to);
         self.note("blocks");
     }
 
-    /// A connection attempt ends.
+    /// Completes a random connection attempt, successfully or not.
     fn dial(&mut self) {
         if self.dialling.is_empty() {
             return;
@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    /// A node reads its next request.
+    /// Lets a random node process its next request.
     fn serve(&mut self) {
         let index = self.rng.usize(..self.servers.len());
         let server = &mut self.servers[index];
@@ -209,12 +209,12 @@ impl World {
             self.dealt.insert((*slot, first, count));
             Answer::Dealt(IdsDealt { slot: *slot, first_tick: first, count })
         };
-        // Answers may overtake each other.
+        // Responses may arrive out of order.
         let place = server.back.len() - self.rng.usize(..=server.back.len().min(2));
         server.back.insert(place, (attempt, answer));
     }
 
-    /// The client reads the next answer of a connection.
+    /// Delivers the next response of a random connection to the client.
     fn answer(&mut self) {
         let index = self.rng.usize(..self.servers.len());
         if let Some((attempt, answer)) = self.servers[index].back.pop_front() {
@@ -225,7 +225,7 @@ impl World {
         }
     }
 
-    /// A connection breaks. What lies there may be carried out all the same; nobody hears of it.
+    /// Breaks a connection. The node may still execute the queued requests, but their responses are lost.
     fn break_line(&mut self, index: usize) {
         let server = &mut self.servers[index];
         let Some(connection) = server.connection.take() else { return };
@@ -235,7 +235,7 @@ impl World {
             }
         }
         for (attempt, answer) in server.back.drain(..) {
-            // Some answers were received before the end and are told after it.
+            // Some responses are received before the connection closes but reported afterwards.
             let answer = if self.rng.bool() { answer } else { Answer::Lost };
             self.ends.push(Event::Answered { attempt, answer });
         }
@@ -250,14 +250,14 @@ impl World {
         }
     }
 
-    /// Somebody takes ids, or wants more than there are.
+    /// Simulates a caller that takes up to `most` ids and waits for any that are missing.
     fn take(&mut self, most: u64) {
         let mut missing = most;
         while missing > 0
             && let Some(block) = self.stock.front_mut()
         {
             let some = u64::from(block.count()).min(missing);
-            let cut = block.cut(u32::try_from(some).unwrap()).expect("it has so many");
+            let cut = block.cut(u32::try_from(some).unwrap()).expect("the block has enough ids");
             missing -= u64::from(cut.count());
             if block.count() == 0 {
                 self.stock.pop_front();
@@ -297,7 +297,7 @@ impl World {
                 self.break_line(index);
                 let server = &mut self.servers[index];
                 server.up = !server.up;
-                // What was reserved and not dealt is skipped.
+                // A restart skips the ticks that were reserved but not issued.
                 server.slots.iter_mut().for_each(|(_, tick)| *tick += 1000);
             }
             2 => self.servers[index].mood = Mood::Hung,
@@ -333,13 +333,14 @@ impl World {
         }
     }
 
-    /// Every node is well again. Whoever wants ids gets them soon.
+    /// Restores all nodes to health, and checks that waiting callers get their ids soon.
     fn recover(&mut self) {
         self.faults = false;
         self.servers.iter_mut().for_each(|server| (server.up, server.mood) = (true, Mood::Well));
         let already = self.ready();
         self.take(already + 5000);
-        // A node that refused for its role is not asked for so long, a request that hangs for less.
+        // A node that rejected a request because of its role is avoided for `MISFIT_REST`. A hung request times out
+        // sooner.
         let until = self.now + MISFIT_REST + 5000 * MS;
         while self.ready() < self.wanted && self.now < until && !self.conflict {
             self.step();
@@ -357,7 +358,7 @@ impl World {
     }
 }
 
-/// Names the seed if its world fails.
+/// A guard that prints the seed if its simulation run panics.
 struct Named(u64);
 
 impl Drop for Named {
@@ -374,7 +375,7 @@ fn run(seed: u64, steps: usize) -> World {
     for _ in 0..steps {
         world.step();
     }
-    // Every node is gone for good: what is leased is dealt to the last id.
+    // With all nodes down, every leased id can still be used.
     if !world.conflict {
         for index in 0..world.servers.len() {
             world.servers[index].up = false;

@@ -1,14 +1,14 @@
-//! The machine step by step.
+//! Step-by-step tests of the fleet state machine.
 
 use super::*;
 use crate::directory::ClusterId;
 
 const CLUSTER: ClusterId = ClusterId(9);
 const MS: Duration = Duration::from_millis(1);
-/// Hedge delay of a node that is not known yet.
+/// The hedge delay for a node without latency samples, in milliseconds.
 const HEDGE_MAX_MS: u32 = 100;
 
-/// A fleet of nodes 100, 101, .. that are connected, and its commands.
+/// A fleet of connected nodes with ids from 100 up, and the commands that it has emitted.
 struct Bench {
     fleet: Fleet,
     now: Duration,
@@ -16,7 +16,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// Only dialling so far.
+    /// Creates a fleet whose connections are still being opened.
     fn dialling(members: usize) -> Self {
         let policy = Policy {
             block: 100,
@@ -33,7 +33,7 @@ impl Bench {
         bench
     }
 
-    /// Connected, and filled: nothing is under way.
+    /// Creates a connected fleet with a full stock and no request in flight.
     fn ready(members: usize) -> Self {
         let mut bench = Self::dialling(members);
         for index in 0..members {
@@ -76,7 +76,7 @@ impl Bench {
         self.tell(Event::Stock { ids, wanted });
     }
 
-    /// The one request that was sent.
+    /// Returns the only request that was sent.
     fn sent(&mut self) -> (Attempt, Member) {
         match self.commands[..] {
             [Command::Send { member, attempt, .. }] => {
@@ -87,7 +87,7 @@ impl Bench {
         }
     }
 
-    /// The ids that were stored, and nothing else was done.
+    /// Returns the number of ids stored, and panics on any other command.
     fn stored(&mut self) -> u32 {
         let stored = self.commands.drain(..).map(|command| match command {
             Command::Store(block) => block.count(),
@@ -151,7 +151,7 @@ fn another_node_is_asked_at_once_after_a_refusal_and_the_first_rests() {
         bench.refused(attempt, reply.clone());
         let (attempt, second) = bench.sent();
         assert_ne!(first, second, "{reply}");
-        // The second refuses as well: nobody is left until one has rested.
+        // The second node also rejects the request, so no node is available until a backoff ends.
         bench.refused(attempt, busy(20));
         bench.idle();
         let due = bench.fleet.due().unwrap();
@@ -204,7 +204,7 @@ fn a_lease_goes_to_a_second_node_after_the_usual_time_of_the_first_and_both_answ
     bench.dealt(second, slot_of(other), 500);
     assert_eq!(bench.stored(), 100);
     bench.dealt(first, slot_of(one), 500);
-    assert_eq!(bench.stored(), 100, "the late answer is used too");
+    assert_eq!(bench.stored(), 100, "the late response is used too");
     bench.dealt(first, slot_of(one), 500);
     bench.idle();
 }
@@ -251,7 +251,7 @@ fn a_node_that_owes_an_answer_for_too_long_is_connected_to_again() {
     bench.at(2000);
     assert_eq!(bench.commands, [Command::Reset { member, connection: 1 }]);
     bench.commands.clear();
-    // Its end is told later and counts once.
+    // The disconnect is reported later and counts as only one failure.
     bench.disconnected(member, 1);
     bench.at(2010);
     assert_eq!(bench.commands, [Command::Connect { member, connection: 2 }]);
@@ -328,7 +328,7 @@ fn who_waits_for_fresh_ids_is_told_when_time_is_up() {
 fn two_nodes_that_deal_from_one_slot_end_it_with_both_names() {
     let mut bench = Bench::ready(2);
     bench.stock(0, 0);
-    // The first lease came from slot 0 of one of them.
+    // The first lease came from slot 0 of one of the nodes.
     let (attempt, member) = bench.sent();
     bench.refused(attempt, ErrorCode::Internal.into());
     let (attempt, other) = bench.sent();
@@ -379,7 +379,8 @@ fn a_successor_at_the_same_address_goes_on_with_the_slot_but_not_back() {
 
 #[test]
 fn a_successor_at_another_address_goes_on_until_the_first_is_back() {
-    // The tick that the first goes on at, once the successor has dealt 100 to 199 and is gone or there.
+    // The successor has issued ticks 100 to 199. Each case gives the tick at which the first node resumes, whether the
+    // successor is disconnected, and whether the block is accepted.
     for (tick, is_gone, goes_on) in [(200, true, true), (199, true, false), (200, false, false)] {
         let mut bench = Bench::ready(2);
         let [first, heir] = [Member(0), Member(1)];

@@ -1,7 +1,7 @@
-//! Attempts that are started one after another without waiting for the earlier ones to fail: "happy eyeballs", RFC 8305.
+//! Staggered attempts, where each starts without waiting for the earlier ones to fail ("Happy Eyeballs", RFC 8305).
 //!
-//! A connection through a firewall that drops packets fails only after a long time. So the client tries the next address after a
-//! short wait and takes the first connection that succeeds.
+//! A connection attempt through a firewall that drops packets takes a long time to fail. The client therefore tries the
+//! next address after a short delay, and uses the first connection that succeeds.
 
 use std::pin::Pin;
 use std::task::Poll;
@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use super::Host;
 
-/// An attempt, and how long it is alone before the next one begins.
+/// An attempt, with the delay before the next attempt starts.
 pub(crate) type Attempt<F> = (Duration, F);
 
-/// The first success, and which attempt it was; the others are dropped. The next attempt begins when the one before has failed
-/// or has had its time alone.
+/// Returns the index and result of the first attempt that succeeds, and drops the others. Each attempt starts when the
+/// previous one has failed or its delay has elapsed.
 ///
 /// # Errors
-/// The error of every attempt, in their order, if all have failed.
+/// Returns the errors of all attempts, in order, if every attempt fails.
 pub(crate) async fn staggered<T, E, F: Future<Output = Result<T, E>>>(
     host: &dyn Host,
     attempts: impl IntoIterator<Item = Attempt<F>>,
@@ -63,7 +63,7 @@ mod tests {
     use crate::host::Tokio;
 
     const SOON: Duration = Duration::from_millis(1);
-    /// Longer than a test may take: a test that waits for it hangs.
+    /// A delay longer than any test may take, so a test that waits for it hangs.
     const NEVER: Duration = Duration::from_hours(1);
 
     type Outcome = Pin<Box<dyn Future<Output = Result<char, char>>>>;

@@ -1,4 +1,4 @@
-//! The host of programs: a Tokio runtime, TCP, and what the operating system gives.
+//! The host for applications, which uses a Tokio runtime, TCP, and the operating system's clocks and entropy.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IoSlice};
@@ -17,7 +17,7 @@ use super::{Dialling, Host, Job, Stream, staggered};
 use crate::limits::{ADDRESS_ALONE, RECEIVE_BYTES};
 use crate::security::Security;
 
-/// The runtime that the client was made in.
+/// The host that uses the Tokio runtime in which the client was created.
 #[derive(Clone, Debug)]
 pub(crate) struct Tokio {
     began: Instant,
@@ -39,7 +39,7 @@ impl Host for Tokio {
         self.began.elapsed()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "no core runs here")]
+    #[expect(clippy::disallowed_methods, reason = "this code does not run on a server core")]
     fn wall_clock(&self) -> Timestamp {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Timestamp::new(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
@@ -49,7 +49,7 @@ impl Host for Tokio {
         Box::pin(tokio::time::sleep_until(self.began + at))
     }
 
-    /// From the keys that the standard library gets from the operating system for its hash maps.
+    /// Derives the number from the random hash map keys that the standard library gets from the operating system.
     fn entropy(&self) -> u64 {
         RandomState::new().hash_one(0_u64)
     }
@@ -58,7 +58,8 @@ impl Host for Tokio {
         Some(&self.security)
     }
 
-    /// If the host has several addresses, each silent one delays the next by [`ADDRESS_ALONE`] only.
+    /// Connects to `address`. If the name resolves to several IP addresses, an unresponsive one delays the next by only
+    /// [`ADDRESS_ALONE`].
     fn dial(&self, address: &str) -> Dialling {
         let (host, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
@@ -74,8 +75,8 @@ impl Host for Tokio {
 
 impl Stream for TcpStream {
     fn poll_read(&mut self, cx: &mut Context<'_>, space: &mut [u8]) -> Poll<io::Result<usize>> {
-        // Tokio waits for the kernel's notice when a read did not fill the space. The rest of a large payload is usually there
-        // before that.
+        // After a short read, Tokio waits for a readiness event from the kernel. The rest of a large payload usually
+        // arrives before that event, so try to read it directly.
         while space.len() > RECEIVE_BYTES {
             match self.try_read(space) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -98,22 +99,22 @@ impl Stream for TcpStream {
     }
 }
 
-/// Connects to the first address that accepts.
+/// Connects to the first address that accepts the connection.
 async fn dial_any(host: &dyn Host, addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let attempts = addresses.into_iter().map(|one| (ADDRESS_ALONE, TcpStream::connect(one)));
     let (_, stream) = staggered(host, attempts).await.map_err(|mut errors| {
-        // "Connection refused" tells the user more than this machine's lack of IPv6.
+        // "Connection refused" is more useful to the user than an error about missing local IPv6 support.
         let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         let telling = errors.iter().position(is_refusal).unwrap_or(0);
-        let none = || io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+        let none = || io::Error::new(io::ErrorKind::NotFound, "the host name does not resolve to any address");
         if errors.is_empty() { none() } else { errors.swap_remove(telling) }
     })?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-/// The addresses in the order that the system prefers, but the two families in turn: if one of them does not work, the
-/// second attempt does (RFC 8305, section 4).
+/// Interleaves IPv4 and IPv6 addresses, and otherwise keeps the system's preferred order. If one family does not work,
+/// the second attempt uses the other (RFC 8305, section 4).
 fn alternating(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let Some(preferred) = addresses.first().map(SocketAddr::is_ipv4) else { return addresses };
     let (ours, others): (Vec<_>, Vec<_>) =
@@ -156,7 +157,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let host = Tokio { began: Instant::now(), security: Security::default() };
-            // Its queue is full, so the kernel drops what asks for a connection, as a firewall does.
+            // The accept queue of this listener is full, so the kernel drops connection requests as a firewall would.
             let silent = tokio::net::TcpSocket::new_v4().unwrap();
             silent.bind("127.0.0.1:0".parse().unwrap()).unwrap();
             let silent = silent.listen(0).unwrap();

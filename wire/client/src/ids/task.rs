@@ -1,4 +1,4 @@
-//! The task behind the handles of an id source: carries out what the machine (`fleet`) says.
+//! The background task of an id source, which executes the commands of the state machine (`fleet`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,31 +22,31 @@ use crate::hub::too_late;
 use crate::limits::{ADDRESSES_MAX, FRESH_LEASES_MAX};
 use crate::link::{self, Ending, Link, Outgoing, ReplyTo, Token, Undone};
 
-/// A connection was made, or not.
+/// The result of a connection attempt.
 struct Dialled {
     member: Member,
     connection: u64,
     result: Result<(Link, Welcome), ClientError>,
 }
 
-/// Who waits for a fresh block.
+/// The reply channel of a caller that waits for a fresh block.
 type Waiting = oneshot::Sender<Result<Block, ClientError>>;
 
-/// An open connection, and its end.
+/// An open connection, with a future that resolves when it closes.
 struct Line {
     connection: u64,
     link: Link,
-    /// Polled by the task itself: what waits elsewhere would keep the connection open.
+    /// The task polls this future itself, because a separate waiting task would keep the connection open.
     end: Job,
 }
 
-/// What handles tell the task.
+/// The channels from the handles to the task.
 pub(super) struct Wishes {
     pub(super) nudges: mpsc::Receiver<()>,
     pub(super) asked: mpsc::Receiver<Ask>,
 }
 
-/// Starts the task. It ends when the last handle is dropped, or with a conflict.
+/// Starts the task. It exits when the last handle is dropped, or after a conflict.
 pub(super) fn start(
     addresses: Vec<String>,
     config: IdConfig,
@@ -57,7 +57,7 @@ pub(super) fn start(
     let (dialling, dialled) = mpsc::channel(ADDRESSES_MAX);
     let (answer, answers) = mpsc::unbounded_channel();
     let host = Arc::clone(&shared.host);
-    // Jitter and lots: programs that start together should not choose alike.
+    // The generator supplies jitter and breaks ties. Programs that start together should not make the same choices.
     let fleet = Fleet::new(config.policy(), addresses.len(), Rng::with_seed(host.entropy()));
     let keeper = Keeper {
         lines: addresses.iter().map(|_| None).collect(),
@@ -76,11 +76,11 @@ pub(super) fn start(
     host.spawn(Box::pin(keeper.run(Inbox { wishes, dialled, answers, alarm: None })));
 }
 
-/// Everything the task waits for, but for the ends of connections.
+/// The channels and the timer that the task waits on. Closed connections are polled separately.
 struct Inbox {
     wishes: Wishes,
     dialled: mpsc::Receiver<Dialled>,
-    /// Unbounded, but the machine bounds the requests of each connection.
+    /// The channel is unbounded, but the state machine limits the requests of each connection.
     answers: mpsc::UnboundedReceiver<(Token, Ending)>,
     alarm: Option<(Duration, Job)>,
 }
@@ -90,9 +90,9 @@ enum Wake {
     Dialled(Dialled),
     Ended(Member, u64),
     Ask(Ask),
-    /// Blocks were taken, or are waited for.
+    /// A handle has taken blocks or is waiting for them.
     Nudge,
-    /// Every handle is gone.
+    /// All handles were dropped.
     Unwanted,
     Alarm,
 }
@@ -128,7 +128,7 @@ impl Inbox {
     }
 }
 
-/// The task. Invariant: `waiting` holds those whose tickets the machine has.
+/// The state of the task. Invariant: `waiting` holds the callers whose tickets are pending in the state machine.
 struct Keeper {
     addresses: Vec<String>,
     config: IdConfig,
@@ -136,7 +136,7 @@ struct Keeper {
     lines: Vec<Option<Line>>,
     shared: Arc<Shared>,
     trouble: watch::Sender<Trouble>,
-    /// By the host's clock.
+    /// The start time of the task, by the host's clock.
     began: Duration,
     waiting: BTreeMap<Ticket, Waiting>,
     tickets: u64,
@@ -151,7 +151,7 @@ impl Keeper {
         while !self.shared.failed() {
             inbox.arm(self.fleet.due(), self.began, &*self.shared.host);
             let wake = self.next(&mut inbox).await;
-            // What handles took meanwhile.
+            // Account for the ids that handles have taken in the meantime.
             self.count();
             match wake {
                 Wake::Answer((_, attempt, _), ending) => {
@@ -187,14 +187,14 @@ impl Keeper {
         .await
     }
 
-    /// Tells the machine what lies ready.
+    /// Reports the numbers of available and wanted ids to the state machine.
     fn count(&mut self) {
         let ids = self.shared.ready.load(Ordering::Relaxed);
         let wanted = self.shared.wanted.load(Ordering::Relaxed);
         self.handle(Event::Stock { ids, wanted });
     }
 
-    /// The time of the machine.
+    /// Returns the time since the task started, which is the state machine's clock.
     fn now(&self) -> Duration {
         self.shared.host.now().saturating_sub(self.began)
     }
@@ -223,7 +223,7 @@ impl Keeper {
             }
             Command::Reset { member, .. } => {
                 let address = &self.addresses[member.0];
-                tracing::warn!(address, "no ids in time: connecting again");
+                tracing::warn!(address, "the request for ids timed out: reconnecting");
                 let after = self.config.lease_timeout;
                 self.note(ClientError::Timeout { operation: "DealIds", after });
                 if let Some(line) = self.lines[member.0].take() {
@@ -242,7 +242,7 @@ impl Keeper {
                 let last = self.trouble.borrow().last.clone().map(Box::new);
                 let error = ClientError::NoIds { after: self.config.wait, last };
                 if let Some(waiting) = self.waiting.remove(&ticket) {
-                    // Whoever stopped waiting does not need it.
+                    // The caller may have stopped waiting.
                     waiting.send(Err(error)).ok();
                 }
             }
@@ -258,7 +258,7 @@ impl Keeper {
         self.shared.host.spawn(Box::pin(async move {
             let dialled = host.within(limit, link::connect(&host, &address, &name)).await;
             let result = dialled.unwrap_or_else(|| Err(too_late(&address)));
-            // If the task has ended, nobody needs it.
+            // If the task has exited, the result is not needed.
             dialling.send(Dialled { member, connection, result }).await.ok();
         }));
     }
@@ -275,7 +275,7 @@ impl Keeper {
                 self.handle(Event::Connected { member, connection, identity });
             }
             Err(error) => {
-                tracing::debug!(address = self.addresses[member.0], %error, "no connection");
+                tracing::debug!(address = self.addresses[member.0], %error, "failed to connect");
                 self.note(error);
                 self.handle(Event::Disconnected { member, connection });
             }
@@ -312,19 +312,19 @@ impl Keeper {
         Answer::Lost
     }
 
-    /// Keeps what went wrong, for those who wait in vain.
+    /// Stores the most recent error, to report to callers that time out.
     fn note(&self, error: ClientError) {
         self.trouble.send_modify(|trouble| trouble.last = Some(error));
     }
 
-    /// The end.
+    /// Stops the source permanently and reports the conflict to all waiting callers.
     fn fail(&mut self, conflict: Conflict) {
         let error = self.conflict(conflict);
-        tracing::error!(%error, "no more ids");
+        tracing::error!(%error, "the id source has stopped issuing ids");
         self.trouble.send_modify(|trouble| trouble.conflict = Some(error.clone()));
         self.shared.failed.store(true, Ordering::Relaxed);
         for waiting in std::mem::take(&mut self.waiting).into_values() {
-            // Whoever stopped waiting does not need it.
+            // The caller may have stopped waiting.
             waiting.send(Err(error.clone())).ok();
         }
     }
@@ -345,14 +345,14 @@ impl Keeper {
 }
 
 impl Drop for Inbox {
-    /// With the runtime, with a conflict, or because nobody is left.
+    /// Runs when the runtime shuts down, after a conflict, or when all handles are dropped.
     fn drop(&mut self) {
         self.wishes.nudges.close();
     }
 }
 
 impl Drop for Keeper {
-    /// Whoever waits shall look: after the inbox, which is dropped first.
+    /// Wakes all waiting handles. The inbox is dropped first, so they see that the task has exited.
     fn drop(&mut self) {
         self.shared.arrived.notify_waiters();
     }

@@ -1,11 +1,11 @@
-//! What is believed of an answer, and what is done about a refusal.
+//! Tests of how key lookups validate responses and handle rejections.
 
 use pyralog_formats::batch::{BuilderConfig, Owner, Record, RowsBuilder, seal};
 use pyralog_formats::ids::Epoch;
 
 use super::*;
 
-/// A sealed batch from offset 10 on, whose records have these keys.
+/// Returns a sealed batch that starts at offset 10 and has one record for each key.
 fn batch(keys: &[&[u8]]) -> Vec<u8> {
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     for key in keys {
@@ -32,7 +32,7 @@ fn sought() -> Sought<'static> {
     Sought { partition: PartitionId::ZERO, key: b"a" }
 }
 
-/// The verdict about an answer to a request for `a`.
+/// Validates a response to a lookup of the key `a`.
 fn judged(fetched: KeyFetched, payload: Vec<u8>) -> Judged {
     let payload = (!payload.is_empty()).then(|| Buffer::from(payload));
     let reply = Reply::Done(Response::FetchKey(fetched));

@@ -1,4 +1,4 @@
-//! Tests of the machine of reading: what arrives sound, damaged once, damaged twice.
+//! Tests of the reading state machine with responses that are valid, corrupt once, or corrupt twice.
 
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ fn reading(from: StartFrom) -> Reading {
     Reading::new(PartitionId::ZERO, cursor)
 }
 
-/// A sealed batch of two records from this offset.
+/// Returns a sealed batch of two records that starts at offset `base`.
 fn batch(base: u64) -> Vec<u8> {
     created(base, 1)
 }
 
-/// The same, with records of this time.
+/// Returns a sealed batch of two records with create time `time`.
 fn created(base: u64, time: i64) -> Vec<u8> {
     timed(base, &[time, time])
 }
 
-/// A sealed batch with a record of each of these times.
+/// Returns a sealed batch with one record for each create time in `times`.
 fn timed(base: u64, times: &[i64]) -> Vec<u8> {
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     for time in times {
@@ -39,7 +39,7 @@ fn timed(base: u64, times: &[i64]) -> Vec<u8> {
     batch
 }
 
-/// An answer with these batches of two records, from offset 0 on.
+/// Returns a response that starts at offset 0 and contains these batches of two records each.
 fn answer(batches: &[Vec<u8>]) -> (Reply, Option<Buffer>) {
     let high = Offset::new(batches.len() as u64 * 2);
     let fetched =
@@ -79,11 +79,11 @@ fn what_lies_before_the_position_is_not_handed_out() {
 fn reading_from_a_time_begins_with_the_first_batch_of_it_and_leaves_nothing_out_behind() {
     let mut reading = reading(StartFrom::Time(Timestamp::new(50)));
     let rng = &mut Rng::with_seed(1);
-    // It was waited for what comes next, and what came is older.
+    // The fetch waited at the tail, and the batch that arrived was created before the start time.
     let (batches, next) = reading.answered(answer(&[created(0, 49)]), rng);
     assert_eq!((offsets(&batches), next), (vec![], Next::Go));
     assert_eq!(reading.from(), FetchFrom::Time(Timestamp::new(50)));
-    // All are appended in the same moment: the clocks of producers need not agree with the server's.
+    // All batches have the same append time. The producers' clocks need not agree with the server's.
     let answered = answer(&[created(0, 49), created(2, 50), created(4, 20)]);
     let (batches, next) = reading.answered(answered, rng);
     assert_eq!((offsets(&batches), next), (vec![(2, 4), (4, 6)], Next::Go));
@@ -95,7 +95,7 @@ fn reading_from_a_time_begins_with_the_first_record_of_it() {
     let mut reading = reading(StartFrom::Time(Timestamp::new(50)));
     let rng = &mut Rng::with_seed(1);
     let (batches, _) = reading.answered(answer(&[timed(0, &[49, 50]), timed(2, &[20, 60])]), rng);
-    assert_eq!(offsets(&batches), [(1, 2), (2, 4)], "what was created earlier behind it is read");
+    assert_eq!(offsets(&batches), [(1, 2), (2, 4)], "later records are read even if their create time is earlier");
 }
 
 #[test]

@@ -1,6 +1,7 @@
-//! Values that the program keeps itself, until the log of their space says that they have changed.
+//! A client-side cache of values, which is invalidated by the changes in the log of their key-value space.
 //!
-//! A read takes a place before it asks the server, and fills it only if it is still there. So a change that overtakes the answer wins.
+//! A read inserts a placeholder before it sends its request, and caches the value only if the placeholder still exists.
+//! A change that arrives before the response therefore takes precedence.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -11,20 +12,21 @@ use super::{KeyChange, KeyWatcher, ODD_REPLY, Space, number, value};
 use crate::ask::Repeat;
 use crate::error::ClientError;
 
-/// What an entry costs beside its key and value.
+/// The memory overhead of an entry in addition to its key and value, in bytes.
 const ENTRY_BYTES: usize = 160;
-/// After so long the task looks whether its cache is still there, or tries again to watch.
+/// The interval at which the task checks that its cache still exists, or retries the watch.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 enum Entry {
-    /// The read with this number is under way.
+    /// A placeholder for the in-flight read with this number.
     Asked(u64),
-    /// The value, and until when by the host's clock.
+    /// The cached value, and its expiry time by the host's clock.
     Known(Option<Vec<u8>>, Duration),
 }
 
-/// Two generations of half the bytes each. What is read moves to the young one; when that is full, the old one goes.
+/// The cache entries, in two generations of half the capacity each. A read moves its entry to the young generation.
+/// When the young generation is full, the old one is discarded.
 #[derive(Debug, Default)]
 struct Entries {
     young: HashMap<Vec<u8>, Entry>,
@@ -32,7 +34,7 @@ struct Entries {
     young_bytes: usize,
     half_bytes: usize,
     reads: u64,
-    /// Changes are not heard of, so nothing is kept.
+    /// Whether the watch is down. Nothing is cached then, because changes would be missed.
     is_deaf: bool,
 }
 
@@ -42,7 +44,7 @@ pub(super) struct Near {
     age_max: Duration,
 }
 
-/// Forgets keys when it is dropped.
+/// A guard that invalidates keys when it is dropped.
 pub(super) struct Changing<'c>(&'c Near, Vec<&'c [u8]>);
 
 impl Entries {
@@ -64,7 +66,8 @@ impl Entries {
         self.young.insert(key.to_vec(), entry);
     }
 
-    /// The value that is known at this time, or the number of a read that is to [fill](Self::fill) its place.
+    /// Returns the cached value if it is valid at `now`. Otherwise inserts a placeholder and returns the number of the
+    /// read that must [fill](Self::fill) it.
     fn look_up(&mut self, key: &[u8], now: Duration) -> Result<Option<Vec<u8>>, u64> {
         if let Some(entry) = self.old.remove(key) {
             self.put(key, entry);
@@ -116,7 +119,7 @@ impl Near {
         Ok(found)
     }
 
-    /// This program changes these keys, and reads what it has written.
+    /// Returns a guard that invalidates the keys that this program is writing, so that it reads its own writes.
     pub(super) fn changing<'c>(&'c self, keys: Vec<&'c [u8]>) -> Changing<'c> {
         Changing(self, keys)
     }
@@ -132,13 +135,14 @@ impl Drop for Changing<'_> {
 }
 
 impl Space {
-    /// The same space, whose [`Space::get`] answers from up to so many bytes in this program where it can.
+    /// Returns a handle to the same space with a client-side cache of up to `bytes` bytes. [`Space::get`] serves values
+    /// from this cache when possible.
     ///
-    /// It reads its own writes, and a change by another client as soon as the log has brought that. While the server cannot be reached,
-    /// a value is used for `age_max` at most.
+    /// The handle reads its own writes. It sees a change by another client as soon as the change arrives through the
+    /// space's log. While the server is unreachable, a cached value is used for at most `age_max`.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn with_near_cache(
         &self,
         bytes: usize,
@@ -153,13 +157,13 @@ impl Space {
     }
 }
 
-/// Forgets what changes, until the cache is dropped.
+/// Invalidates cached keys as they change, until the cache is dropped.
 async fn follow(space: Space, first: KeyWatcher, near: Weak<Near>) {
     let (host, mut watcher) = (space.client.host(), Some(first));
     while let Some(near) = near.upgrade() {
         let Some(watching) = &mut watcher else {
             host.sleep(PAUSE).await;
-            watcher = space.watch().await.ok(); // reads meet the same error, and tell of it
+            watcher = space.watch().await.ok(); // Reads hit the same error and report it.
             near.entries().clear(watcher.is_none());
             continue;
         };

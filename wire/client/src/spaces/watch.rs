@@ -1,4 +1,4 @@
-//! Which keys of a space change, as its log tells.
+//! Watches the keys of a key-value space for changes by reading its log.
 
 use pyralog_wire::resp::{FLUSH_KEY, key_of_record};
 
@@ -8,26 +8,26 @@ use crate::consumer::Consumer;
 use crate::error::ClientError;
 use crate::fetched::FetchedRecord;
 
-/// What has happened to a key. A change of the elements of a collection is none.
+/// A change to a key. Changes to the elements of a collection are not reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyChange {
-    /// It has got a value, or another time to live.
+    /// The key received a value or a new time to live.
     Set(Vec<u8>),
-    /// It was deleted or evicted, or has expired.
+    /// The key was deleted or evicted, or has expired.
     Removed(Vec<u8>),
     /// All keys of a partition were deleted.
     Flushed,
 }
 
-/// Follows the changes of a space.
+/// A watcher that receives the key changes of a key-value space.
 #[derive(Debug)]
 pub struct KeyWatcher(Consumer);
 
 impl Space {
-    /// Follows the changes that come after this call has returned.
+    /// Creates a watcher for all changes that happen after this call returns.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub async fn watch(&self) -> Result<KeyWatcher, ClientError> {
         let config = ConsumerConfig { from: StartFrom::Latest, ..ConsumerConfig::default() };
         self.client.consumer_of(&self.log(), &[].into(), &config).await.map(KeyWatcher)
@@ -35,10 +35,11 @@ impl Space {
 }
 
 impl KeyWatcher {
-    /// Waits for changes. Those of one key come in their order. Dropping the future loses none.
+    /// Waits for the next changes. The changes of each key arrive in order. Dropping the future loses no changes.
     ///
     /// # Errors
-    /// As [`Consumer::next`]. With [`ClientError::OutOfRange`] some were missed: the log of a space in memory is short.
+    /// Fails like [`Consumer::next`]. [`ClientError::OutOfRange`] means that changes were missed, because the log of an
+    /// in-memory space retains only a short history.
     pub async fn changes(&mut self) -> Result<Vec<KeyChange>, ClientError> {
         let change = |record: FetchedRecord<'_>| match (record.key?, record.value) {
             (FLUSH_KEY, _) => Some(KeyChange::Flushed),

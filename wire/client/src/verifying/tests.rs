@@ -1,4 +1,5 @@
-//! Dishonest servers: each sends or states something else than an honest one would, and each is refused by name.
+//! Tests with dishonest servers. Each one sends false batches or checkpoints, and must be rejected with a specific
+//! error.
 
 use std::ops::Range;
 
@@ -11,22 +12,22 @@ use super::*;
 
 const SUBJECT: Subject = Subject { cluster: 1, log: LogId::new(2), partition: PartitionId::ZERO };
 
-/// A server: the batches that it sends, and the tree that it states.
+/// A model server, with the batches that it sends and the tree that it publishes.
 #[derive(Clone)]
 struct Server {
     sends: Vec<Received>,
-    /// Where its log begins.
+    /// The index of the first batch in the log.
     low: usize,
     nodes: Vec<Node>,
     stated: Option<Stated>,
     key: Option<u8>,
     time: i64,
-    /// How often each thing was asked.
+    /// The kind of each request received, for counting requests.
     asked: Vec<&'static str>,
     fault: Option<String>,
 }
 
-/// A batch of so many records at an offset; `mark` is its content.
+/// Returns a batch of `records` records at offset `start`. `mark` stands for its content.
 fn batch(start: u64, records: u64, mark: u64) -> Received {
     let mut hash = [7; 32];
     hash[..8].copy_from_slice(&start.to_le_bytes());
@@ -35,7 +36,7 @@ fn batch(start: u64, records: u64, mark: u64) -> Received {
 }
 
 impl Server {
-    /// An honest one with a batch of each size.
+    /// Creates an honest server with one batch of each size in `records`.
     fn of(records: &[u64]) -> Self {
         let mut server = Self {
             sends: Vec::new(),
@@ -59,7 +60,7 @@ impl Server {
         }
     }
 
-    /// States the tree of what it sends.
+    /// Publishes a checkpoint for the batches that the server sends.
     fn state(&mut self) {
         let mut frontier = Frontier::new();
         self.nodes.clear();
@@ -126,7 +127,7 @@ impl Server {
         Some(Told::Proof(descent.finish()?.proof.encode()))
     }
 
-    /// An answer to a fetch of at most `window` batches.
+    /// Returns a fetch response with at most `window` batches.
     fn fetch(&self, asked: Option<Offset>, window: usize) -> Answer {
         let from = asked.unwrap_or_default();
         let there = self.sends[self.low..].iter();
@@ -151,7 +152,7 @@ fn sampled(one_of: u32) -> Verifier {
     Verifier::new(Trust::new(SUBJECT, vec![key(1)]), choice)
 }
 
-/// Asks until nothing is due. Where a checkpoint has to be waited for, the server makes one.
+/// Runs the verifier until no batch is pending. If the verifier waits for a checkpoint, the server creates one.
 fn settle(verifier: &mut Verifier, server: &mut Server) -> Result<(), Failure> {
     loop {
         match verifier.step()? {
@@ -165,7 +166,7 @@ fn settle(verifier: &mut Verifier, server: &mut Server) -> Result<(), Failure> {
     }
 }
 
-/// Reads to the end in steps of `window` batches; what was proven, and how it ended.
+/// Reads to the end in steps of `window` batches. Returns the verified batches and the final result.
 fn read(
     verifier: &mut Verifier,
     server: &mut Server,
@@ -192,7 +193,7 @@ fn read(
     }
 }
 
-/// How reading everything is refused, in few words.
+/// Reads the whole log, and returns a short name for the failure and its offsets.
 fn refused(verifier: &mut Verifier, server: &mut Server) -> (String, Range<u64>) {
     let (_, ended) = read(verifier, server, (None, 3));
     let Failure { offsets, why } = ended.expect_err("a lie is refused");
@@ -236,7 +237,7 @@ fn a_window_of_batches_costs_one_proof() {
     let mut server = Server::of(&[10; 100]);
     read(&mut every(), &mut server, (None, 25)).1.unwrap();
     let count = |what| server.asked.iter().filter(|asked| **asked == what).count();
-    // The last window ends the tree, which needs none.
+    // The last window reaches the end of the tree, so it needs no consistency proof.
     assert_eq!((count("checkpoint"), count("record"), count("consistency")), (1, 1, 4 - 1));
 }
 
@@ -247,7 +248,7 @@ fn what_is_below_the_low_watermark_is_not_missed() {
     let mut verifier = every();
     let (proven, ended) = read(&mut verifier, &mut server, (None, 2));
     assert_eq!((ended, proven.as_slice()), (Ok(()), &server.sends[4..]));
-    // It moves on while a reader is behind it, who then goes on at the oldest record.
+    // The low watermark overtakes a lagging reader, which then resumes at the oldest record.
     let mut verifier = every();
     settle(&mut verifier, &mut server).unwrap();
     verifier.received(server.fetch(None, 1), Offset::ZERO).unwrap();
@@ -270,7 +271,7 @@ fn what_no_checkpoint_covers_is_held_back_until_one_does() {
         step = verifier.step().unwrap();
     }
     assert_eq!((step, verifier.due_from()), (Step::Wait, Some(Offset::new(5))));
-    assert_eq!(verifier.step(), Ok(Step::Wait), "it does not ask again by itself");
+    assert_eq!(verifier.step(), Ok(Step::Wait), "the verifier sends no new request until `again` is called");
     server.state();
     verifier.again();
     assert_eq!(settle(&mut verifier, &mut server), Ok(()));
@@ -296,7 +297,7 @@ fn altered_dropped_and_reordered_records_are_named_with_their_offsets() {
         let found = refused(&mut every(), &mut altered);
         assert_eq!(found, ("altered".to_owned(), range.clone()), "at {at}");
 
-        // A record less, and everything behind it moved up.
+        // Change the record count of one batch and shift the offsets of all later batches.
         let mut shorter = server.clone();
         let mut start = offsets.start.get();
         for batch in &mut shorter.sends[at..] {
@@ -340,7 +341,7 @@ fn what_a_server_says_of_the_end_does_not_hide_what_it_left_out() {
     assert_eq!(found, Failure::changed(Offset::new(36)..Offset::new(40), Change::Dropped));
 }
 
-/// A verifier that has read all of an honest log.
+/// Returns a verifier that has read a whole honest log.
 fn acquainted(server: &mut Server) -> Verifier {
     let mut verifier = every();
     read(&mut verifier, server, (None, 4)).1.unwrap();
@@ -394,7 +395,7 @@ fn a_checkpoint_that_is_too_old_is_refused_and_a_newer_one_of_the_same_tree_is_b
     verifier.refuse_older(at(1060), most);
     settle(&mut verifier, &mut server).unwrap();
     assert_eq!(server.asked.len(), asked, "it is young enough");
-    // Somebody answers with what was true then.
+    // An attacker replays a response that was valid earlier.
     verifier.refuse_older(at(1061), most);
     let mut withheld = verifier.clone();
     let failure = settle(&mut withheld, &mut server).unwrap_err();
@@ -412,7 +413,7 @@ fn a_log_that_is_rolled_back_while_it_is_read_is_refused() {
     let mut verifier = every();
     settle(&mut verifier, &mut server).unwrap();
     verifier.received(server.fetch(None, 4), verifier.end()).unwrap();
-    // The server has come back with an older tree, and knows nothing of the one that it is asked about.
+    // The server has restarted with an older tree and does not know the requested one.
     let mut older = Server::of(&LOG[..6]);
     let failure = settle(&mut verifier, &mut older).unwrap_err();
     let is_rollback = matches!(failure.why, Unverified::Distrust(Distrust::Rollback { known, .. }) if known.get() == 36);
@@ -427,7 +428,7 @@ fn a_server_that_does_not_prove_its_checkpoint_is_refused() {
     server.nodes.clear();
     assert_eq!(refused(&mut verifier, &mut server).0, "withheld");
 
-    // Proofs of another tree than the one that it signed.
+    // The server sends proofs for a different tree than the one that it signed.
     let mut server = Server::of(&LOG);
     let mut other = server.clone();
     other.sends.iter_mut().for_each(|batch| batch.hash = Hash::new([9; 32]));
@@ -454,7 +455,7 @@ fn only_a_pinned_key_is_believed_and_without_one_the_first() {
     assert_eq!(refused(&mut first, &mut Server::of(&LOG)).0, "key");
     first.moved();
     assert_eq!(refused(&mut first, &mut unsigned).0, "unsigned");
-    // A log without signatures is held to what it stated before.
+    // An unsigned log must still be consistent with its earlier checkpoints.
     let mut plain = open();
     assert_eq!(read(&mut plain, &mut unsigned, (None, 4)).1, Ok(()));
     plain.moved();
@@ -486,11 +487,11 @@ fn samples_are_proven_after_the_fact_and_never_held_back() {
     settle(&mut verifier, &mut server).unwrap();
     assert_eq!(server.asked.iter().filter(|asked| **asked == "record").count(), due);
 
-    // All are one of one; a batch that was altered is found and named.
+    // A sampling rate of one in one checks every batch, so the altered batch is detected and identified.
     let mut altered = Server::of(&LOG);
     altered.sends[5].hash = Hash::new([9; 32]);
     assert_eq!(refused(&mut sampled(1), &mut altered), ("altered".to_owned(), 14..23));
-    // Holes are seen without a proof.
+    // Gaps in the offsets are detected without a proof.
     let mut dropped = Server::of(&LOG);
     dropped.sends.remove(5);
     assert_eq!(refused(&mut sampled(1_000_000), &mut dropped), ("dropped".to_owned(), 14..23));
@@ -505,7 +506,7 @@ fn what_is_behind_the_end_of_reading_is_not_waited_for() {
     answer.end = Some(Offset::new(5));
     verifier.received(answer, verifier.end()).unwrap();
     assert_eq!(settle(&mut verifier, &mut server), Ok(()));
-    assert_eq!(verifier.end(), Offset::new(5), "no other checkpoint was asked for");
+    assert_eq!(verifier.end(), Offset::new(5), "no other checkpoint was requested");
 }
 
 quickcheck! {
@@ -548,7 +549,8 @@ quickcheck! {
             }
         }
         let (proven, _) = read(&mut every(), &mut server, (None, usize::from(window % 7) + 1));
-        // A run of what was stated, without a hole; it may begin later, as after retention.
+        // The verified batches must be a contiguous run of the honest batches. The run may start later, as it does
+        // after retention.
         let Some(first) = proven.first() else { return TestResult::passed() };
         let start = honest.sends.iter().position(|batch| batch == first);
         let is_run = start.is_some_and(|start| honest.sends[start..].starts_with(&proven));

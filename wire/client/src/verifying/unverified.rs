@@ -1,4 +1,4 @@
-//! Why records are not believed, and which.
+//! Verification failures: their causes and the affected offsets.
 
 use std::fmt;
 use std::ops::Range;
@@ -9,36 +9,36 @@ use pyralog_formats::merkle::ProofError;
 use pyralog_formats::proof::audit::Change;
 use pyralog_formats::proof::{CheckpointError, Distrust};
 
-/// Why records are not believed. Whichever it is: stop and look.
+/// The reason why records failed verification. In every case, stop reading and investigate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Unverified {
-    /// The checkpoint is none, or its signature is false.
+    /// The checkpoint is malformed, or its signature is invalid.
     Checkpoint(CheckpointError),
-    /// The checkpoint is not believed: wrong key, rolled back, forked.
+    /// The checkpoint is not trusted, because it has the wrong key or the log was rolled back or forked.
     Distrust(Distrust),
-    /// There was a checkpoint, and there is none any more.
+    /// The server had a checkpoint earlier and now has none.
     Withdrawn {
-        /// What the server says of it, if it says anything.
+        /// The server's explanation, if it gave one.
         why: Option<String>,
     },
-    /// The newest checkpoint is too old, though the server makes one when it is asked: what came after it may be withheld.
+    /// The newest checkpoint is too old, although the server creates one on request. Later records may be withheld.
     Stale {
-        /// How old it is.
+        /// The age of the checkpoint.
         age: Duration,
     },
-    /// The records are not those of the checkpoint.
+    /// The records do not match the checkpoint.
     Changed(Change),
-    /// The server's proof proves nothing.
+    /// The server's proof is invalid.
     Proof(ProofError),
-    /// The server does not prove what it has stated.
+    /// The server refuses to provide a proof for its checkpoint.
     Withheld {
-        /// What it says.
+        /// The server's error message.
         why: String,
     },
-    /// The tree has come no further, and will not.
+    /// The Merkle tree has permanently stopped growing.
     StandsStill {
-        /// What the server says.
+        /// The reason that the server reported.
         why: String,
     },
 }
@@ -49,34 +49,36 @@ impl fmt::Display for Unverified {
             Self::Checkpoint(error) => error.fmt(formatter),
             Self::Distrust(distrust) => distrust.fmt(formatter),
             Self::Withdrawn { why: None } => formatter.write_str(
-                "the log was rolled back: a checkpoint covered these offsets, and now there is none",
+                "the log was rolled back: a checkpoint covered these offsets, but the server now has no checkpoint",
             ),
             Self::Withdrawn { why: Some(why) } => write!(
                 formatter,
-                "a checkpoint covered these offsets, and the server cannot show it any more: {why}"
+                "a checkpoint covered these offsets, but the server can no longer provide it: \
+                 {why}"
             ),
             Self::Stale { age } => write!(
                 formatter,
-                "the newest checkpoint that the server shows is {} s old: later records may be withheld, or a clock is wrong",
+                "the server's newest checkpoint is {} s old: later records may be withheld, or a clock is wrong",
                 age.as_secs()
             ),
             Self::Changed(Change::Altered) => formatter.write_str(
-                "the records were altered: what the server sends is not what it has stated in its checkpoint",
+                "the records were altered: they do not match the server's checkpoint",
             ),
             Self::Changed(Change::Dropped) => {
-                formatter.write_str("records were dropped: the server sends what is around them")
+                formatter.write_str("records were dropped: the server omits them but sends the surrounding records")
             }
             Self::Changed(Change::Reordered) => {
-                formatter.write_str("the records were reordered: later ones come first")
+                formatter.write_str("the records were reordered: later records arrived before earlier ones")
             }
             Self::Proof(error) => {
-                write!(formatter, "the server's proof does not lead to its checkpoint: {error}")
+                write!(formatter, "the server's proof does not match its checkpoint: {error}")
             }
             Self::Withheld { why } => {
-                write!(formatter, "the server does not prove what it has stated: {why}")
+                write!(formatter, "the server refuses to provide a proof for its checkpoint: {why}")
             }
             Self::StandsStill { why } => {
-                write!(formatter, "no checkpoint will cover them, the tree stands still: {why}")
+                write!(formatter, "no checkpoint will cover these records, because the Merkle tree has stopped \
+                     growing: {why}")
             }
         }
     }
@@ -93,12 +95,12 @@ impl std::error::Error for Unverified {
     }
 }
 
-/// What is not believed, and where.
+/// A verification failure and the offsets that it affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The offsets that it concerns.
+    /// The affected offsets.
     pub offsets: Range<Offset>,
-    /// What is wrong.
+    /// The cause of the failure.
     pub why: Unverified,
 }
 

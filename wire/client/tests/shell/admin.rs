@@ -1,4 +1,4 @@
-//! Administration.
+//! Tests of log administration.
 
 use super::*;
 use pyralog_client::{ClientError, ErrorCode, Offset, PartitionId, StartFrom, Timestamp};

@@ -1,9 +1,9 @@
-//! The blocking facade.
+//! Tests of the blocking client.
 
 use super::*;
 use pyralog_client::{ClientError, CounterConfig, CounterLease, IdConfig, blocking};
 
-/// A server in a runtime of its own, and its address.
+/// Starts a server in its own runtime. Returns the runtime and the server's address.
 fn server() -> (tokio::runtime::Runtime, String) {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_all().build().unwrap();
@@ -56,7 +56,7 @@ fn inside_a_runtime_it_refuses_to_block() {
         assert!(matches!(error, ClientError::InsideRuntime), "{error}");
         let error = client.ping().unwrap_err();
         assert!(matches!(error, ClientError::InsideRuntime), "{error}");
-        // The last handle goes here, which must not panic.
+        // The last handle is dropped here, which must not panic.
         drop(client);
     });
 }

@@ -1,4 +1,4 @@
-//! Consumers, and what may happen to their fetches.
+//! Tests of consumers, including failures of their fetches.
 
 use super::*;
 use fake::Fault;
@@ -8,7 +8,7 @@ use pyralog_client::{
 
 const P0: PartitionId = PartitionId::ZERO;
 
-/// A log of 100 records in batches of 10, each created at the time of its number.
+/// Creates a log of 100 records in batches of 10. The create time of each record is its number.
 async fn filled(manners: Manners) -> (Fake, Client) {
     let (fake, client) = start(manners, 1).await;
     let mut producer = client.producer("events", eager(10)).await.unwrap();
@@ -107,7 +107,7 @@ fn the_tail_is_waited_for() {
         let config = ConsumerConfig { from: StartFrom::Latest, ..ConsumerConfig::default() };
         let mut consumer = client.consumer("events", config).await.unwrap();
         let mut producer = client.producer("events", eager(1)).await.unwrap();
-        // Dropped midway, nothing is lost.
+        // Cancelling `next` loses no records.
         let early = tokio::time::timeout(Duration::from_millis(50), consumer.next()).await;
         assert!(early.is_err());
         for number in 0..5 {
@@ -177,7 +177,7 @@ fn a_batch_that_is_damaged_twice_is_an_error_and_can_be_skipped() {
         assert_eq!(*offsets, Offset::new(90)..Offset::new(100));
         assert!(consumer.next().await.unwrap().is_none(), "nothing comes by itself");
         consumer.skip(&error).await.unwrap();
-        assert!(consumer.next().await.unwrap().is_none(), "there is nothing behind it");
+        assert!(consumer.next().await.unwrap().is_none(), "there are no later records");
         consumer.seek(P0, StartFrom::Offset(Offset::new(90))).await.unwrap();
         let batch = consumer.next().await.unwrap().unwrap();
         assert_eq!(values(&batch), numbers(90..100));
@@ -255,7 +255,7 @@ fn what_was_fetched_before_a_seek_is_not_handed_out_after_it() {
         let small = ConsumerConfig { bytes_max: 1, ..to_the_end() };
         let mut consumer = client.consumer("events", small).await.unwrap();
         assert_eq!(values(&consumer.next().await.unwrap().unwrap()), numbers(0..10));
-        // The answer to the next fetch comes before that to a ping sent after it.
+        // The response to the prefetch arrives before the response to a later ping.
         for _ in 0..3 {
             client.ping().await.unwrap();
         }
@@ -270,12 +270,12 @@ fn what_was_fetched_before_a_seek_is_not_handed_out_after_it() {
 #[test]
 fn the_next_fetch_goes_out_while_records_arrive() {
     run(async {
-        // Each fetch but the last brings the rest of the answer to the one before it.
+        // The server completes each response only when the next fetch arrives, except for the last one.
         let fetch_faults = &[Fault::HoldBack; 9];
         let (fake, client) = filled(Manners { fetch_faults, ..Manners::default() }).await;
         let small = ConsumerConfig { bytes_max: 1, ..to_the_end() };
         assert_eq!(consume(&client, small).await, numbers(0..100));
-        assert_eq!(fake.fetches().await, 10, "none behind the end");
+        assert_eq!(fake.fetches().await, 10, "no fetch is sent past the end");
     });
 }
 
@@ -287,12 +287,12 @@ fn a_consumer_that_takes_nothing_stops_the_fetching() {
         let mut consumer = client.consumer("events", small).await.unwrap();
         for taken in 1..=6 {
             consumer.next().await.unwrap().unwrap();
-            // Enough for all fetches that are not stopped.
+            // The pings give any fetches that are not throttled enough time to arrive.
             for _ in 0..30 {
                 client.ping().await.unwrap();
             }
             let (asked, ahead) = (fake.fetches().await, 3);
-            assert!(asked <= taken + ahead, "{asked} fetches when {taken} answers were taken");
+            assert!(asked <= taken + ahead, "{asked} fetches after {taken} responses were consumed");
         }
     });
 }
@@ -304,7 +304,7 @@ fn a_fetch_ahead_of_damage_is_forgotten() {
         let (fake, client) = filled(Manners { fetch_faults, ..Manners::default() }).await;
         let small = ConsumerConfig { bytes_max: 1, ..to_the_end() };
         assert_eq!(consume(&client, small).await, numbers(0..100));
-        assert_eq!(fake.fetches().await, 12, "the damaged one and that behind it came twice");
+        assert_eq!(fake.fetches().await, 12, "the corrupt fetch and its prefetch were both repeated");
     });
 }
 
@@ -348,17 +348,17 @@ fn a_consumer_never_reads_another_clusters_log_that_has_its_id() {
         let mut consumer = client.consumer("events", ConsumerConfig::default()).await.unwrap();
         assert_eq!(values(&consumer.next().await.unwrap().unwrap()), numbers(0..5));
         fake.reborn(&["events"]).await;
-        // Six records more than the consumer has seen, in the log with the same id and name.
+        // The new log has the same id and name, and six records more than the consumer has read.
         let stranger = Client::connect([&fake.address], config()).await.unwrap();
         produce(&stranger, eager(20), 11).await;
         let error = consumer.next().await.unwrap_err();
         assert!(matches!(error, ClientError::LogReplaced { .. }), "{error}");
-        // Also elsewhere in it.
+        // The error also occurs at any other position in the new log.
         consumer.seek(PartitionId::ZERO, StartFrom::Earliest).await.unwrap();
         let error = consumer.next().await.unwrap_err();
         assert!(matches!(error, ClientError::LogReplaced { .. }), "{error}");
         assert!(consumer.next().await.unwrap().is_none());
-        // A new consumer is one of the log that is there now.
+        // A new consumer reads the current log.
         assert_eq!(consume(&client, to_the_end()).await, numbers(0..11));
     });
 }

@@ -1,10 +1,10 @@
-//! Named counters.
+//! Tests of named counters.
 
 use super::*;
 use fake::Fault;
 use pyralog_client::{ClientError, CounterConfig, CounterLease, CounterMode, ErrorCode, Gaps};
 
-/// A server with a counter `orders` of this mode, and a client.
+/// Starts a server with a counter `orders` in this mode, and connects a client.
 async fn start(mode: CounterMode, take_faults: &'static [Fault]) -> (Fake, Client) {
     let fake = Fake::start(Manners { take_faults, ..Manners::default() }).await;
     let client = Client::connect([&fake.address], config()).await.unwrap();
@@ -93,7 +93,7 @@ fn a_handle_tells_of_lost_numbers_where_the_counter_has_no_other_gaps() {
         let (_fake, client) = start(CounterMode::Always, &[Fault::CloseAfter]).await;
         let accept = CounterLease { gaps: Gaps::Accept, ..CounterLease::default() };
         let mut counter = client.counter("orders", accept).await.unwrap();
-        assert_eq!(counter.next().await.unwrap(), 2, "if that is what is asked for");
+        assert_eq!(counter.next().await.unwrap(), 2, "`Gaps::Accept` skips the lost number");
     });
 }
 

@@ -1,5 +1,5 @@
-//! A small server in the test's own runtime: it speaks the wire protocol, keeps logs in memory,
-//! knows sessions, and misbehaves on request.
+//! A fake server that runs in the test's own runtime. It implements the wire protocol, in-memory logs and producer
+//! sessions, and injects faults on request.
 
 mod brain;
 mod sequences;
@@ -20,55 +20,55 @@ use tokio::sync::{mpsc, oneshot, watch};
 use brain::Brain;
 pub(crate) use brain::scarab;
 
-/// How to greet.
+/// The behavior of the server in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Greeting {
     Proper,
-    /// With a version that was not offered.
+    /// Respond with a protocol version that the client did not offer.
     Version(u16),
-    /// With a refusal.
+    /// Reject the handshake with this error code.
     Refuse(ErrorCode),
-    /// Not in this protocol.
+    /// Respond in HTTP instead of the wire protocol.
     Http,
-    /// Not at all.
+    /// Never respond.
     Silent,
-    /// Properly, but the second connection not at all.
+    /// Respond normally, except on the second connection, which gets no response.
     SilentOnce,
 }
 
-/// What goes wrong with the next append, or fetch.
+/// A fault to inject into the next request, such as an append or a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The connection closes before anything is done.
+    /// Close the connection before executing the request.
     CloseBefore,
-    /// It is done, then the connection closes.
+    /// Execute the request, then close the connection.
     CloseAfter,
-    /// It is done, then the connection closes in the middle of the answer.
+    /// Execute the request, then close the connection in the middle of the response.
     CloseWithin,
-    /// It is refused.
+    /// Reject the request with this error code.
     Refuse(ErrorCode),
-    /// It is refused as busy, with milliseconds to wait.
+    /// Reject the request as busy, with this backoff in milliseconds.
     Busy(u64),
-    /// Every session is forgotten, now; then it is done.
+    /// Forget all producer sessions, then execute the request.
     ForgetSessions,
-    /// It is done, but never answered.
+    /// Execute the request but never respond.
     Swallow,
-    /// The first value of the last batch is changed.
+    /// Alter the first value of the last batch.
     Corrupt,
-    /// The records of this range are damaged.
+    /// Report the records in this range as corrupt.
     Damaged(u64, u64),
-    /// Half of the answer comes only when another fetch is here.
+    /// Send half of the response, and the rest only when another fetch arrives.
     HoldBack,
 }
 
-/// How the server is.
+/// The configuration of the fake server.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Manners {
     pub(crate) greeting: Greeting,
     pub(crate) credit_requests: u32,
-    /// Answers come a byte at a time.
+    /// Whether responses are sent one byte at a time.
     pub(crate) dribble: bool,
-    /// So many requests of the first connection are answered; later ones are not even read.
+    /// The number of requests that the server responds to on the first connection. It does not read later ones.
     pub(crate) deaf_after: u32,
     pub(crate) append_faults: &'static [Fault],
     pub(crate) fetch_faults: &'static [Fault],
@@ -77,11 +77,11 @@ pub(crate) struct Manners {
     pub(crate) key_faults: &'static [Fault],
     pub(crate) node: u64,
     pub(crate) cluster: u64,
-    /// The slot that ids are dealt from.
+    /// The slot from which ids are issued.
     pub(crate) slot: u16,
-    /// Where shard 1 is said to listen, if not on the shared port.
+    /// The port that is advertised for shard 1, if it is not the shared port.
     pub(crate) second_port: Option<u16>,
-    /// It knows no internal logs.
+    /// Whether the server acts as an old version without internal logs.
     pub(crate) is_old: bool,
 }
 
@@ -106,7 +106,7 @@ impl Default for Manners {
     }
 }
 
-/// A running server. It ends with the runtime.
+/// A running fake server. It stops when the runtime shuts down.
 #[derive(Clone, Debug)]
 pub(crate) struct Fake {
     pub(crate) address: String,
@@ -115,39 +115,40 @@ pub(crate) struct Fake {
     silent: watch::Sender<bool>,
 }
 
-/// What tests and connections ask of the task that owns everything.
+/// A message from a test or a connection to the task that owns the server's state.
 enum Ask {
     Carry(Box<Request>, Vec<u8>, oneshot::Sender<Deed>),
-    /// The values stored in a partition of the first log, in order, as text.
+    /// Return the values stored in a partition of the first log, in order, as text.
     Values(u32, oneshot::Sender<Vec<String>>),
     AppendFault(Fault),
     DealFault(Fault),
-    /// How many requests for ids there were.
+    /// Return the number of id requests received.
     Deals(oneshot::Sender<u64>),
-    /// Begin all counters anew, as a server that lost its disk.
+    /// Reset all counters, as if the server had lost its disk.
     ForgetCounters,
-    /// End all connections.
+    /// Close all connections.
     Hangup,
-    /// Drop the records below this offset of a partition of the first log.
+    /// Delete the records below this offset in a partition of the first log.
     Trim(u32, u64),
-    /// Lose the records from this offset on of the first partition of a log, as in a crash.
+    /// Delete the records from this offset on in the first partition of a log, as a crash would.
     Lose(&'static str, u64),
-    /// The body of the batch at this offset of the first log's first partition is no rows, with the right checksums.
+    /// Replace the body of the batch at this offset, in the first partition of the first log, with invalid rows that
+    /// have valid checksums.
     Spoil(u64),
-    /// How many fetches there were.
+    /// Return the number of fetches received.
     Fetches(oneshot::Sender<u64>),
-    /// Be another cluster with these logs.
+    /// Become a different cluster that has these logs.
     Reborn(Vec<&'static str>),
 }
 
-/// What a connection is to do.
+/// The action that a connection takes in response to a request.
 enum Deed {
     Answer(Response, Vec<u8>),
     Refuse(ErrorReply),
     Close,
-    /// Half of the answer, then close.
+    /// Send half of the response, then close the connection.
     Break(Response),
-    /// Half of the answer; the rest when another fetch is here.
+    /// Send half of the response, and the rest when another fetch arrives.
     HoldBack(Response, Vec<u8>),
     Nothing,
 }
@@ -218,7 +219,7 @@ impl Fake {
         self.ask(Ask::AppendFault(fault)).await;
     }
 
-    /// What goes wrong with the next request for ids.
+    /// Injects a fault into the next request for ids.
     pub(crate) async fn deal_fault(&self, fault: Fault) {
         self.ask(Ask::DealFault(fault)).await;
     }
@@ -233,18 +234,18 @@ impl Fake {
         self.ask(Ask::ForgetCounters).await;
     }
 
-    /// All connections end, and new ones end at once.
+    /// Closes all connections, and closes new ones immediately.
     pub(crate) async fn down(&self) {
         self.down.send_replace(true);
         self.ask(Ask::Hangup).await;
     }
 
-    /// It is there again, and knows all that it knew.
+    /// Accepts connections again, with all state intact.
     pub(crate) fn up(&self) {
         self.down.send_replace(false);
     }
 
-    /// Whether new connections wait for their greeting.
+    /// Sets whether the handshakes of new connections are stalled.
     pub(crate) fn be_silent(&self, silent: bool) {
         self.silent.send_replace(silent);
     }
@@ -261,8 +262,7 @@ impl Fake {
         self.ask(Ask::Spoil(base)).await;
     }
 
-    /// All connections end and a server without a past is there: another cluster, which deals the
-    /// same ids again, to these logs.
+    /// Closes all connections and restarts without data, as a different cluster that issues the same log ids to `logs`.
     pub(crate) async fn reborn(&self, logs: &[&'static str]) {
         self.ask(Ask::Reborn(logs.to_vec())).await;
     }
@@ -287,23 +287,22 @@ fn limits(manners: Manners) -> ConnectionLimits {
 
 struct Connection {
     manners: Manners,
-    /// How many connections there were, with this one.
+    /// The number of connections so far, including this one.
     number: u32,
-    /// The connection ends with the cluster that it was made to.
+    /// The current cluster id. The connection closes when it changes.
     cluster: watch::Receiver<u64>,
     is_silent: watch::Receiver<bool>,
     port: u16,
     stream: OwnedReadHalf,
-    /// To the task that writes; a `None` closes.
+    /// The channel to the writer task. `None` closes the connection.
     out: mpsc::Sender<Option<Vec<u8>>>,
     brain: mpsc::Sender<Ask>,
     changes: watch::Receiver<()>,
-    /// Tells of every fetch that comes.
+    /// Signals every fetch that arrives.
     fetches: watch::Sender<()>,
 }
 
-/// Writes what it gets, in order. Instead of nothing it waits for a fetch that comes after the bytes
-/// before.
+/// Writes the received chunks in order. An empty chunk makes it wait for a fetch that arrives after the previous chunk.
 async fn write(
     mut stream: OwnedWriteHalf,
     (mut out, mut fetches): (mpsc::Receiver<Option<Vec<u8>>>, watch::Receiver<()>),
@@ -321,7 +320,7 @@ async fn write(
             tokio::task::yield_now().await;
         }
     }
-    // A client that went away is not this server's problem.
+    // Ignore the error if the client has disconnected.
     stream.shutdown().await.ok();
 }
 
@@ -358,7 +357,7 @@ impl Connection {
                 (self.brain.clone(), self.changes.clone(), self.out.clone());
             match request {
                 Request::Hello(_) => self.greet(named).await,
-                // A fetch may wait: others overtake it.
+                // A fetch may wait, so it runs in its own task and other requests can overtake it.
                 Request::Fetch(fetch) => {
                     self.fetches.send_replace(());
                     drop(tokio::spawn(async move {
@@ -375,7 +374,7 @@ impl Connection {
     }
 
     async fn greet(&mut self, named: (Kind, Correlation)) {
-        // Err: the test is over.
+        // An error means that the test has finished.
         self.is_silent.wait_for(|is_silent| !is_silent).await.ok();
         let protocol = match self.manners.greeting {
             Greeting::SilentOnce if self.number == 2 => return,
@@ -411,7 +410,7 @@ async fn carry(brain: &mpsc::Sender<Ask>, request: Request, payload: Vec<u8>) ->
     deed.await.unwrap()
 }
 
-/// Fetches; at the tail, again when something has changed.
+/// Executes a fetch. At the tail, retries it whenever the log changes.
 async fn fetch_patiently(
     brain: &mpsc::Sender<Ask>,
     mut changes: watch::Receiver<()>,
@@ -459,7 +458,7 @@ async fn obey(
             encode_response(&mut bytes, correlation, &response, len).unwrap();
             let rest = payload.len() / 2;
             bytes.extend_from_slice(&payload[..rest]);
-            // See `write`.
+            // The empty chunk makes `write` wait for the next fetch.
             for part in [bytes, Vec::new(), payload[rest..].to_vec()] {
                 out.send(Some(part)).await.ok();
             }
@@ -468,7 +467,7 @@ async fn obey(
         Deed::Close => close = true,
         Deed::Nothing => return,
     }
-    // A client that went away is not this server's problem.
+    // Ignore errors if the client has disconnected.
     if !bytes.is_empty() {
         out.send(Some(bytes)).await.ok();
     }

@@ -1,10 +1,11 @@
-//! Consumer groups: where a consumer goes on, and what the one before it is told.
+//! Tests of consumer groups: where a consumer resumes, and which error its predecessor receives.
 
 use super::*;
 use pyralog_client::{ClientError, Durability, ErrorCode, Offset, PartitionId, StartFrom};
 use pyralog_wire::positions::{PositionKey, Subject, encode_position};
 
-/// Reads a log to its end for a group, and returns what was read. Commits after so many batches, and leaves.
+/// Reads a log to its end as a member of a consumer group, and returns the values. Commits after each of the first
+/// `commits` batches, and leaves the group at the end.
 async fn read_on(client: &Client, config: ConsumerConfig, commits: usize) -> Vec<String> {
     let mut group = client.join_group("g", "events").await.unwrap();
     let mut consumer = group.consumer(config).await.unwrap();
@@ -34,7 +35,7 @@ fn a_group_goes_on_behind_what_it_has_committed_and_repeats_the_rest() {
         assert_eq!(read_on(&client, small(), 9).await, numbers(0..0));
         produce(&client, eager(10), 5).await;
         assert_eq!(read_on(&client, small(), 9).await, numbers(0..5));
-        // Another group has positions of its own.
+        // Another group has its own committed offsets.
         let mut other = client.join_group("other", "events").await.unwrap();
         let mut consumer = other.consumer(to_the_end()).await.unwrap();
         assert_eq!(values(&consumer.next().await.unwrap().unwrap())[0], "0");
@@ -73,7 +74,7 @@ fn of_two_consumers_the_former_ends_and_hears_of_the_other() {
         let ClientError::GroupTaken { by: Some(by), .. } = &error else { panic!("{error}") };
         assert_eq!(by, previous, "a consumer of this process as well");
         assert!(matches!(first.leave().await, Err(ClientError::GroupTaken { .. })));
-        // What it has not committed comes again.
+        // The records that the first member did not commit are read again.
         let mut consumer = second.consumer(to_the_end()).await.unwrap();
         assert_eq!(values(&consumer.next().await.unwrap().unwrap()), numbers(0..10));
         second.commit(consumer.positions()).await.unwrap();
@@ -107,12 +108,12 @@ fn what_replaces_records_that_a_crash_took_is_read() {
         client.create_log("events", config).await.unwrap();
         produce(&client, eager(10), 100).await;
         assert_eq!(read_on(&client, small(), 99).await, numbers(0..100));
-        // The log is longer than before when the group returns.
+        // When the group resumes, the log is longer than it was before the loss.
         fake.lose("events", 30).await;
         produce(&client, eager(10), 90).await;
         assert_eq!(read_on(&client, small(), 99).await, numbers(0..90));
         assert_eq!(read_on(&client, small(), 99).await, numbers(0..0));
-        // It is shorter.
+        // This time the log is shorter than it was before the loss.
         fake.lose("events", 50).await;
         let kept = client.describe_log("events").await.unwrap().partitions[0].high;
         produce(&client, eager(10), 20).await;
@@ -120,7 +121,7 @@ fn what_replaces_records_that_a_crash_took_is_read() {
         let mut consumer = group.consumer(to_the_end()).await.unwrap();
         assert_eq!(group.set_back(), [(PartitionId::ZERO, kept)]);
         assert_eq!(values(&consumer.next().await.unwrap().unwrap())[0], "0");
-        // That is committed.
+        // The rewound offset was committed.
         group.consumer(to_the_end()).await.unwrap();
         assert_eq!(group.set_back(), []);
     });

@@ -1,4 +1,4 @@
-//! Connections that do not come about.
+//! Tests of connection attempts and handshakes that fail.
 
 use super::*;
 use fake::Greeting;
@@ -43,7 +43,7 @@ fn a_server_that_says_nothing_is_given_up() {
 #[test]
 fn nobody_there_is_an_error_with_the_address() {
     run(async {
-        // A port that was just free.
+        // Use a port that was free a moment ago.
         let address = {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             listener.local_addr().unwrap().to_string()
@@ -75,7 +75,7 @@ fn settings_are_checked_before_anything_is_sent() {
     });
 }
 
-/// A port whose queue is full: the kernel drops new connections, as a firewall does.
+/// Returns a port whose accept queue is full, so the kernel drops new connections as a firewall would.
 async fn dropping() -> (tokio::net::TcpListener, tokio::net::TcpStream, u16) {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -84,7 +84,7 @@ async fn dropping() -> (tokio::net::TcpListener, tokio::net::TcpStream, u16) {
     (listener, tokio::net::TcpStream::connect(address).await.unwrap(), address.port())
 }
 
-/// With this, a client that waits for a connection attempt to time out hangs.
+/// Returns settings with a very long connect timeout, so a client that waits for that timeout hangs the test.
 fn patient() -> ClientConfig {
     ClientConfig { connect_timeout: Duration::from_hours(1), ..config() }
 }

@@ -1,4 +1,4 @@
-//! Ids from a fleet.
+//! Tests of leasing ids from a fleet of nodes.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use super::*;
 use fake::Fault;
 use pyralog_client::{ClientError, ErrorCode, IdConfig, IdSource, ScarabId, Slot};
 
-/// Small blocks and short delays.
+/// Returns settings with small blocks and short delays.
 fn config() -> IdConfig {
     IdConfig {
         block: 100,
@@ -18,7 +18,7 @@ fn config() -> IdConfig {
     }
 }
 
-/// Node `number`, which deals from the slot of the same number.
+/// Returns the configuration of node `number`, which issues ids from the slot with the same number.
 fn manners(number: u16) -> Manners {
     Manners { node: 100 + u64::from(number), slot: number, ..Manners::default() }
 }
@@ -35,7 +35,7 @@ fn addresses(fleet: &[Fake]) -> Vec<String> {
     fleet.iter().map(|fake| fake.address.clone()).collect()
 }
 
-/// Waits until so many ids lie ready.
+/// Waits until at least `count` ids are leased.
 async fn filled(ids: &IdSource, count: u64) {
     while ids.leased() < count {
         tokio::task::yield_now().await;
@@ -52,7 +52,7 @@ fn ids_of_many_handles_differ_and_are_dealt_without_waiting() {
     run(async {
         let fleet = fleet([manners(1), manners(2), manners(3)]).await;
         let mut ids = IdSource::connect(addresses(&fleet), config()).await.unwrap();
-        assert!(ids.try_next().is_some(), "a block is there from the start");
+        assert!(ids.try_next().is_some(), "a block is available right after connecting");
         filled(&ids, 150).await;
         let mut all = Vec::new();
         let mut other = ids.clone();
@@ -75,7 +75,7 @@ fn a_call_for_many_ids_leases_them_at_once_instead_of_block_by_block() {
         let mut ids = IdSource::connect(addresses(&fleet), config()).await.unwrap();
         assert_eq!(ids.next_many(100_000).await.unwrap().len(), 100_000);
         let deals = fleet[0].deals().await;
-        assert!(deals < 20, "{deals} requests, where 1000 blocks are needed");
+        assert!(deals < 20, "{deals} requests for 1000 blocks of ids");
     });
 }
 
@@ -174,7 +174,7 @@ fn a_node_that_hangs_is_hedged() {
         for _ in 0..50 {
             fleet[0].deal_fault(Fault::Swallow).await;
         }
-        // Without hedges this would wait for two minutes, which is over the limit of the test.
+        // Without hedged requests this would wait for two minutes, which exceeds the test's timeout.
         for _ in 0..20 {
             ids.next_many(300).await.unwrap();
         }
@@ -201,7 +201,7 @@ fn a_call_that_is_given_up_loses_nothing() {
         fleet[0].down().await;
         let leased = ids.leased();
         let short = tokio::time::timeout(Duration::from_millis(20), ids.next_many(10_000)).await;
-        assert!(short.is_err(), "there are not so many");
+        assert!(short.is_err(), "not enough ids are leased");
         assert_eq!(ids.leased(), leased);
         fleet[0].up();
         assert_eq!(ids.next_many(10_000).await.unwrap().len(), 10_000);
@@ -223,7 +223,7 @@ fn timestamps_are_fresh_and_rise_within_a_slot() {
                 last = Some(tick);
             }
         }
-        // Leased blocks were left alone, and are older.
+        // The leased blocks were not used, and their ticks are older.
         let mut ids = ids;
         assert!(ids.try_next().is_some_and(|id| Some(id.tick()) < last));
         assert!(matches!(ids.timestamps(0).await, Err(ClientError::Config { .. })));
@@ -246,7 +246,7 @@ fn two_nodes_with_one_slot_are_refused_by_name() {
             }
         };
         assert_names(&error);
-        assert_eq!(ids.try_next(), None, "nothing is dealt any more");
+        assert_eq!(ids.try_next(), None, "the source issues no more ids");
         assert_names(&ids.timestamps(1).await.unwrap_err());
     });
 }

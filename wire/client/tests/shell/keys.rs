@@ -1,10 +1,10 @@
-//! Records by key, and the ids of records.
+//! Tests of lookups by key and of record ids.
 
 use super::*;
 use fake::{Fault, scarab};
 use pyralog_client::{ClientError, ErrorCode, PartitionId};
 
-/// A server with a log of three partitions that holds `a` = 1, 2, 3 and `b` = 4, and a client.
+/// Starts a server with a log of three partitions that holds `a` = 1, 2, 3 and `b` = 4, and connects a client.
 async fn keyed(key_faults: &'static [Fault]) -> (Fake, Client) {
     let (fake, client) = start(Manners { key_faults, ..Manners::default() }, 3).await;
     let mut producer = client.producer("events", eager(2)).await.unwrap();

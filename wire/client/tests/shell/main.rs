@@ -1,4 +1,4 @@
-//! The Tokio shell against a small server that misbehaves on request.
+//! Tests of the Tokio client against a fake server that injects faults.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail with them")]
 
@@ -22,7 +22,7 @@ use pyralog_client::{
 
 use fake::{Fake, Manners};
 
-/// Runs a test on a runtime of one thread; a test that hangs fails.
+/// Runs a test on a single-threaded runtime, and fails it if it hangs.
 fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -30,7 +30,7 @@ fn run<T>(test: impl Future<Output = T>) -> T {
     })
 }
 
-/// Short delays, so that tests of failures are quick.
+/// Returns settings with short backoffs, so that failure tests run quickly.
 fn config() -> ClientConfig {
     ClientConfig {
         backoff_min: Duration::from_millis(1),
@@ -39,7 +39,7 @@ fn config() -> ClientConfig {
     }
 }
 
-/// A server with a log `events`, and a client.
+/// Starts a server with a log `events`, and connects a client.
 async fn start(manners: Manners, partitions: u32) -> (Fake, Client) {
     let fake = Fake::start(manners).await;
     let client = Client::connect([&fake.address], config()).await.unwrap();
@@ -47,7 +47,7 @@ async fn start(manners: Manners, partitions: u32) -> (Fake, Client) {
     (fake, client)
 }
 
-/// A producer that sends at once, in batches of few records.
+/// Returns settings for a producer that sends immediately, in batches of at most `records_max` records.
 fn eager(records_max: usize) -> ProducerConfig {
     ProducerConfig { linger: Duration::ZERO, records_max, ..ProducerConfig::default() }
 }
@@ -69,7 +69,7 @@ fn to_the_end() -> ConsumerConfig {
     ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() }
 }
 
-/// The values of a batch as text.
+/// Returns the values of a batch as text.
 fn values(batch: &FetchedBatch) -> Vec<String> {
     let text =
         |value: Option<&[u8]>| String::from_utf8(value.unwrap_or_default().to_vec()).unwrap();

@@ -1,10 +1,11 @@
-//! Producers, and what may happen to their batches.
+//! Tests of producers, including failures of their batches.
 
 use super::*;
 use fake::Fault;
 use pyralog_client::{ClientError, ErrorCode, Offset, PartitionId, Partitioner, Retry};
 
-/// Sends 100 records in batches of 10 through these faults and returns what the server has.
+/// Sends 100 records in batches of 10 with these faults injected. Returns the values on the server and the producer's
+/// statistics.
 async fn through(append_faults: &'static [Fault]) -> (Vec<String>, pyralog_client::ProducerStats) {
     let (fake, client) = start(Manners { append_faults, ..Manners::default() }, 1).await;
     let mut producer = client.producer("events", eager(10)).await.unwrap();
@@ -136,7 +137,7 @@ fn nothing_is_lost_or_doubled_when_the_server_refuses_for_now() {
 
 #[test]
 fn a_forgotten_session_is_replaced() {
-    // The first batch begins the session, the second finds it forgotten.
+    // The first batch starts the producer session, and the second finds that the server has forgotten it.
     let (values, _) = run(through(&[Fault::Busy(0), Fault::Busy(0)]));
     assert_eq!(values, numbers(0..100));
     run(async {
@@ -228,7 +229,7 @@ fn what_is_given_up_before_there_is_a_connection_is_not_sent_later() {
         let error = producer.send(Record::new(b"given up")).await.unwrap().await.unwrap_err();
         assert!(matches!(error, ClientError::DeliveryTimeout { .. }), "{error}");
         fake.be_silent(false);
-        // However slow the machine is.
+        // Retry until a send succeeds, because the short timeout may expire on a slow host.
         while producer.send(Record::new(b"sent")).await.unwrap().await.is_err() {}
         assert!(fake.values(1).await.iter().all(|value| value == "sent"));
     });
@@ -295,8 +296,8 @@ fn a_full_buffer_makes_senders_wait_and_says_so_to_those_who_do_not() {
         assert!(matches!(full, ClientError::BufferFull), "{full}");
         assert!((7..=9).contains(&taken), "{taken} records in 8 KiB");
         let waiting = tokio::time::timeout(Duration::from_millis(20), producer.send(record)).await;
-        assert!(waiting.is_err(), "it waits");
-        // The deadline of what is held makes room.
+        assert!(waiting.is_err(), "the caller is waiting");
+        // The buffered records time out, which frees buffer space.
         producer.send_detached(record).await.unwrap();
     });
 }
@@ -364,7 +365,7 @@ fn a_producer_never_sends_to_another_clusters_log_that_has_its_id() {
             };
             assert!(expected, "{there_now:?}: {error}");
             assert_eq!(fake.values(0).await, [] as [&str; 0], "in the log with id 1");
-            // A new producer is one of the log that is there now.
+            // A new producer writes to the current log.
             if replaced {
                 produce(&client, eager(10), 3).await;
             }
@@ -385,7 +386,7 @@ fn what_waits_for_a_connection_is_sent_again_when_that_takes_too_long() {
         let client = Client::connect([&fake.address], config).await.unwrap();
         let log = LogConfig { partitions: 2, ..LogConfig::default() };
         client.create_log("events", log).await.unwrap();
-        // Shard 1 has no connection yet, and the first attempt to make one hangs.
+        // Shard 1 has no connection yet, and the first attempt to open one hangs.
         let config = ProducerConfig {
             partitioner: Partitioner::Fixed(PartitionId::new(1)),
             delivery_timeout: Duration::from_secs(20),

@@ -1,11 +1,11 @@
-//! Reading batches as they are stored.
+//! Tests of reading batches in their stored form.
 
 use super::*;
 use fake::Fault;
 use pyralog_client::{Offset, PartitionId, Stored, StoredReader};
 use pyralog_formats::batch::{Item, Items};
 
-/// A log of 100 records in batches of 10.
+/// Creates a log of 100 records in batches of 10.
 async fn filled(manners: Manners) -> (Fake, Client) {
     let (fake, client) = start(manners, 1).await;
     let mut producer = client.producer("events", eager(10)).await.unwrap();
@@ -18,7 +18,7 @@ async fn filled(manners: Manners) -> (Fake, Client) {
     (fake, client)
 }
 
-/// Base offsets of the batches up to the end.
+/// Reads to the end and returns the base offset of each batch.
 async fn bases(reader: &mut StoredReader) -> Vec<u64> {
     let mut bases = Vec::new();
     loop {

@@ -1,4 +1,4 @@
-//! The state of the small server: logs, sessions, and what goes wrong next.
+//! The state of the fake server: logs, producer sessions and pending faults.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -23,7 +23,7 @@ struct Partition {
     low: u64,
     /// Sealed batches with their offsets.
     batches: Vec<(u64, u64, Vec<u8>)>,
-    /// Next sequence and appended batches of each session.
+    /// The next sequence number and the appended batches of each producer session.
     sessions: HashMap<u64, (u64, HashMap<u64, u64>)>,
 }
 
@@ -32,7 +32,8 @@ impl Partition {
         self.batches.last().map_or(self.low, |(_, next, _)| *next)
     }
 
-    /// The offset of a position: of a time that of the first batch with a record created then or later.
+    /// Resolves a position to an offset. A time resolves to the first batch with a record created at or after that
+    /// time.
     fn find(&self, at: FetchFrom) -> u64 {
         match at {
             FetchFrom::Earliest => self.low,
@@ -55,7 +56,7 @@ struct Log {
     partitions: Vec<Partition>,
 }
 
-/// Owns all state.
+/// The owner of all state of the fake server.
 pub(super) struct Brain {
     port: u16,
     second_port: Option<u16>,
@@ -67,7 +68,7 @@ pub(super) struct Brain {
     key_faults: VecDeque<Fault>,
     sequences: Sequences,
     fetches: u64,
-    /// The time: each append takes one tick.
+    /// The logical clock, which advances by one with each append.
     clock: i64,
     changed: watch::Sender<()>,
     cluster: watch::Sender<u64>,
@@ -177,7 +178,7 @@ impl Brain {
             }
             Request::DescribeLog(_) => Deed::Refuse(ErrorCode::UnknownLog.into()),
             Request::ListLogs(list) => {
-                // Pages of one.
+                // Return one log per page.
                 let mut names = self.logs.keys().filter(|name| {
                     name.starts_with(&list.prefix) && (list.after.is_empty() || **name > list.after)
                 });
@@ -424,22 +425,23 @@ impl Brain {
     }
 }
 
-/// The id of the record at an offset. Some batch crosses from one millisecond to the next.
+/// Returns the Scarab id of the record at `offset`. The ticks are chosen so that some batch crosses a millisecond
+/// boundary.
 pub(crate) fn scarab(offset: u64) -> ScarabId {
     ScarabId::new(Slot::new(5).unwrap(), Tick::new(8185 + offset).unwrap())
 }
 
-/// Changes the first value of the last batch.
+/// Alters the first value of the last batch.
 fn corrupt(payload: &mut [u8]) {
     let batches = Items::new(payload).batches();
     let last = batches.last().unwrap().unwrap().bytes().len();
-    // Values come first in a batch: only the checksum tells.
+    // Values come first in a batch, so only the checksum reveals the change.
     let position = payload.len() - last + 2 * pyralog_formats::batch::HEADER_BYTES;
     assert!(payload[position].is_ascii_digit(), "a value");
     payload[position] ^= 1;
 }
 
-/// Makes the columns of a batch those of nothing, and its checksums right.
+/// Overwrites the columns of a batch with invalid data and recomputes its checksums.
 fn spoil(batch: &mut [u8]) {
     use pyralog_formats::batch::HEADER_BYTES;
     let header = *Batch::parse(batch).unwrap().header();

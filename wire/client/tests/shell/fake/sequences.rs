@@ -1,4 +1,4 @@
-//! What the small server knows of ids and counters, and what goes wrong there next.
+//! The fake server's state for ids and counters, and its pending faults for them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,7 +12,7 @@ use super::{Deed, Fault, Manners};
 pub(super) struct Sequences {
     slot: u16,
     next_tick: u64,
-    /// Requests for ids.
+    /// The number of id requests received.
     pub(super) deals: u64,
     counters: BTreeMap<String, (CounterConfig, u64)>,
     pub(super) deal_faults: VecDeque<Fault>,
@@ -31,12 +31,12 @@ impl Sequences {
         }
     }
 
-    /// All counters begin anew.
+    /// Resets all counters.
     pub(super) fn forget(&mut self) {
         self.counters.values_mut().for_each(|(_, last)| *last = 0);
     }
 
-    /// Carries out what is about ids or counters.
+    /// Executes a request about ids or counters.
     pub(super) fn carry(&mut self, request: &Request) -> Deed {
         let response = match request {
             Request::DealIds(deal) => {
@@ -74,7 +74,7 @@ impl Sequences {
                 Response::RaiseCounter(self.info(&raise.name))
             }
             Request::ListCounters(list) => {
-                // Pages of one.
+                // Return one counter per page.
                 let mut names = self.counters.keys().filter(|name| {
                     name.starts_with(&list.prefix) && (list.after.is_empty() || **name > list.after)
                 });
@@ -107,7 +107,7 @@ fn unknown() -> Deed {
     Deed::Refuse(ErrorCode::UnknownCounter.into())
 }
 
-/// Does it, or not, as the fault says.
+/// Executes or skips the allocation, depending on the injected fault.
 fn faulty(fault: Option<Fault>, deal: impl FnOnce() -> Response) -> Deed {
     match fault {
         None => Deed::Answer(deal(), Vec::new()),
