@@ -1,16 +1,16 @@
-//! Who may do what: the part of the [door](crate::service) that knows accounts.
+//! Authentication, authorization, quotas and auditing: the part of the [service](crate::service) that handles accounts.
 //!
-//! | module | what it decides |
+//! | module | responsibility |
 //! |---|---|
-//! | [`visitor`] | who is at the other end of a connection, and what the account may do now |
-//! | [`login`] | whether a password is right, and how slowly a wrong one is told |
-//! | [`needs`] | which permission each request takes |
-//! | [`quota`] | whether a user has used too much |
-//! | [`audit`] | what is written down about all this |
+//! | [`visitor`] | the principal of a connection, and its current rights |
+//! | [`login`] | password verification, and throttling of failed logins |
+//! | [`needs`] | the permission that each request requires |
+//! | [`quota`] | quota accounting and enforcement per user |
+//! | [`audit`] | the audit log of logins, denials and changes |
 //!
-//! A request is judged once, on the core where it comes in. What other cores and nodes forward, and what the server asks itself, has
-//! no visitor and is not judged. For an append that costs one lookup of its log and one pass over the account's grants, without an
-//! allocation or a message.
+//! A request is authorized once, on the core that receives it. Requests forwarded by other cores or nodes, and the
+//! server's own requests, have no principal and are not checked. Authorizing an append costs one lookup of its log and
+//! one pass over the account's grants, without an allocation or a message.
 
 pub(crate) mod audit;
 mod login;
@@ -39,33 +39,36 @@ use crate::shard::Shard;
 
 pub(crate) use visitor::Visitor;
 
-/// What a core keeps about accounts, beside the catalog.
+/// A core's access control state. The accounts themselves are in the catalog.
 #[derive(Debug, Default)]
 pub(crate) struct Access {
     logins: login::Logins,
     pub(crate) meters: quota::Meters,
     pub(crate) audit: audit::Audit,
-    /// When the core last saw that there are no accounts.
+    /// The last time at which the core saw that the server has no accounts.
     pub(crate) open_until: Cell<Monotonic>,
-    /// Notified when the catalog changes, and with it perhaps the accounts.
+    /// Notified on every catalog change, because the accounts may have changed.
     pub(crate) changed: Event,
 }
 
-/// What is left to do when a request that was let in is answered.
+/// The work that remains when an admitted request completes.
 #[derive(Debug, Default)]
 pub(crate) enum Afterwards {
     /// Nothing.
     #[default]
     Nothing,
-    /// Records of this log go to the visitor, if it may still read them: a fetch may wait for a minute.
+    /// Checks again that the principal may read this log before its records are sent, because a fetch may wait for a
+    /// minute.
     Deliver(LogId),
-    /// The reply counts against the quota. It is delivered even if the login has ended, because it may hold the only copy of a popped value.
+    /// Charges the reply to the quota. The reply is delivered even if the login has ended, because it may hold the only
+    /// copy of a popped value.
     Charge,
-    /// This change goes into the audit log, made by this account.
+    /// Writes this change to the audit log, with the account that made it.
     Record(Box<audit::Change>),
 }
 
-/// Judges a request of a visitor. Returns it if it is to be carried out; otherwise it has been answered, or will be.
+/// Authorizes a request. Returns it if the caller should execute it. Otherwise this function sends the response, now or
+/// from a task.
 pub(crate) async fn admit(
     mut pending: PendingRequest,
     request: &Request,
@@ -83,7 +86,7 @@ pub(crate) async fn admit(
         Ok(Verdict::Answer(response)) => pending.answer(Ok((*response).into())),
         Ok(Verdict::Filter(rights)) => {
             let listing = list_shown(shard, rights, request.clone());
-            spawn(async move { pending.answer(listing.await) }).detach(); // holds its request
+            spawn(async move { pending.answer(listing.await) }).detach(); // The task owns the pending request.
         }
         Err(error) => {
             audit::refused(&shard, &visitor, request.kind(), &error);
@@ -96,7 +99,7 @@ pub(crate) async fn admit(
 enum Verdict {
     CarryOut(Afterwards),
     Answer(Box<Response>),
-    /// A listing, of which only some may be seen.
+    /// The request is a listing, whose entries must be filtered by these rights.
     Filter(Rc<Rights>),
 }
 
@@ -114,7 +117,7 @@ async fn judge(
         return answer(Response::Login(Box::pin(login::step(shard, visitor, step)).await?));
     }
     let standing = match visitor.standing(shard) {
-        // Who joins proves the token of the cluster.
+        // A joining node authenticates with the cluster token instead of an account.
         Err(_) if matches!(request, Request::Ping(_) | Request::JoinCluster(_)) => None,
         standing => Some(standing?),
     };
@@ -150,7 +153,8 @@ async fn judge(
     }
 }
 
-/// Has the visitor of a thread's request prove what the guest has brought. A password for a server without accounts does no harm.
+/// Authenticates the principal of a request from another thread with the credentials in `guest`. A server without
+/// accounts ignores the password.
 pub(crate) async fn greet(
     shard: &Rc<Shard>,
     visitor: &Visitor,
@@ -167,7 +171,8 @@ pub(crate) async fn greet(
     }
 }
 
-/// The server itself has no account, and may do everything.
+/// Handles the account requests that have no principal, and returns all others. The server itself has no account and
+/// has all rights.
 fn answer_for_server(pending: PendingRequest, request: &Request) -> Option<PendingRequest> {
     let answer = match request {
         Request::Login(_) => Err(ErrorCode::NoAccounts.into()),
@@ -179,7 +184,8 @@ fn answer_for_server(pending: PendingRequest, request: &Request) -> Option<Pendi
     None
 }
 
-/// Holds a request back that the node would forward in its own name.
+/// Delays a request until the node has caught up with its cluster. Otherwise the node would forward the request with
+/// its own authority.
 async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
     let deadline = time::now() + LEADER_WAIT;
     let is_own = matches!(
@@ -195,13 +201,13 @@ async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
     Ok(())
 }
 
-/// Charges a visitor for the records of an answer, or refuses them after all.
+/// Charges fetched records to the principal's quota, or rejects the reply if the principal may no longer read the log.
 pub(crate) fn deliver(shard: &Shard, visitor: &Visitor, log: LogId, reply: CoreReply) -> Outcome {
     needs::still_reads(shard, &visitor.standing(shard)?.rights, log)?;
     Ok(charge(shard, visitor, reply))
 }
 
-/// Counts a reply against the quota of a visitor.
+/// Charges the payload of a reply to the principal's quota.
 pub(crate) fn charge(shard: &Shard, visitor: &Visitor, reply: CoreReply) -> CoreReply {
     if let Ok(standing) = visitor.standing(shard)
         && let Some(meter) = &standing.meter
@@ -211,15 +217,15 @@ pub(crate) fn charge(shard: &Shard, visitor: &Visitor, reply: CoreReply) -> Core
     reply
 }
 
-/// Authorizes a waiting request again. Returns for how long the result holds unless the catalog changes.
+/// Authorizes a waiting request again. Returns how long the result stays valid unless the catalog changes.
 ///
 /// # Errors
-/// If the login has ended or the permission was revoked.
+/// Fails if the login has ended or the permission was revoked.
 pub(crate) fn reauthorize(
     pending: &PendingRequest,
     request: &Request,
 ) -> Result<Duration, ErrorReply> {
-    // The wall clock may be set forward.
+    // The result is valid for at most a minute, because the wall clock may be set forward.
     let (shard, longest) = (pending.shard(), Duration::from_mins(1));
     let Some(visitor) = pending.visitor() else { return Ok(longest) };
     let standing = visitor.standing(shard)?;
@@ -228,7 +234,7 @@ pub(crate) fn reauthorize(
     Ok(standing.expires.map_or(longest, left).min(longest))
 }
 
-/// A page of the accounts; for an account with limited rights, only of its user, tokens and roles.
+/// Returns a page of accounts. An account with limited rights sees only its own user, tokens and roles.
 fn accounts(shard: &Shard, list: &ListAccounts, limited: Option<&Rights>) -> Response {
     let catalog = shard.catalog.borrow();
     let is_shown = |name: &String| {
@@ -246,7 +252,7 @@ fn accounts(shard: &Shard, list: &ListAccounts, limited: Option<&Rights>) -> Res
     Response::ListAccounts(AccountPage { accounts, more: shown.next().is_some() })
 }
 
-/// The next page of logs or counters that has one which the account may see.
+/// Returns the next page of logs or counters that has an entry which the account may see.
 async fn list_shown(shard: Rc<Shard>, rights: Rc<Rights>, mut request: Request) -> Outcome {
     loop {
         let mut reply = Box::pin(ask(&shard, request.clone(), Vec::new())).await.await?;
@@ -273,10 +279,11 @@ async fn list_shown(shard: Rc<Shard>, rights: Rc<Rights>, mut request: Request) 
     }
 }
 
-/// For protocols that act for a visitor in the server's name: whether it has a permission. A refusal is written down.
+/// Checks that a principal has a permission, and audits a denial. Used by protocols that execute a client's requests
+/// with the server's authority.
 ///
 /// # Errors
-/// [`ErrorCode::Denied`] or [`ErrorCode::LoginRequired`].
+/// Returns [`ErrorCode::Denied`] if the permission is missing, or [`ErrorCode::LoginRequired`] without a valid login.
 pub(crate) fn require(
     shard: &Rc<Shard>,
     visitor: &Visitor,
@@ -286,7 +293,7 @@ pub(crate) fn require(
     allowed.inspect_err(|error| audit::refused(shard, visitor, Kind::WhoAmI, error))
 }
 
-/// What is due about once a second.
+/// Runs the periodic work of quotas and auditing. Called about once a second.
 pub(crate) fn tick(shard: &Rc<Shard>) {
     if shard.catalog.borrow().accounts().are_open() {
         shard.access.open_until.set(time::now());

@@ -1,3 +1,3 @@
-//! Budgets of bytes, which a core shares with its partitions.
+//! Memory budgets in bytes, which a core shares with its partitions.
 
 pub use pyralog_log::budget::{Budget, Hold};

@@ -1,13 +1,13 @@
-//! The catalog of logs and accounts: a state machine fed by a command log, the same on every core.
+//! The catalog of logs and accounts: a state machine that is driven by a command log and is identical on every core.
 //!
-//! Shard 0 proposes a command, appends it to the catalog's partition, and once it is synced sends it to all cores,
-//! which [`Catalog::apply`] it in order. Nothing but the commands decides the state: no clock, no randomness, no
-//! setting of the node. So a restart replays to the same state, and consensus can take the place of "append and sync"
-//! without a change here. A command that no longer fits when it is applied is refused by all in the same way and
-//! changes nothing but the version.
+//! Shard 0 proposes a command and appends it to the catalog's partition. Once the command is synced, shard 0 sends it
+//! to all cores, which call [`Catalog::apply`] in order. Only the commands determine the state: no clock, randomness or
+//! node setting does. So a restart replays to the same state, and consensus can replace "append and sync" without a
+//! change here. If a command is no longer valid when it is applied, every core rejects it in the same way, and only the
+//! version changes.
 //!
-//! Log ids are dealt in order and never again, also after a deletion, so a directory or a session of a deleted log is
-//! never taken for the new log of the same name. Id 0 is the catalog itself.
+//! Log ids are allocated in order and never reused, even after a deletion. So a directory or a producer session of a
+//! deleted log is never mistaken for one of a new log with the same name. Id 0 is the catalog itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -33,65 +33,65 @@ pub use accounts::Accounts;
 pub(crate) use stored::is_new_name;
 pub use stored::{MalformedCommand, decode, encode};
 
-/// A change of the catalog.
+/// A change to the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Creates a log; it gets the next id.
+    /// Creates a log with the next free id.
     Create {
-        /// Its name.
+        /// The name of the log.
         name: String,
-        /// Its configuration.
+        /// The configuration of the log.
         config: LogConfig,
-        /// When the proposer took the request.
+        /// The time at which the proposer received the request.
         created: Timestamp,
     },
     /// Creates a log that is encrypted at rest.
     CreateEncrypted {
-        /// Its name.
+        /// The name of the log.
         name: String,
-        /// Its configuration.
+        /// The configuration of the log.
         config: LogConfig,
-        /// When the proposer took the request.
+        /// The time at which the proposer received the request.
         created: Timestamp,
-        /// Its key.
+        /// The log's encryption key, wrapped with a master key.
         key: WrappedKey,
     },
-    /// Has an encrypted log keep its key in another wrapping.
+    /// Replaces the wrapping of an encrypted log's key.
     Rewrap {
-        /// The log.
+        /// The id of the log.
         id: LogId,
-        /// The same key as before.
+        /// The same key as before, in its new wrapping.
         key: WrappedKey,
     },
-    /// Gives a log another configuration.
+    /// Replaces the configuration of a log.
     Alter {
-        /// The log.
+        /// The id of the log.
         id: LogId,
-        /// The whole new configuration.
+        /// The complete new configuration.
         config: LogConfig,
     },
-    /// Gives a log more partitions.
+    /// Adds partitions to a log.
     AddPartitions {
-        /// The log.
+        /// The id of the log.
         id: LogId,
-        /// How many it has then.
+        /// The new total number of partitions.
         partitions: u32,
     },
-    /// Removes a log for good.
+    /// Deletes a log permanently.
     Delete {
-        /// The log.
+        /// The id of the log.
         id: LogId,
     },
     /// Changes an account.
     Account(ChangeAccount),
-    /// Creates a log as this command does, which is a key-value space.
+    /// Creates a key-value space. The inner command creates its log.
     CreateSpace(Box<Command>, SpaceConfig),
-    /// Gives a space another configuration.
+    /// Replaces the configuration of a key-value space.
     AlterSpace(LogId, SpaceConfig),
 }
 
 impl Command {
-    /// The command that creates a log, encrypted if there is a key.
+    /// Returns the command that creates a log. The log is encrypted if `key` is set.
     #[must_use]
     pub fn create(
         name: String,
@@ -105,7 +105,8 @@ impl Command {
         }
     }
 
-    /// The log that it creates, if it had this id, and its key.
+    /// Returns the entry and the key of the log that this command would create with `id`, or `None` if it creates no
+    /// log.
     #[must_use]
     pub fn creation(&self, id: LogId) -> Option<(LogEntry, Option<WrappedKey>)> {
         let (name, config, created, key) = match self.clone() {
@@ -120,70 +121,72 @@ impl Command {
     }
 }
 
-/// What a command did.
+/// The effect of an applied command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Applied {
-    /// This log is new.
+    /// This log was created.
     Created(LogEntry),
-    /// This log has a new configuration.
+    /// The configuration of this log was changed.
     Altered(LogEntry),
-    /// This log has more partitions.
+    /// Partitions were added to this log.
     Extended(LogEntry),
-    /// This log is gone.
+    /// This log was deleted.
     Deleted(LogEntry),
-    /// An account has changed.
+    /// An account was changed.
     Account,
 }
 
-/// Why a command changes nothing.
+/// The reason why the catalog rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The name breaks a rule.
+    /// The name is invalid.
     Name(NameError),
-    /// The configuration breaks a rule.
+    /// The configuration is invalid.
     Config(ConfigError),
-    /// Another log has the name.
+    /// A log with this name already exists.
     NameTaken {
-        /// That log.
+        /// The id of the existing log.
         id: LogId,
     },
     /// No log has this id.
     UnknownLog {
-        /// The id.
+        /// The unknown id.
         id: LogId,
     },
-    /// Storage and integrity are fixed at creation, and partitions are added by a command of their own.
+    /// The command alters a fixed field. Storage and integrity are set at creation, and adding partitions is a separate
+    /// command.
     Fixed {
         /// The field that would change.
         field: &'static str,
     },
-    /// Partitions are added and never removed.
+    /// The command would reduce the number of partitions, which is not supported.
     FewerPartitions {
-        /// How many the log has.
+        /// The current number of partitions.
         now: u32,
     },
-    /// The log finds or compacts its records by key, for which all records of a key have to be in one partition.
+    /// Partitions cannot be added, because the log indexes or compacts by key, which requires all records of a key in
+    /// one partition.
     KeysWouldPart {
-        /// What it has.
+        /// The feature of the log that prevents the change.
         feature: &'static str,
     },
-    /// Partitions were added, so a key may have records in two of them.
+    /// A key-based feature cannot be enabled, because partitions were added and a key may have records in two of them.
     KeysParted {
-        /// What would need them in one.
+        /// The feature that requires all records of a key in one partition.
         feature: &'static str,
     },
-    /// The change does not fit the accounts, for this reason.
+    /// The account change is invalid, for the given reason.
     Account(String),
-    /// The change does not fit a key-value space, for this reason.
+    /// The change is invalid for a key-value space, for the given reason.
     Space(String),
-    /// The node has as many logs as it may.
+    /// The node has reached the maximum number of logs.
     TooManyLogs,
-    /// Logs and accounts together would take more bytes than a snapshot has room for.
+    /// The logs and accounts together would exceed the bytes available in a snapshot.
     TooLarge,
-    /// The node would have more partitions than it may.
+    /// The node would exceed the maximum number of partitions.
     TooManyPartitions {
-        /// How many more it may have.
+        /// The number of partitions that can still be added.
         free: u64,
     },
 }
@@ -194,7 +197,7 @@ impl fmt::Display for Refusal {
             Self::Name(error) => error.fmt(formatter),
             Self::Config(error) => error.fmt(formatter),
             Self::NameTaken { id } => {
-                write!(formatter, "a log of this name exists already (id {id})")
+                write!(formatter, "a log with this name already exists (id {id})")
             }
             Self::UnknownLog { id } => write!(formatter, "there is no log with id {id}"),
             Self::Fixed { field } => {
@@ -202,28 +205,35 @@ impl fmt::Display for Refusal {
             }
             Self::FewerPartitions { now } => write!(
                 formatter,
-                "the log has {now} partitions, and none can be removed: create a log with fewer and copy the records"
+                "the log has {now} partitions, and none can be removed: create a log with fewer \
+                 partitions and copy the records"
             ),
             Self::KeysWouldPart { feature } => write!(
                 formatter,
-                "a log with {feature} keeps its number of partitions: with more of them, keys would move to other partitions, away from their earlier records. Create a log with more partitions and copy the records"
+                "cannot add partitions to a log with {feature}: keys would move to other \
+                 partitions, away from their earlier records. Create a log with more partitions \
+                 and copy the records"
             ),
             Self::KeysParted { feature } => write!(
                 formatter,
-                "the log was given more partitions, so a key may have records in two of them, and {feature} would be wrong: create another log with {feature} and copy the records"
+                "partitions were added to the log, so a key may have records in two of them, and \
+                 {feature} would give wrong results: create another log with {feature} and copy \
+                 the records"
             ),
             Self::Account(reason) | Self::Space(reason) => formatter.write_str(reason),
             Self::TooManyLogs => {
-                write!(formatter, "there are {LOGS_MAX} logs already: delete some first")
+                write!(formatter, "the limit of {LOGS_MAX} logs is reached: delete some first")
             }
             Self::TooLarge => write!(
                 formatter,
-                "the definitions of all logs and accounts may take {} MiB: delete logs or accounts, or replace grants by roles and prefixes",
+                "the definitions of all logs and accounts are limited to {} MiB: delete logs or \
+                 accounts, or replace grants with roles and prefixes",
                 CATALOG_BYTES_MAX >> 20
             ),
             Self::TooManyPartitions { free } => write!(
                 formatter,
-                "a node holds at most {PARTITIONS_TOTAL_MAX} partitions, {free} more are possible: use fewer partitions or delete logs"
+                "a node holds at most {PARTITIONS_TOTAL_MAX} partitions, and only {free} more can \
+                 be added: use fewer partitions or delete logs"
             ),
         }
     }
@@ -231,30 +241,30 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// A log as the catalog knows it.
+/// The catalog's entry for a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its identity.
+    /// The id of the log.
     pub id: LogId,
     /// Its name.
     pub name: String,
-    /// Its configuration.
+    /// The configuration of the log.
     pub config: LogConfig,
-    /// When it was created.
+    /// The time at which the log was created.
     pub created: Timestamp,
 }
 
-/// The logs of the cluster. Every core holds a replica; shard 0's is the first to know.
+/// The logs of the cluster. Every core holds a replica, and the replica on shard 0 is updated first.
 ///
-/// Invariant: `names` and `logs` describe the same logs, all ids are below `next_id`, `partitions` is the sum over `logs`, and
-/// `parted` names some of them.
+/// Invariant: `names` and `logs` describe the same logs, all ids are below `next_id`, `partitions` is the sum over
+/// `logs`, and `parted` is a subset of `logs`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Catalog {
     logs: BTreeMap<LogId, LogEntry>,
     names: BTreeMap<String, LogId>,
-    /// Logs that were given more partitions: a key may have records in two of them.
+    /// The logs to which partitions were added, so that a key may have records in two partitions.
     parted: BTreeSet<LogId>,
-    /// The keys of the logs that are encrypted.
+    /// The wrapped keys of the encrypted logs.
     keys: BTreeMap<LogId, WrappedKey>,
     spaces: BTreeMap<LogId, SpaceConfig>,
     accounts: Accounts,
@@ -280,13 +290,14 @@ impl Default for Catalog {
 }
 
 impl Catalog {
-    /// Applies the next command. Deterministic: same commands, same state and same results, on every core.
+    /// Applies the next command. The same commands produce the same state and the same results on every core.
     ///
     /// # Errors
-    /// [`Refusal`] if the command does not fit; only [`Catalog::version`] has changed then.
+    /// Returns a [`Refusal`] if the command is invalid in the current state. In that case only [`Catalog::version`]
+    /// changes.
     ///
     /// # Panics
-    /// Never, unless the invariant of the catalog is broken.
+    /// Panics only if the catalog's invariant is broken.
     pub fn apply(&mut self, command: &Command) -> Result<Applied, Refusal> {
         self.version += 1;
         self.check(command)?;
@@ -296,7 +307,7 @@ impl Catalog {
             command = creation;
         }
         let applied = match command {
-            Command::CreateSpace(..) => unreachable!("a space is made of a log"),
+            Command::CreateSpace(..) => unreachable!("the inner command of a key-value space creates a log"),
             Command::AlterSpace(id, config) => {
                 self.spaces.insert(*id, *config);
                 Applied::Altered(self.logs[id].clone())
@@ -343,10 +354,10 @@ impl Catalog {
         Ok(applied)
     }
 
-    /// Whether a command would be applied now: what the proposer asks before it writes one down.
+    /// Checks whether a command would be accepted now. The proposer calls this before it persists the command.
     ///
     /// # Errors
-    /// The [`Refusal`] that [`Catalog::apply`] would return.
+    /// Returns the [`Refusal`] that [`Catalog::apply`] would return.
     pub fn check(&self, command: &Command) -> Result<(), Refusal> {
         match command {
             Command::Create { name, config, .. }
@@ -359,7 +370,7 @@ impl Catalog {
             Command::Alter { id, .. } | Command::AddPartitions { id, .. }
                 if self.spaces.contains_key(id) =>
             {
-                Err(Refusal::Space("it is a key-value space: `pyralog kv alter` changes it".into()))
+                Err(Refusal::Space("the log is a key-value space: use `pyralog kv alter` to change it".into()))
             }
             Command::Alter { id, config } => self.check_alter(*id, config),
             Command::AddPartitions { id, partitions } => self.check_add(*id, *partitions),
@@ -402,7 +413,7 @@ impl Catalog {
         }
     }
 
-    /// Whether the node may have so many more partitions.
+    /// Checks that `added` more partitions stay within the node's limit.
     fn check_room(&self, added: u32) -> Result<(), Refusal> {
         let free = PARTITIONS_TOTAL_MAX - self.partitions;
         if u64::from(added) > free { Err(Refusal::TooManyPartitions { free }) } else { Ok(()) }
@@ -427,47 +438,47 @@ impl Catalog {
         self.partitions += u64::from(config.partitions);
         self.names.insert(entry.name.clone(), id);
         let replaced = self.logs.insert(id, entry.clone());
-        assert!(replaced.is_none(), "id {id} was dealt twice");
+        assert!(replaced.is_none(), "id {id} was allocated twice");
         Applied::Created(entry)
     }
 
-    /// The key of a log, if it is encrypted.
+    /// Returns the wrapped key of a log, if the log is encrypted.
     #[must_use]
     pub fn key(&self, id: LogId) -> Option<&WrappedKey> {
         self.keys.get(&id)
     }
 
-    /// The users, roles and tokens.
+    /// Returns the users, roles and tokens.
     #[must_use]
     pub fn accounts(&self) -> &Accounts {
         &self.accounts
     }
 
-    /// Whether this id was dealt: there is such a log, or there was.
+    /// Returns whether this id was ever allocated, even if its log has since been deleted.
     #[must_use]
     pub fn has_dealt(&self, id: LogId) -> bool {
         id.get() < self.next_id
     }
 
-    /// The log with this id.
+    /// Returns the log with this id.
     #[must_use]
     pub fn get(&self, id: LogId) -> Option<&LogEntry> {
         self.logs.get(&id)
     }
 
-    /// The log of this name.
+    /// Returns the log with this name.
     #[must_use]
     pub fn by_name(&self, name: &str) -> Option<&LogEntry> {
         self.names.get(name).and_then(|id| self.logs.get(id))
     }
 
-    /// All logs, by id.
+    /// Returns all logs, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = &LogEntry> {
         self.logs.values()
     }
 
-    /// A page of the logs whose names begin with `prefix` and come after `after`, by the bytes of their names, and
-    /// whether there are more. At most [`wire::LIST_PAGE_LOGS_MAX`] logs.
+    /// Returns a page of the logs whose names begin with `prefix` and sort bytewise after `after`, and whether more
+    /// follow. A page has at most [`wire::LIST_PAGE_LOGS_MAX`] logs.
     #[must_use]
     pub fn page(&self, prefix: &str, after: &str, limit: u32) -> (Vec<&LogEntry>, bool) {
         let limit = usize::try_from(limit.clamp(1, wire::LIST_PAGE_LOGS_MAX)).unwrap_or(1);
@@ -485,36 +496,37 @@ impl Catalog {
         (page, more)
     }
 
-    /// Number of logs.
+    /// Returns the number of logs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.logs.len()
     }
 
-    /// Whether there is no log.
+    /// Returns whether the catalog has no logs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.logs.is_empty()
     }
 
-    /// Number of partitions of all logs.
+    /// Returns the total number of partitions of all logs.
     #[must_use]
     pub fn partitions(&self) -> u64 {
         self.partitions
     }
 
-    /// Commands applied or refused so far. Clients compare it to see which of two views is older.
+    /// Returns the number of commands applied or rejected so far. Clients compare it to find which of two views is
+    /// older.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
 }
 
-/// What of a log needs all records of a key in one partition, if anything does.
+/// Returns the feature of a log, if any, that requires all records of a key in one partition.
 const fn by_key(config: &LogConfig) -> Option<&'static str> {
     match (config.compaction.is_on, config.key_index) {
         (true, _) => Some("compaction"),
-        (false, true) => Some("an index of keys"),
+        (false, true) => Some("a key index"),
         (false, false) => None,
     }
 }

@@ -1,13 +1,14 @@
-//! What a node does for its cluster: the Raft groups, on core 0, and who leads the partitions of every core.
+//! A node's role in its cluster: the Raft groups, which run on core 0, and the leadership of every core's partitions.
 //!
-//! | what is agreed on | by | takes effect |
+//! | replicated state | Raft group | effect |
 //! |---|---|---|
-//! | logs, members, where partitions are | group 0: [`machine::Global`] | on every core, as a change of logs without a cluster |
-//! | which numbers of counters are reserved | group 0 | on the node that leads it, which issues them: [`counting`] |
-//! | who leads which epoch | the group of the copyset: [`machine::Leaders`] | every core hears of it: [`directory`]; the owner leads: [`leading`] |
+//! | logs, members, partition placement | the global group: [`machine::Global`] | applied on every core, like a catalog change on a standalone server |
+//! | reserved numbers of counters | the global group | the group's leader issues the numbers: [`counting`] |
+//! | the leader of each epoch | the copyset's group: [`machine::Leaders`] | sent to every core: [`directory`]; the owning core leads: [`leading`] |
 //!
-//! The Raft leader of a copyset has its partitions get leaders ([`coordinator`]). That of group 0 gives nodes their votes and logs
-//! their places ([`members`]). A node that is not fit to lead hands over ([`health`]). A node that belongs to no cluster has none of this.
+//! The Raft leader of a copyset assigns leaders to its partitions ([`coordinator`]). The leader of the global Raft
+//! group chooses the voters and places logs ([`members`]). A node that is unfit to lead hands over its leadership
+//! ([`health`]). A standalone node runs none of this.
 
 mod answer;
 mod checkpoints;
@@ -61,14 +62,14 @@ pub(crate) use objects::key_of;
 use rollback::DiskClocks;
 pub(crate) use view::HealthView;
 
-/// The Raft groups of a node. Core 0 has it.
+/// The Raft groups of a node. Owned by core 0.
 pub(crate) struct Cluster {
     shard: Rc<Shard>,
     links: Links,
     host: Host,
-    /// What the node knew before it had spoken to the others.
+    /// The bootstrap information that the node had before it contacted other members.
     first: RefCell<First>,
-    /// The seed addresses at which members were found. They override what the cluster has agreed on.
+    /// The seed addresses at which members were found. They override the addresses that the cluster has committed.
     moved: RefCell<BTreeMap<NodeId, String>>,
     global: Group<machine::Global>,
     machine: Rc<machine::Global>,
@@ -76,9 +77,9 @@ pub(crate) struct Cluster {
     reports: leading::Reports,
     disk: RefCell<disk::DiskHealth>,
     assessment: RefCell<health::Assessment>,
-    /// Changes that rest on where partitions are: the second one has to see what the first has changed.
+    /// Serializes changes that depend on partition placement, so that each one sees the result of the previous one.
     placing: Turns,
-    /// Something has changed that decisions rest on.
+    /// Notified when cluster state that decisions depend on has changed.
     changed: Event,
     clocks: RefCell<DiskClocks>,
     /// The others have removed this node, or its data directory is an old copy.
@@ -91,7 +92,7 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// Carries messages of Raft over the links.
+/// The Raft transport over the links between nodes.
 struct Carrier(Links, Weak<Shard>);
 
 impl Transport for Carrier {
@@ -120,14 +121,14 @@ impl Transport for Carrier {
 }
 
 impl Cluster {
-    /// Opens group 0. Then the catalog and the directory of this core are as of the last change that the node knows to be agreed on.
-    /// Nothing runs yet.
+    /// Opens the global Raft group, without starting any task. Afterwards this core's catalog and directory reflect the
+    /// last change that the node knows to be committed.
     ///
     /// # Errors
-    /// One sentence, if what is stored cannot be used.
+    /// Returns a one-sentence message if the stored state cannot be used.
     pub(crate) async fn open(shard: &Rc<Shard>, links: &Links) -> Result<Rc<Self>, String> {
         let DataConfig::Dir(data) = &shard.config.data else {
-            return Err("a node of a cluster keeps its records in files".to_owned());
+            return Err("a cluster node needs a data directory for its records".to_owned());
         };
         let first = membership::read(data).map_err(|error| error.to_string())?;
         let clocks = DiskClocks::load(&membership::folder(data).join(rollback::FILE)).await;
@@ -164,7 +165,7 @@ impl Cluster {
         if cluster.is_outdated() { Err(rollback::OUTDATED.to_owned()) } else { Ok(cluster) }
     }
 
-    /// The node that leads group 0, if one is known that can take changes.
+    /// Returns the leader of the global Raft group, if one is known and can accept changes.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let status = self.global.status();
         let is_ready = status.is_leader || status.leader != Some(self.host.node);
@@ -174,7 +175,8 @@ impl Cluster {
         status.leader.filter(|node| is_ready && view.has_quorum() && is_fit(node))
     }
 
-    /// Waits until `is_so`, but not for long, and not while the node stops: then it hears nothing of the others.
+    /// Waits until `is_so` returns true. Gives up after a timeout, or when the node is stopping, because it then
+    /// receives no updates from other nodes.
     async fn until(&self, is_so: impl Fn() -> bool) {
         let deadline = time::now() + CALL_WAIT;
         while time::now() < deadline {
@@ -182,16 +184,17 @@ impl Cluster {
             if is_so() || self.shard.phase() >= Phase::Quiet {
                 return;
             }
-            time::timeout_at(deadline, woken).await.ok(); // Elapsed: then it is so later
+            time::timeout_at(deadline, woken).await.ok(); // On timeout, the caller continues without waiting.
         }
     }
 
-    /// Whether the node begins the cluster, with the logs that it has.
+    /// Returns whether this node bootstraps the cluster with its existing logs.
     pub(crate) fn begins(&self) -> bool {
         self.machine.is_new() && self.first.borrow().members.is_empty()
     }
 
-    /// Takes part in the cluster. `logs` are those from before there was one, if the node [begins](Self::begins) it.
+    /// Starts the node's cluster tasks. `logs` is the standalone catalog if the node [bootstraps](Self::begins) the
+    /// cluster.
     pub(crate) fn run(self: &Rc<Self>, logs: Option<Catalog>) {
         self.meet();
         self.global.run();
@@ -208,15 +211,15 @@ impl Cluster {
             Box::pin(Rc::clone(self).tell_leader()),
             Box::pin(Rc::clone(self).note_ids()),
         ];
-        spawn(Rc::clone(self).track_endpoints()).detach(); // ends with the core
-        spawn(Rc::clone(self).replicate_restored_logs()).detach(); // ends with the core
+        spawn(Rc::clone(self).track_endpoints()).detach(); // Ends with the core.
+        spawn(Rc::clone(self).replicate_restored_logs()).detach(); // Ends with the core.
         for task in tasks {
-            spawn(task).detach(); // ends with the core
+            spawn(task).detach(); // Ends with the core.
         }
     }
 
-    /// Follows the members and their health: tells the links where they are, opens copysets, and has groups elect another leader
-    /// when the process of theirs has ended.
+    /// Reacts to changes of the members and their health: updates the addresses of the links, opens copysets, and
+    /// triggers an election in Raft groups whose leader's process has exited.
     async fn keep_up(self: Rc<Self>) {
         let mut known = None;
         loop {
@@ -224,7 +227,8 @@ impl Cluster {
             let addresses = self.addresses();
             let health: Vec<_> =
                 addresses.iter().map(|address| self.links.health(address.node)).collect();
-            // All partitions that this node leads call: not for each of them whose epoch has changed.
+            // This makes every partition led by this node contact its replicas, so it runs only when addresses or
+            // health change, not on every epoch change.
             let now = Some((addresses, health));
             if known != now {
                 self.meet();
@@ -245,7 +249,7 @@ impl Cluster {
         }
     }
 
-    /// Opens the copysets that this node belongs to and has not opened.
+    /// Opens the copysets that this node belongs to and has not opened yet.
     async fn open_copysets(self: &Rc<Self>) {
         let mine: Vec<(GroupId, bool)> = {
             let (me, members) = (self.host.node, self.shard.directory().members());
@@ -260,23 +264,23 @@ impl Cluster {
             let group = match Group::open(id, &self.host, Rc::clone(&machine)).await {
                 Ok(group) => group,
                 Err(error) => {
-                    tracing::error!(group = %id, %error, "cannot take part in a copyset");
+                    tracing::error!(group = %id, %error, "cannot open the Raft group of a copyset");
                     continue;
                 }
             };
             group.run();
-            // The others get their votes from it.
+            // The founder starts as the only voter, and adds the other voters later.
             if is_founder && let Err(error) = group.found([self.host.node].into()).await {
-                tracing::error!(group = %id, %error, "cannot begin a copyset");
+                tracing::error!(group = %id, %error, "cannot bootstrap the Raft group of a copyset");
             }
             let failover = RefCell::new(Failover::default());
             let copyset = Rc::new(Copyset { id, group, machine, failover });
             self.copysets.borrow_mut().insert(id, Rc::clone(&copyset));
-            spawn(Rc::clone(self).coordinate(copyset)).detach(); // ends with the core
+            spawn(Rc::clone(self).coordinate(copyset)).detach(); // Ends with the core.
         }
     }
 
-    /// Ends the groups, so that the others elect leaders at once.
+    /// Stops the Raft groups, so that the other nodes elect new leaders immediately.
     pub(crate) async fn stop(&self) {
         let copysets: Vec<_> = self.copysets.borrow().values().cloned().collect();
         for copyset in copysets {

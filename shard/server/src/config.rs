@@ -1,7 +1,8 @@
-//! What a server is told at its start, and the rules it must meet.
+//! The startup configuration of a server, and its validation.
 //!
-//! Libraries take typed settings; files, environment and flags are the business of `tools`. Every rule is checked by
-//! [`ServerConfig::validate`] before anything is touched, and each refusal names the key as the settings file has it.
+//! The libraries accept typed settings, while `tools` handles files, environment variables and flags.
+//! [`ServerConfig::validate`] checks every rule before the server touches any resource, and each error names the key as
+//! it appears in the settings file.
 
 mod check;
 mod kafka;
@@ -27,107 +28,108 @@ use crate::limits;
 pub use kafka::KafkaConfig;
 pub use redis::RedisConfig;
 
-/// Everything a server can be told.
+/// The complete configuration of a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerConfig {
-    /// The shared port of all shards. Port 0 takes any free one, for every shard's own port as well; with port `P`,
-    /// shard `i` also listens on `P + 1 + i`.
+    /// The client address that all shards share. With port `P`, shard `i` also listens on `P + 1 + i`. Port 0 selects
+    /// any free port, also for each shard's own port.
     pub listen: SocketAddr,
-    /// Host told to clients as the place of all shards; `None` tells them to keep the one they used.
+    /// The host advertised to clients for all shards. With `None`, clients keep the host that they connected to.
     pub advertised: Option<String>,
-    /// Cores to run on.
+    /// The number of cores to run on.
     pub shards: usize,
-    /// Whether shard `i` is pinned to the `i`-th CPU of the process; ignored with more shards than CPUs.
+    /// Whether shard `i` is pinned to the `i`-th CPU of the process. Ignored if there are more shards than CPUs.
     pub pin: bool,
-    /// Where the records live.
+    /// The storage for records: a data directory, or memory only.
     pub data: DataConfig,
-    /// Address of the HTTP listener, if there is to be one. Port 0 takes any free one.
+    /// The address of the HTTP listener, or `None` to disable it. Port 0 selects any free port.
     pub http: Option<SocketAddr>,
-    /// How the server speaks with Kafka's clients, if it does.
+    /// The settings of the Kafka listener, or `None` to disable it.
     pub kafka: Option<KafkaConfig>,
-    /// How the server speaks with Redis' clients, if it does.
+    /// The settings of the Redis listener, or `None` to disable it.
     pub redis: Option<RedisConfig>,
-    /// The files of the certificate for clients.
+    /// The certificate files for client TLS.
     pub tls: TlsConfig,
-    /// Whether other machines are served without accounts and TLS over all protocols, as they are over the native one.
+    /// Whether all protocols serve remote hosts without accounts and TLS, as the native protocol does.
     pub insecure: bool,
-    /// How long an idle core looks for work before it parks; zero parks at once.
+    /// The time for which an idle core polls for work before it parks. Zero parks immediately.
     pub spin: Duration,
-    /// The id that this node must have; `None` keeps the stored one, or draws one at the first start.
+    /// The required node id. `None` keeps the stored id, or generates a random one at the first start.
     pub node_id: Option<u64>,
-    /// The cluster that this node must belong to; `None` keeps the stored one, or draws one at the first start.
+    /// The required cluster id. `None` keeps the stored id, or generates a random one at the first start.
     pub cluster_id: Option<u64>,
-    /// What the node is for.
+    /// The role of the node.
     pub role: Role,
-    /// What it deals ids from.
+    /// The settings for issuing ids.
     pub ids: IdsConfig,
-    /// Shown in status and metrics.
+    /// The node name shown in status output and metrics.
     pub node_name: String,
-    /// Memory of each core.
+    /// The memory budgets of each core.
     pub memory: MemoryConfig,
-    /// Limits of connections.
+    /// The limits and timeouts of connections.
     pub limits: ServerLimits,
-    /// How the node speaks with the others of its cluster, if it belongs to one.
+    /// The settings for communication between nodes, used if the node belongs to a cluster.
     pub cluster: ClusterConfig,
-    /// How often a partition of a log with proofs makes a checkpoint, if it has grown.
+    /// The interval at which a partition of a log with proofs creates a signed checkpoint, if it has grown.
     pub checkpoint_interval: Duration,
-    /// What the background does.
+    /// The settings of background maintenance.
     pub housekeeping: HousekeepingConfig,
-    /// The object store for closed segments of tiered logs, if there is one.
+    /// The object store for the closed segments of tiered logs, if any.
     pub tier: Option<TierConfig>,
-    /// Where the master keys of encrypted logs are.
+    /// The source of the master keys of encrypted logs.
     pub encryption: EncryptionConfig,
-    /// What a new log gets when its creator does not say.
+    /// The default configuration of new logs.
     pub log_defaults: LogConfig,
 }
 
-/// How a node speaks with the others of its cluster. A node that belongs to none does not use it.
+/// The settings for communication between the nodes of a cluster. A standalone node does not use them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterConfig {
-    /// Where all shards listen for other nodes. As with [`ServerConfig::listen`], shard `i` also listens on the port `1 + i` above.
+    /// The address on which all shards listen for other nodes. As with [`ServerConfig::listen`], shard `i` also listens
+    /// on this port plus `1 + i`.
     pub listen: SocketAddr,
-    /// Host told to other nodes; `None` tells them the address of `listen`.
+    /// The host advertised to other nodes. `None` advertises the address of `listen`.
     pub advertised: Option<String>,
     /// Addresses, as host and port, at which to look for members that have moved.
     pub seeds: Vec<String>,
-    /// What the node shares a power supply or a switch with: replicas are spread over racks.
+    /// The node's failure domain, such as a shared power supply or switch. Replicas are spread over racks.
     pub rack: String,
-    /// Time between two signs of life.
+    /// The interval between heartbeats.
     pub beat: Duration,
-    /// A node that has not answered for so long counts as silent, and others take over what it leads.
+    /// The time without a response after which a node counts as unresponsive, and other nodes take over its leadership.
     pub silence: Duration,
-    /// What the node takes of others at most: that of its release, less in tests.
+    /// The limits that the node accepts from other nodes. They are those of its release, and lower in tests.
     pub takes: NodeLimits,
 }
 
-/// How often the background looks after the partitions of a core, and how fast it works.
+/// The schedule and the rate limits of background maintenance on a core's partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HousekeepingConfig {
-    /// Time between two rounds.
+    /// The interval between maintenance rounds.
     pub interval: Duration,
-    /// Bytes per second that it reads and writes on each core.
+    /// The bytes per second that maintenance reads and writes on each core.
     pub io_bytes_per_second: u64,
-    /// Bytes per second that the scrubber reads on each core; zero: there is none.
+    /// The bytes per second that the scrubber reads on each core. Zero disables scrubbing.
     pub scrub_bytes_per_second: u64,
-    /// Memory of compaction on each core.
+    /// The memory for compaction on each core, in bytes.
     pub compaction_memory_bytes: u64,
-    /// How much of the bytes of a compacted log must be new to make a run worth it.
+    /// The percentage of a compacted log's bytes that must be new before compaction runs.
     pub compaction_dirty_percent: u32,
 }
 
-/// The object store, and what is held of it.
+/// The settings of the object store and its read cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TierConfig {
-    /// Where it is.
+    /// The location of the object store.
     pub store: StoreConfig,
-    /// Memory of each core for what is read of it.
+    /// The size of each core's cache for data read from the object store, in bytes.
     pub cache_bytes: u64,
-    /// Whether a data directory that was copied takes over the objects of the original, which will not run again.
+    /// Whether a copied data directory takes over the objects of the original, which must never run again.
     pub accept_copy: bool,
 }
 
 impl TierConfig {
-    /// The store at a URL, with the default memory.
+    /// Creates the settings for the object store at `url`, with the default cache size.
     #[must_use]
     pub fn new(url: impl Into<String>) -> Self {
         let store = StoreConfig::new(url);
@@ -135,39 +137,39 @@ impl TierConfig {
     }
 }
 
-/// What a node deals ids from, and how far it believes its clock.
+/// The settings for issuing ids: the node's slots, and how far it trusts its clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdsConfig {
-    /// Its slots: those of no other node of the cluster.
+    /// The node's id slots. No other node of the cluster may use them.
     pub slots: SlotSet,
-    /// Whether the clock is taken for right at the start although it is far ahead of the ids dealt so far.
+    /// Whether to trust the clock at startup even if it is far ahead of the ids issued so far.
     pub accept_clock: bool,
-    /// No id is dealt with a time before this, in milliseconds since the Unix epoch: for a node that takes over the slots
+    /// The earliest time of any issued id, in milliseconds since the Unix epoch. Used when a node takes over the slots
     /// of another.
     pub not_before_unix_ms: u64,
 }
 
 impl Default for IdsConfig {
-    /// All slots: for a cluster of one node.
+    /// Uses all slots, as a standalone node does.
     fn default() -> Self {
         Self { slots: SlotSet::ALL, accept_clock: false, not_before_unix_ms: 0 }
     }
 }
 
-/// Where the records live.
+/// The storage for a server's records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DataConfig {
-    /// In files of this directory, which is created if it does not exist.
+    /// Records are stored in files in this directory, which is created if it does not exist.
     Dir(PathBuf),
-    /// In memory only, and gone with the process.
+    /// Records are stored only in memory, and are lost when the process exits.
     MemoryOnly {
-        /// Bytes of records of all logs and shards together.
+        /// The maximum bytes of records, summed over all logs and shards.
         max_memory: u64,
     },
 }
 
 impl DataConfig {
-    /// The data directory, if there is one.
+    /// Returns the data directory, if there is one.
     #[must_use]
     pub fn path(&self) -> Option<&Path> {
         match self {
@@ -177,62 +179,64 @@ impl DataConfig {
     }
 }
 
-/// How long an idle core looks for work before it sleeps. Waking a sleeping thread costs 30 us on a virtual machine at its
-/// best and was seen to cost 150; the next request of a client that waits for its answer comes within this time, and an idle
-/// core, which wakes a hundred times a second, pays half a percent for it.
+/// The default time for which an idle core polls for work before it sleeps. On a virtual machine, waking a thread costs
+/// at least 30 us, and 150 us were measured. A client that waits for each response sends its next request within this
+/// time. An idle core wakes a hundred times a second, so polling costs it 0.5 % of a CPU.
 const SPIN: Duration = Duration::from_micros(50);
 
-/// Buffers of a core: room for its tail caches (half of it), the groups that gather behind the disk, and reads. Below that,
-/// buffers come from the heap, where a virtual machine pays for every first touch.
+/// The default size of a core's I/O buffer pool, in bytes. It holds the tail caches (half of it), the write groups that
+/// wait for the disk, and reads. With a smaller pool, buffers come from the heap, where every first access to a page is
+/// expensive on a virtual machine.
 const IO_BYTES: usize = 256 << 20;
 
-/// Memory of each core, in bytes.
+/// The memory budgets of each core, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryConfig {
-    /// Buffers for direct I/O, taken at the start.
+    /// The buffer pool for direct I/O, allocated at startup.
     pub io_bytes: usize,
-    /// Appends and forwarded requests in flight before the core answers `Busy`.
+    /// The limit on appends and forwarded requests in flight. Above it the core responds with `Busy`.
     pub in_flight_bytes_max: u64,
-    /// Records that were acknowledged from memory and are not written yet, before appends at `memory` wait for the disk. Zero
-    /// takes an eighth of the memory of the machine or container, at most 8 GiB, split over the cores.
+    /// The limit on records that were acknowledged from memory but not yet written. Above it, appends with `memory`
+    /// durability wait for the disk. Zero selects an eighth of the host's or container's memory, at most 8 GiB, split
+    /// over the cores.
     pub unwritten_bytes_max: u64,
-    /// Fetched records waiting for slow sockets.
+    /// The limit on fetched records that wait for slow sockets.
     pub fetched_bytes_max: u64,
-    /// Tail caches, split over the core's partitions.
+    /// The total size of the tail caches, split over the core's partitions.
     pub tail_bytes: u64,
-    /// Records of all memory logs of a durable node together; memory-only nodes use `max_memory` instead.
+    /// The limit on the records of all in-memory logs of a durable node. Memory-only nodes use `max_memory` instead.
     pub memory_log_bytes_max: u64,
 }
 
-/// Limits of connections.
+/// The limits and timeouts of connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServerLimits {
-    /// Connections of each shard.
+    /// The maximum number of connections per shard.
     pub connections_max: usize,
-    /// Time from accept to a complete Hello.
+    /// The maximum time from accepting a connection to a complete `Hello`.
     pub handshake_timeout: Duration,
-    /// Silence after which a connection without requests in work is closed.
+    /// The idle time after which a connection without requests in flight is closed.
     pub idle_timeout: Duration,
-    /// Time within which a frame that has begun must be complete.
+    /// The maximum time from the first byte of a frame to its last.
     pub frame_timeout: Duration,
-    /// Requests in flight granted to a connection.
+    /// The number of requests that a connection may have in flight.
     pub credit_requests: u32,
-    /// Frame bytes in flight granted to a connection.
+    /// The frame bytes that a connection may have in flight.
     pub credit_bytes: u64,
-    /// Answer bytes waiting for one connection before its requests wait.
+    /// The limit on the response bytes queued for one connection. Above it, the connection's requests wait.
     pub outbox_bytes_max: u64,
-    /// How long a stop waits for clients to take their last answers.
+    /// The time for which a shutdown waits for clients to read their last responses.
     pub shutdown_grace: Duration,
 }
 
-/// A setting that breaks a rule. Displays as one sentence that names key, value and rule.
+/// An invalid setting. Displays as one sentence that names the key, the value and the rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
-    /// The key as the settings file has it, for example `server.shards`.
+    /// The key as it appears in the settings file, for example `server.shards`.
     pub key: &'static str,
-    /// The value found.
+    /// The invalid value.
     pub value: String,
-    /// What is wrong with it and what would be right.
+    /// A description of the problem and of the valid values.
     pub problem: String,
 }
 
@@ -334,20 +338,21 @@ impl Default for ServerLimits {
 }
 
 impl ServerConfig {
-    /// What the HTTP listener is told, if there is to be one.
+    /// Returns the configuration of the HTTP listener, if it is enabled.
     #[must_use]
     pub fn http_config(&self) -> Option<HttpConfig> {
         let names = self.advertised.iter().chain([&self.node_name]).cloned().collect();
         self.http.map(|address| HttpConfig { address, names, insecure: self.insecure })
     }
 
-    /// The number of CPUs this process may use, which is the usual number of shards.
+    /// Returns the number of CPUs that this process may use, which is the default number of shards.
     #[must_use]
     pub fn available_shards() -> usize {
         std::thread::available_parallelism().map_or(1, usize::from).min(limits::SHARDS_MAX)
     }
 
-    /// The warning for a server whose native port or metrics other machines reach, if it lacks accounts or a certificate.
+    /// Returns a warning if remote hosts can reach the native port or the metrics, and the server lacks accounts or a
+    /// certificate.
     #[must_use]
     pub fn exposure(&self, has_accounts: bool, has_certificate: bool) -> Option<String> {
         let mut addresses = [self.listen].into_iter().chain(self.http);
@@ -361,12 +366,13 @@ impl ServerConfig {
         Some(format!("other machines can reach {open}, and {harm}: run {cure}"))
     }
 
-    /// Whether other machines reach a port for Kafka's or Redis' clients, and are served only with accounts and TLS.
+    /// Returns whether a Kafka or Redis address is reachable from remote hosts and therefore requires both accounts and
+    /// TLS.
     pub(crate) fn needs_both(&self, port: SocketAddr) -> bool {
         !port.ip().is_loopback() && !self.insecure
     }
 
-    /// Bytes that all memory logs of the node may be promised together.
+    /// Returns the total bytes that can be reserved for the node's in-memory logs.
     #[must_use]
     pub fn memory_log_bytes_max(&self) -> u64 {
         match self.data {
@@ -377,7 +383,7 @@ impl ServerConfig {
 }
 
 impl ClusterConfig {
-    /// Host and port that other nodes are told.
+    /// Returns the host and port advertised to other nodes.
     #[must_use]
     pub fn address(&self) -> String {
         match &self.advertised {

@@ -1,10 +1,11 @@
-//! One client's connection: the protocol machine, what waits for its socket, and its deadlines.
+//! A client connection: its protocol state machine, its send queue and its deadlines.
 //!
-//! Three tasks share it on its core: a reader ([`crate::connection::reader`]), a writer ([`crate::connection::writer`]), and whoever answers a
-//! request. They meet in [`Connection`]: answers are encoded into the outbox at once, and the writer is woken, which
-//! costs one wake-up and one system call for all the answers of a group commit.
+//! Three tasks on the connection's core share it: a reader ([`crate::connection::reader`]), a writer
+//! ([`crate::connection::writer`]), and the task that completes a request. They communicate through [`Connection`].
+//! Responses are encoded into the outbox immediately and the writer is woken, so all responses of a group commit cost
+//! one wake-up and one system call.
 //!
-//! Deadlines need no timer per request: a watchdog of the core looks at all connections some times a second
+//! Deadlines need no timer per request, because the core's watchdog checks all connections periodically
 //! ([`Connection::overdue`]).
 
 pub(crate) mod accept;
@@ -41,27 +42,27 @@ use crate::links::Links;
 use crate::service::{Caller, CoreReply, Outcome, Payload, Room};
 use crate::shard::Shard;
 
-/// Whether the connection lives on.
+/// The closing state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
-    /// It does.
+    /// The connection is open.
     Open,
-    /// It closes when everything owed was sent.
+    /// The connection closes once all outstanding responses are sent.
     Finishing,
-    /// It closes now.
+    /// The connection closes immediately.
     Cut,
 }
 
-/// Whom a port is for, and the connections to it.
+/// The kind of peer that a listener and its connections serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Port {
-    /// For clients.
+    /// Clients of the native protocol.
     Clients,
-    /// For other nodes of the cluster.
+    /// Other nodes of the cluster.
     Nodes,
-    /// For clients of Kafka, whose connections are in [`crate::protocols::kafka`].
+    /// Kafka clients, whose connections are handled in [`crate::protocols::kafka`].
     Kafka,
-    /// For clients of Redis, whose connections are in [`crate::protocols::redis`].
+    /// Redis clients, whose connections are handled in [`crate::protocols::redis`].
     Redis,
 }
 
@@ -71,16 +72,16 @@ pub(crate) struct Connection {
     peer: Option<SocketAddr>,
     port: Port,
     pub(crate) visitor: Rc<Visitor>,
-    /// What the other node has proven, and those who know whose key that is.
+    /// The key with which the peer node authenticated, and the links that know the members' keys.
     node: OnceCell<(Links, PeerKey)>,
     /// Set once the other node has requested that this node relay its requests.
     pub(crate) relay: Cell<Option<Relay>>,
     protocol: RefCell<Protocol>,
-    /// There is something to send, or nothing ever again.
+    /// Notified when there is data to send, or when the connection ends.
     outgoing: Event,
-    /// Something was answered or sent: there may be credit or room.
+    /// Notified when a request is completed or data is sent, which may free credit or outbox room.
     relief: Event,
-    /// Look at `end` and `shrink` now.
+    /// Notified when `end` or `shrink` has changed.
     nudge: Event,
     end: Cell<End>,
     accepted: Monotonic,
@@ -97,16 +98,16 @@ struct Protocol {
     outbox: Outbox,
 }
 
-/// Why a connection is overdue, and what its client is told.
+/// The deadline that a connection has missed, which determines the error sent to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Overdue {
-    /// No complete Hello in time.
+    /// No complete `Hello` arrived in time.
     Handshake,
-    /// A frame was begun and not finished in time.
+    /// A frame was started but not completed in time.
     Frame,
-    /// Nothing for too long, with nothing in flight.
+    /// The client sent nothing for too long, and no request is in flight.
     Idle,
-    /// The client takes none of its answers.
+    /// The client has stopped reading its responses.
     Stalled,
 }
 
@@ -138,52 +139,54 @@ impl Connection {
         self.port
     }
 
-    /// The other end has proven this key.
+    /// Records the key with which the peer node authenticated.
     pub(crate) fn prove(&self, links: &Links, key: PeerKey) {
         let proven = self.node.set((links.clone(), key));
-        assert!(proven.is_ok(), "a connection is encrypted once");
+        assert!(proven.is_ok(), "a connection is authenticated only once");
     }
 
-    /// Whether requests of this kind are taken. The port for nodes takes nothing of strangers but their wish to join the cluster.
+    /// Returns whether the peer may send this kind of request. On the inter-node port, non-members may only ping and
+    /// request to join.
     pub(crate) fn may_ask(&self, kind: Kind) -> bool {
         self.port == Port::Clients
             || matches!(kind, Kind::Ping | Kind::JoinCluster)
             || self.is_member()
     }
 
-    /// Whether the other end is a member of the cluster. Members come and go, so this may change.
+    /// Returns whether the peer is a member of the cluster. The result may change, because members are added and
+    /// removed.
     fn is_member(&self) -> bool {
         self.node.get().is_some_and(|(links, key)| links.knows(*key))
     }
 
-    /// Whether it carries requests of another node's clients, which that node has authorized.
+    /// Returns whether the connection carries requests of another node's clients, which that node has authorized.
     fn is_proxy(&self) -> bool {
         self.relay.get() == Some(Relay { to: None })
     }
 
-    /// Why the client may ask for nothing, if the server has accounts and the client none.
+    /// Returns the error for a client that is not logged in to a server with accounts.
     pub(crate) fn lacks_login(&self, shard: &Shard) -> Option<ErrorReply> {
         (!self.is_member()).then(|| self.visitor.rights(shard).err()).flatten()
     }
 
-    /// The same for a client that has had its time to log in.
+    /// Returns the error for a client that is still not logged in after the handshake timeout.
     pub(crate) fn is_late_for_login(&self, shard: &Shard, now: Monotonic) -> Option<ErrorReply> {
         let since = self.accepted.max(shard.access.open_until.get());
         let is_late = now.since(since) > shard.config.limits.handshake_timeout;
         (is_late && self.port == Port::Clients).then(|| self.lacks_login(shard)).flatten()
     }
 
-    /// The client's address, for the log.
+    /// Returns the client's address for log messages.
     pub(crate) fn peer(&self) -> String {
         self.peer.map_or_else(|| "a client".to_string(), |peer| peer.to_string())
     }
 
-    /// Lets the machine look at received bytes.
+    /// Feeds received bytes to the protocol state machine.
     pub(crate) fn receive<'b>(&self, bytes: &'b [u8]) -> ServerStep<'b> {
         self.step(|protocol| protocol.machine.receive(bytes, protocol.outbox.tail()))
     }
 
-    /// Lets the machine look at header and body only; the payload will be dropped.
+    /// Feeds only the header and the body of a frame to the protocol state machine. The payload will be discarded.
     pub(crate) fn receive_head<'b>(&self, bytes: &'b [u8]) -> ServerStep<'b> {
         self.step(|protocol| protocol.machine.receive_head(bytes, protocol.outbox.tail()))
     }
@@ -200,7 +203,7 @@ impl Connection {
         step
     }
 
-    /// Answers the Hello.
+    /// Responds to the `Hello`.
     pub(crate) fn welcome(&self, welcome: Welcome) {
         let mut protocol = self.protocol.borrow_mut();
         let Protocol { machine, outbox } = &mut *protocol;
@@ -209,7 +212,7 @@ impl Connection {
         self.outgoing.notify_all();
     }
 
-    /// Ends the connection with an error that the client still gets.
+    /// Sends an error to the client and then closes the connection.
     pub(crate) fn fail(&self, error: &ErrorReply) {
         let mut protocol = self.protocol.borrow_mut();
         let Protocol { machine, outbox } = &mut *protocol;
@@ -218,12 +221,12 @@ impl Connection {
         self.finish();
     }
 
-    /// From now on new requests are refused; those in flight are answered.
+    /// Rejects new requests from now on. Requests in flight still get their responses.
     pub(crate) fn drain(&self) {
         self.protocol.borrow_mut().machine.drain();
     }
 
-    /// Closes when everything owed was sent.
+    /// Closes the connection once all outstanding responses are sent.
     pub(crate) fn finish(&self) {
         if self.end.get() == End::Open {
             self.end.set(End::Finishing);
@@ -231,7 +234,7 @@ impl Connection {
         self.wake_all();
     }
 
-    /// Closes now.
+    /// Closes the connection immediately.
     pub(crate) fn cut(&self) {
         self.end.set(End::Cut);
         self.protocol.borrow_mut().outbox.clear();
@@ -248,7 +251,7 @@ impl Connection {
         self.end.get()
     }
 
-    /// Whether the writer has nothing left to do.
+    /// Returns whether the writer has nothing left to do.
     pub(crate) fn is_over(&self) -> bool {
         match self.end.get() {
             End::Open => false,
@@ -273,12 +276,13 @@ impl Connection {
         self.outgoing.listen()
     }
 
-    /// Moves the next pieces for the socket into `pieces`.
+    /// Moves the next pieces to send into `pieces`.
     pub(crate) fn take_pieces(&self, pieces: &mut Vec<Piece>) {
         self.protocol.borrow_mut().outbox.take(pieces);
     }
 
-    /// Gives sent pieces back: their memory for the next answers, what they held to the core. Whether there was such.
+    /// Recycles sent pieces: keeps their buffers for later responses, and returns their memory budget to the core.
+    /// Returns whether any budget was released.
     pub(crate) fn recycle(&self, pieces: &mut Vec<Piece>) -> bool {
         let mut protocol = self.protocol.borrow_mut();
         let mut released = false;
@@ -292,23 +296,23 @@ impl Connection {
         released
     }
 
-    /// The writer hands bytes to the socket (`true`), or has nothing to hand over.
+    /// Records when the writer's current write began, or `None` if it has nothing to write.
     pub(crate) fn set_sending(&self, since: Option<Monotonic>) {
         self.sending_since.set(since);
     }
 
-    /// The socket has taken so many bytes.
+    /// Records that the socket has accepted `bytes` bytes.
     pub(crate) fn sent(&self, bytes: usize) {
         self.protocol.borrow_mut().machine.flushed(bytes as u64);
         self.relief.notify_all();
     }
 
-    /// Bytes came from the client.
+    /// Records that bytes arrived from the client.
     pub(crate) fn note_received(&self, now: Monotonic) {
         self.received.set(now);
     }
 
-    /// The buffer holds the beginning of a frame, or does not.
+    /// Records whether the receive buffer holds an incomplete frame.
     pub(crate) fn note_partial(&self, partial: bool) {
         match (partial, self.frame_since.get()) {
             (true, None) => self.frame_since.set(Some(self.received.get())),
@@ -321,12 +325,12 @@ impl Connection {
         self.grown.set(grown);
     }
 
-    /// Whether the watchdog asks for the large receive buffer of a connection that has fallen silent.
+    /// Returns and clears the watchdog's request to shrink the receive buffer of an idle connection.
     pub(crate) fn take_shrink(&self) -> bool {
         self.shrink.replace(false)
     }
 
-    /// The deadline that has passed, if one has.
+    /// Returns the deadline that the connection has missed, if any.
     pub(crate) fn overdue(&self, now: Monotonic, limits: &ServerLimits) -> Option<Overdue> {
         let protocol = self.protocol.borrow();
         let past = |since: Monotonic, most: Duration| now.since(since) > most;
@@ -336,7 +340,7 @@ impl Connection {
         if !protocol.machine.is_open() {
             return past(self.accepted, limits.handshake_timeout).then_some(Overdue::Handshake);
         }
-        // A frame that waits for credit is not late: we are.
+        // A frame that waits for credit is delayed by the server, not by the client, so it does not time out.
         let reading = protocol.machine.may_read();
         if reading && self.frame_since.get().is_some_and(|since| past(since, limits.frame_timeout))
         {
@@ -346,7 +350,7 @@ impl Connection {
         idle.then_some(Overdue::Idle)
     }
 
-    /// Asks for the large receive buffer if the connection has one and was silent for `silence`.
+    /// Requests that a grown receive buffer be shrunk if the connection has been idle for `silence`.
     pub(crate) fn shrink_if_silent(&self, now: Monotonic, silence: Duration) {
         if self.grown.get() && now.since(self.received.get()) > silence {
             self.shrink.set(true);
@@ -356,15 +360,15 @@ impl Connection {
 }
 
 impl Caller for Connection {
-    /// Encodes the answer for the socket. What it holds is given back when the socket has taken it. Without effect if the
-    /// connection has failed meanwhile.
+    /// Encodes the response into the outbox. Its memory budget is released once the socket has accepted it. Does
+    /// nothing if the connection has failed in the meantime.
     fn answer(&self, _shard: &Shard, number: u64, outcome: Outcome) {
         let token = RequestToken::new(number);
         let mut protocol = self.protocol.borrow_mut();
         let Protocol { machine, outbox } = &mut *protocol;
         match outcome {
             Ok(CoreReply { response, payload, held }) => {
-                // A payload beyond 32 bits is refused by the encoder, as one beyond the limit is.
+                // The encoder rejects a payload length that overflows 32 bits, like any other length above the limit.
                 let payload_len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
                 if machine.reply(token, &response, payload_len, outbox.tail()) == Ok(true) {
                     match payload {
@@ -381,7 +385,7 @@ impl Caller for Connection {
                 }
             }
             Err(error) => {
-                // Err: the connection has failed, nobody waits for the answer.
+                // An error means that the connection has failed, so no client is waiting for the response.
                 machine.refuse(token, &error, outbox.tail()).ok();
             }
         }
@@ -411,7 +415,7 @@ impl Caller for Connection {
         self.is_member()
     }
 
-    /// Also when the client has closed its direction, because then it may not be there any more.
+    /// Also returns true if the client has closed only its sending direction, because the client may be gone.
     fn is_leaving(&self) -> bool {
         self.end.get() != End::Open
     }
@@ -422,19 +426,19 @@ impl Caller for Connection {
 }
 
 impl Overdue {
-    /// What the client is told.
+    /// Returns the error that is sent to the client.
     pub(crate) fn error(self, limits: &ServerLimits) -> ErrorReply {
         let text = match self {
-            Self::Handshake => format!("no complete Hello within {:?}", limits.handshake_timeout),
+            Self::Handshake => format!("no complete Hello was received within {:?}", limits.handshake_timeout),
             Self::Frame => format!("a frame was not complete within {:?}", limits.frame_timeout),
-            Self::Idle => format!("nothing was sent for {:?}: ping when idle", limits.idle_timeout),
-            Self::Stalled => format!("no answer was read for {SEND_STALL_MAX:?}"),
+            Self::Idle => format!("the client sent nothing for {:?}: ping when idle", limits.idle_timeout),
+            Self::Stalled => format!("the client read no response for {SEND_STALL_MAX:?}"),
         };
         ErrorReply::new(ErrorCode::TimedOut, text)
     }
 }
 
-/// Runs `future` until `interrupt` comes, which drops it where it stands.
+/// Runs `future` to completion, or drops it and returns `None` if `interrupt` fires first.
 pub(crate) async fn unless<F: Future>(interrupt: Listener, future: F) -> Option<F::Output> {
     let (mut interrupt, mut future) = (pin!(interrupt), pin!(future));
     poll_fn(|context| {

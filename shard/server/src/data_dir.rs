@@ -1,4 +1,4 @@
-//! The identity of a data directory: format, node, cluster, and the lock of the process that runs on it.
+//! The identity of a data directory (format, node and cluster), and the lock of the process that uses it.
 //!
 //! ```text
 //! <data>/node.toml      format, node id, cluster id, time of creation, checksum; written once, whole or not at all
@@ -14,8 +14,8 @@
 //! <data>/tier/          if there ever was an object store: see `deleted_logs` and `tier_home`
 //! ```
 //!
-//! Everything here runs on the thread that starts the server, before any core does, so it blocks with a good
-//! conscience. Whatever is wrong with the directory is an error that says what to do; nothing is repaired by guessing.
+//! This code runs on the thread that starts the server, before any core runs, so it may block. Every problem with the
+//! directory is reported as an error with a remedy. Nothing is repaired by guessing.
 
 pub mod membership;
 pub mod node_key;
@@ -31,98 +31,98 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{LOCK_FILE_BYTES_MAX, NODE_FILE_BYTES_MAX, NODE_ID_MAX};
 
-/// The format of the directory of a node that is alone.
+/// The directory format of a standalone node.
 pub const FORMAT: u32 = 1;
-/// The format of the directory of a node that belongs to a cluster. Releases that know no clusters refuse it: they would
-/// serve an old catalog, and replicas as if they were alone.
+/// The directory format of a cluster member. Releases without cluster support reject it, because they would serve an
+/// outdated catalog, and treat replicas as the only copies.
 pub const FORMAT_OF_MEMBERS: u32 = 2;
 
-/// Folder of the high-water marks of ids, within a data directory.
+/// The subdirectory for the high-water marks of ids.
 pub const SCARAB_FOLDER: &str = "scarab";
-/// Folder of the counters, within a data directory.
+/// The subdirectory for the counters.
 pub const OBELISK_FOLDER: &str = "obelisk";
 
-/// Folder within `recycle` that all cores use.
+/// The subdirectory of `recycle` that all cores share.
 pub(crate) const RECYCLE_SHARED: &str = "0";
 
 const NODE_FILE: &str = "node.toml";
 const NODE_FILE_NEW: &str = "node.toml.new";
 const LOCK_FILE: &str = "lock";
 
-/// Why a directory cannot be used. Displays as a sentence that says what to do.
+/// The reason why a data directory cannot be used. Displays as a sentence with a remedy.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum DataDirError {
-    /// The path is a file or something else.
+    /// The path exists but is not a directory.
     NotADirectory {
-        /// The path asked for.
+        /// The requested path.
         path: PathBuf,
     },
-    /// There are files in it, but no `node.toml`.
+    /// The directory contains files, but no `node.toml`.
     NotOurs {
         /// The directory.
         path: PathBuf,
         /// The name of one of the files.
         entry: String,
     },
-    /// It is a data directory, where a new one is to be made.
+    /// A new data directory was to be created, but the path already is one.
     Taken {
         /// The directory.
         path: PathBuf,
     },
-    /// Its node belongs to a cluster, where one that is alone is asked for.
+    /// The directory belongs to a cluster member, but a standalone node is required.
     Member {
         /// The directory.
         path: PathBuf,
     },
-    /// It was written by another version of the format.
+    /// The directory has an unsupported format version.
     OtherFormat {
         /// The directory.
         path: PathBuf,
-        /// Its format.
+        /// The directory's format version.
         found: u32,
     },
-    /// It belongs to another node than the one asked for.
+    /// The directory belongs to a different node than the configured one.
     OtherNode {
         /// The directory.
         path: PathBuf,
-        /// The node it belongs to.
+        /// The stored node id.
         found: u64,
-        /// The node asked for.
+        /// The configured node id.
         asked: u64,
     },
-    /// It belongs to another cluster than the one asked for.
+    /// The directory belongs to a different cluster than the configured one.
     OtherCluster {
         /// The directory.
         path: PathBuf,
-        /// The cluster it belongs to.
+        /// The stored cluster id.
         found: u64,
-        /// The cluster asked for.
+        /// The configured cluster id.
         asked: u64,
     },
-    /// It was copied, and the objects of its logs in the object store belong to the original.
+    /// The directory is a copy, and its logs' objects in the object store belong to the original.
     Copied {
         /// The directory.
         path: PathBuf,
     },
-    /// `node.toml` does not say what it must.
+    /// `node.toml` is corrupt or invalid.
     Damaged {
         /// The directory.
         path: PathBuf,
-        /// What is wrong with the file.
+        /// A description of the problem with the file.
         problem: String,
     },
-    /// Its node has lost its votes in the cluster, and could vote again for another leader.
+    /// The node has lost its Raft votes, so it could vote a second time, for another leader.
     NoVotes {
-        /// The folder that is missing.
+        /// The missing directory.
         path: PathBuf,
     },
-    /// It is not that of a member of a cluster.
+    /// The directory does not belong to a cluster member.
     NotMember {
         /// The directory.
         path: PathBuf,
     },
-    /// It is empty, and a setting shows that the node should belong to a cluster.
+    /// The directory is empty, but a setting indicates that the node should belong to a cluster.
     Empty {
         /// The directory.
         path: PathBuf,
@@ -136,35 +136,35 @@ pub enum DataDirError {
     },
     /// The node's key cannot be used.
     Key {
-        /// Its file.
+        /// The path of the key file.
         path: PathBuf,
-        /// What is wrong with it, and what to do.
+        /// A description of the problem and its remedy.
         problem: String,
     },
-    /// A running server holds it.
+    /// A running server has locked the directory.
     Locked {
         /// The directory.
         path: PathBuf,
-        /// The server's process, if it left its number.
+        /// The server's process id, if the lock file contains it.
         pid: Option<u32>,
     },
-    /// It, or the file system, cannot be written.
+    /// The directory or its file system is not writable.
     ReadOnly {
         /// The path that could not be written.
         path: PathBuf,
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// The file system, or the quota, is full.
+    /// The file system is full, or the disk quota is exhausted.
     Full {
         /// The path that could not be written.
         path: PathBuf,
     },
-    /// Anything else that the kernel said.
+    /// Any other I/O error.
     Io {
         /// The path of the operation.
         path: PathBuf,
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
 }
@@ -205,10 +205,10 @@ impl fmt::Display for DataDirError {
                 "{path} holds `{entry}` but no {NODE_FILE}, so it is not a data directory: choose an empty or new one"
             ),
             Self::Taken { .. } => {
-                format!("{path} is a data directory already: choose an empty or new one")
+                format!("{path} is already a data directory: choose an empty or new one")
             }
             Self::Member { .. } => format!(
-                "{path} belongs to a node of a cluster already: start it with `pyralog serve --data-dir {path}`"
+                "{path} already belongs to a node of a cluster: start it with `pyralog serve --data-dir {path}`"
             ),
             Self::OtherFormat { found, .. } => format!(
                 "{path} has format {found}, this build reads the formats {FORMAT} and {FORMAT_OF_MEMBERS}: run the version that wrote it, or choose another data directory"
@@ -220,9 +220,10 @@ impl fmt::Display for DataDirError {
                 "{path} belongs to cluster {found}, not to cluster {asked}: correct the cluster id or the data directory"
             ),
             Self::Copied { .. } => format!(
-                "{path} is a copy of a data directory that keeps segments in the object store, and two servers would delete each \
-                 other's: if the original will never run again, start this one once with --set tier.accept_copy=true; \
-                 otherwise start it without tier.url, or restore a backup instead"
+                "{path} is a copy of a data directory that keeps segments in the object store, \
+                 and two servers would delete each other's objects: if the original will never \
+                 run again, start this one once with --set tier.accept_copy=true; otherwise start \
+                 it without tier.url, or restore a backup instead"
             ),
             Self::Damaged { path, problem } => {
                 format!(
@@ -231,18 +232,20 @@ impl fmt::Display for DataDirError {
                 )
             }
             Self::NoVotes { .. } => format!(
-                "{path} is missing, and with it the votes of the node: restore it, or have another node remove this one (`pyralog \
-                 cluster remove`) and join with an empty directory"
+                "{path} is missing, and with it the node's Raft votes: restore it, or remove this \
+                 node (`pyralog cluster remove` on another node) and join with an empty directory"
             ),
             Self::NotMember { .. } => format!(
-                "{path} belongs to no member of a cluster: name the data directory of one, or begin a cluster with `pyralog cluster init`"
+                "{path} does not belong to a cluster member: specify a member's data directory, \
+                 or create a cluster with `pyralog cluster init`"
             ),
             Self::Empty { setting, .. } => format!(
                 "{path} is empty, but {setting} is set as for a member of a cluster. Check that the volume is mounted. Run `pyralog \
                  cluster join` if the node is new or has lost its disk, or `pyralog cluster init` to create a cluster"
             ),
             Self::Removed { .. } => format!(
-                "{path} belongs to a node that was removed from its cluster, which has its records: join again with an empty directory"
+                "{path} belongs to a node that was removed from its cluster. The cluster has its \
+                 records: join again with an empty directory"
             ),
             Self::Key { problem, .. } => format!("{path}: {problem}"),
             Self::Locked { pid: Some(pid), .. } => format!(
@@ -272,19 +275,18 @@ impl std::error::Error for DataDirError {
     }
 }
 
-/// What `node.toml` says. Ids are at most [`NODE_ID_MAX`], which TOML and JSON represent exactly.
+/// The contents of `node.toml`. Ids are at most [`NODE_ID_MAX`], which TOML and JSON represent exactly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The node's id, drawn at its first start and never zero.
+    /// The node's id, generated at its first start. Never zero.
     pub node_id: u64,
-    /// The cluster's id, drawn with the first node and never zero.
+    /// The cluster's id, generated with its first node. Never zero.
     pub cluster_id: u64,
-    /// When the directory was created, in microseconds since the Unix epoch.
+    /// The creation time of the directory, in microseconds since the Unix epoch.
     pub created_us: i64,
 }
 
 impl Identity {
-    /// Whether the directory at `path` belongs to whom it must.
     fn is_asked_for(&self, path: &Path, asked: ExpectedOwner) -> Result<(), DataDirError> {
         if let Some(asked) = asked.node.filter(|node| *node != self.node_id) {
             return Err(DataDirError::OtherNode { path: path.into(), found: self.node_id, asked });
@@ -297,12 +299,12 @@ impl Identity {
     }
 }
 
-/// Whom a directory must belong to, as far as the settings say. A new one gets these ids.
+/// The node and cluster that the settings require a directory to belong to. A new directory gets these ids.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ExpectedOwner {
-    /// The node.
+    /// The required node id, if any.
     pub node: Option<u64>,
-    /// The cluster.
+    /// The required cluster id, if any.
     pub cluster: Option<u64>,
 }
 
@@ -313,8 +315,8 @@ struct NodeFile {
     node_id: u64,
     cluster_id: u64,
     created_us: i64,
-    /// CRC32C of the numbers above, little-endian, in hexadecimal digits: one rotten bit makes a digit another digit, and the
-    /// server a node of another cluster. Files that were written before it was there have none.
+    /// The CRC32C of the numbers above (little-endian), in hexadecimal. Without it, one flipped bit could change a
+    /// digit and make the server a node of another cluster. Files from earlier releases have no checksum.
     crc: Option<String>,
 }
 
@@ -335,13 +337,13 @@ impl NodeFile {
     }
 }
 
-/// The part of `node.toml` that every format has, read first so that a newer file is called newer, not damaged.
+/// The part of `node.toml` common to all formats, read first so that a newer file is not reported as corrupt.
 #[derive(Debug, Deserialize)]
 struct AnyNodeFile {
     format: u32,
 }
 
-/// A data directory that this process holds. The lock goes with the value.
+/// A data directory that this process has locked. Dropping the value releases the lock.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -351,10 +353,10 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Takes the directory at `path`, creating it with the identity `fresh` if it does not exist or is empty.
+    /// Opens and locks the directory at `path`. If it is missing or empty, creates it with the identity `fresh`.
     ///
     /// # Errors
-    /// [`DataDirError`]; a directory that already existed is unchanged, except for an empty file `lock`.
+    /// Returns a [`DataDirError`]. An existing directory is then unchanged, except for an empty `lock` file.
     pub fn open(path: &Path, asked: ExpectedOwner, fresh: Identity) -> Result<Self, DataDirError> {
         create_directory(path)?;
         if !blocking::exists(&path.join(NODE_FILE)).unwrap_or(false) {
@@ -374,53 +376,53 @@ impl DataDir {
         identity.is_asked_for(path, asked)?;
         let is_member = format == FORMAT_OF_MEMBERS;
         let directory = Self { path: path.into(), identity, is_member, _lock: lock };
-        // Also if they are there: an earlier start may have made them and not have come to the sync.
+        // Sync even if the subdirectories exist: an earlier start may have created them and crashed before the sync.
         make_folders(path)?;
         sync_folders(&path.join("recycle"))?;
         Ok(directory)
     }
 
-    /// Takes a directory that is one already.
+    /// Opens and locks an existing data directory.
     ///
     /// # Errors
-    /// [`DataDirError`]; one of the kind `Damaged` if it is none. Nothing is made then.
+    /// Returns a [`DataDirError`], which is `Damaged` if `path` is not a data directory. Nothing is created then.
     pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
         let Some(identity) = identity_of(path)? else {
-            return Err(damaged(path, "there is no such file".to_owned()));
+            return Err(damaged(path, "the file does not exist".to_owned()));
         };
         Self::open(path, ExpectedOwner::default(), identity)
     }
 
-    /// Who the directory belongs to.
+    /// Returns the node and the cluster that the directory belongs to.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
-    /// Whether the node belongs to a cluster.
+    /// Returns whether the node belongs to a cluster.
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.is_member
     }
 
-    /// From now on the node belongs to a cluster. What a member has in its directory is there already.
+    /// Marks the directory as that of a cluster member. The member's files must already exist.
     ///
     /// # Errors
-    /// What any call can meet; nothing has changed then.
+    /// Fails on an I/O error, and then nothing has changed.
     pub(crate) fn become_member(&mut self) -> Result<(), DataDirError> {
         write_node_file(&self.path, self.identity, FORMAT_OF_MEMBERS)?;
         self.is_member = true;
         Ok(())
     }
 
-    /// The directory itself.
+    /// Returns the path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// A directory that is to become a data directory, held by this process. Until [`Foundation::finish`] no server takes it.
+/// A locked directory that is being turned into a data directory. No server accepts it before [`Foundation::finish`].
 #[derive(Debug)]
 pub struct Foundation {
     path: PathBuf,
@@ -428,10 +430,10 @@ pub struct Foundation {
 }
 
 impl Foundation {
-    /// Takes the directory at `path`, which must be missing or empty.
+    /// Locks the directory at `path`, which must be missing or empty.
     ///
     /// # Errors
-    /// [`DataDirError::NotOurs`] or [`DataDirError::Taken`] if there is anything in it, or what any call can meet.
+    /// Returns [`DataDirError::NotOurs`] or [`DataDirError::Taken`] if it is not empty. Also fails on an I/O error.
     pub fn lay(path: &Path) -> Result<Self, DataDirError> {
         create_directory(path)?;
         if blocking::exists(&path.join(NODE_FILE)).unwrap_or(false) {
@@ -443,24 +445,24 @@ impl Foundation {
         Ok(Self { path: path.into(), lock })
     }
 
-    /// Makes it a data directory, durably.
+    /// Durably turns the directory into a data directory.
     ///
     /// # Errors
-    /// What any call can meet; it is none then.
+    /// Fails on an I/O error, and then the directory is not a data directory.
     pub fn finish(self, identity: Identity) -> Result<DataDir, DataDirError> {
         make_folders(&self.path)?;
         write_node_file(&self.path, identity, FORMAT)?;
         Ok(DataDir { path: self.path, identity, is_member: false, _lock: self.lock })
     }
 
-    /// The directory itself.
+    /// Returns the path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// Makes the folders of a data directory, durably.
+/// Durably creates the subdirectories of a data directory.
 fn make_folders(path: &Path) -> Result<(), DataDirError> {
     for folder in ["catalog", "logs", "recycle", SCARAB_FOLDER, OBELISK_FOLDER] {
         create_directory(&path.join(folder))?;
@@ -468,9 +470,9 @@ fn make_folders(path: &Path) -> Result<(), DataDirError> {
     blocking::sync_dir(path).map_err(|source| failed(path, source))
 }
 
-/// Syncs the folders in `folder`. What a process moved there before it died is where it moved it, and a loss of power may still
-/// undo that: then a segment that was replaced would be back. Partitions sync the folder that they use now, and earlier releases
-/// used one for each core.
+/// Syncs the subdirectories of `folder`. Files that a crashed process moved there are visible, but a power failure
+/// could still undo the move and bring back a replaced segment. Partitions sync only the subdirectory in current use,
+/// and earlier releases used one per core.
 fn sync_folders(folder: &Path) -> Result<(), DataDirError> {
     let entries = blocking::list_dir(folder).map_err(|source| failed(folder, source))?;
     for entry in entries.iter().filter(|entry| entry.is_dir) {
@@ -480,10 +482,10 @@ fn sync_folders(folder: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Who the directory at `path` belongs to, or `None` if it is not a data directory. Takes no lock and writes nothing.
+/// Reads the identity at `path` without locking or writing. Returns `None` if it is not a data directory.
 ///
 /// # Errors
-/// If its `node.toml` cannot be read or does not say what it must.
+/// Fails if `node.toml` cannot be read or is invalid.
 pub fn identity_of(path: &Path) -> Result<Option<Identity>, DataDirError> {
     Ok(read_node_file(path)?.map(|(identity, _)| identity))
 }
@@ -517,7 +519,7 @@ fn create_directory(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// What an interrupted first start may leave behind is ours; anything else is somebody's.
+/// Fails if the directory contains anything other than the files that an interrupted first start may leave.
 fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
     let entries = blocking::list_dir(path).map_err(|source| failed(path, source))?;
     let ours = [LOCK_FILE, NODE_FILE_NEW, "cluster", pyralog_http::tls::FOLDER, "lost+found"];
@@ -532,7 +534,7 @@ fn take_lock(directory: &Path) -> Result<FileLock, DataDirError> {
     let lock = match blocking::lock(&path, LOCK_FILE_BYTES_MAX) {
         Ok(Locking::Taken(lock)) => lock,
         Ok(Locking::Held { content }) => {
-            // Without a readable number the error is as true, only less helpful.
+            // Without a readable process id the error is still correct, only less helpful.
             let pid = String::from_utf8(content).ok().and_then(|text| text.trim().parse().ok());
             return Err(DataDirError::Locked { path: directory.into(), pid });
         }
@@ -541,15 +543,13 @@ fn take_lock(directory: &Path) -> Result<FileLock, DataDirError> {
     match lock.write(format!("{}\n", blocking::process_id()).as_bytes()) {
         Ok(()) => Ok(lock),
         Err(error) if error.kind() == ErrorKind::StorageFull => {
-            // A full disk must not keep a node from serving what it has; only the pid is missing then. A new directory
-            // fails at its node file.
+            // A full disk must not stop a node from serving its data. A new directory fails later, at its node file.
             Ok(lock)
         }
         Err(source) => Err(failed(&path, source)),
     }
 }
 
-/// The identity and the format.
 fn read_node_file(directory: &Path) -> Result<Option<(Identity, u32)>, DataDirError> {
     let path = directory.join(NODE_FILE);
     let bytes = match blocking::read_start(&path, NODE_FILE_BYTES_MAX + 1) {
@@ -587,11 +587,11 @@ fn damaged(directory: &Path, problem: String) -> DataDirError {
     DataDirError::Damaged { path: directory.into(), problem }
 }
 
-/// Writes the file under another name, syncs it, renames it and syncs the directory: whole or not at all.
+/// Writes `node.toml` atomically: writes and syncs a temporary file, renames it, and syncs the directory.
 fn write_node_file(directory: &Path, identity: Identity, format: u32) -> Result<(), DataDirError> {
-    assert!(identity.node_id != 0 && identity.cluster_id != 0, "ids are drawn above zero");
+    assert!(identity.node_id != 0 && identity.cluster_id != 0, "generated ids are never zero");
     let text = toml::to_string(&NodeFile::new(identity, format))
-        .expect("numbers and short texts are always representable");
+        .expect("TOML can represent numbers and short strings");
     let path = directory.join(NODE_FILE);
     blocking::write_atomic(&path, NODE_FILE_NEW, text.as_bytes())
         .map_err(|source| failed(&path, source))

@@ -1,8 +1,9 @@
-//! Encryption at rest: where master keys come from, and the two places where records change their form.
+//! Encryption at rest: the sources of master keys, and the two places where records are encrypted and decrypted.
 //!
-//! The core that owns a partition encrypts what it appends and decrypts what it answers. Everything behind it has only encrypted
-//! bodies: files, replicas, the object store, backups. An append costs one more copy and one more checksum beside the cipher, and so
-//! does a fetch. `docs/internals/decisions/0022-encryption-at-rest.md` says why it is done here.
+//! The core that owns a partition encrypts appended records and decrypts fetched ones. All layers below it see only
+//! encrypted bodies: files, replicas, the object store and backups. Besides the cipher, an append or a fetch costs one
+//! more copy and one more checksum. `docs/internals/decisions/0022-encryption-at-rest.md` explains why encryption
+//! happens here.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -33,18 +34,18 @@ use crate::shard::Shard;
 /// The settings `encryption.*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EncryptionConfig {
-    /// A folder with a file for each master key.
+    /// A directory with one file per master key.
     pub keys: Option<PathBuf>,
-    /// A program that prints the master key which its argument names. It counts before the folder.
+    /// A program that prints the master key named by its argument. It takes precedence over the directory.
     pub command: Option<PathBuf>,
-    /// The master key of new logs whose creator names none.
+    /// The default master key for new logs.
     pub default: Option<String>,
 }
 
-/// A master key, or why it cannot be had.
+/// A master key, or the reason why it is unavailable.
 type Master = Result<SecretKey, String>;
 
-/// Master keys that a core has just read, so that it does not ask once for each partition.
+/// A core's cache of recently read master keys, so that it does not read a key once per partition.
 #[derive(Debug, Default)]
 pub(crate) struct Masters {
     known: RefCell<BTreeMap<String, (Monotonic, Master)>>,
@@ -75,7 +76,8 @@ impl EncryptionConfig {
             }
             (None, None) => {
                 return Err(format!(
-                    "the master key {name} is needed, and the server has none: set encryption.keys or encryption.command"
+                    "the master key {name} is needed, but the server has no source of master \
+                     keys: set encryption.keys or encryption.command"
                 ));
             }
         };
@@ -83,19 +85,19 @@ impl EncryptionConfig {
             format!("cannot get the master key {name} from {}: {problem}", source.display())
         };
         let bytes = bytes.map_err(|problem| failed(&problem))?;
-        // An editor may add these, and the key must stay the same.
+        // Strip a byte order mark and whitespace, because an editor may add them and the key must stay the same.
         let key = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).trim_ascii();
         if key.len() < MASTER_KEY_BYTES_MIN || bytes.len() > MASTER_KEY_BYTES_MAX {
             let sizes = format!("{MASTER_KEY_BYTES_MIN} to {MASTER_KEY_BYTES_MAX}");
             return Err(failed(&format!(
-                "expected {sizes} bytes, such as `openssl rand -hex 32` prints"
+                "expected {sizes} bytes, such as the output of `openssl rand -hex 32`"
             )));
         }
         Ok(SecretKey::derive(key))
     }
 }
 
-/// What a program prints. What it says on its standard error goes to the server's.
+/// Runs a key command and returns its standard output. Its standard error goes to the server's.
 fn run(program: &Path, name: &str) -> Result<Vec<u8>, String> {
     let started =
         Command::new(program).arg(name).stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
@@ -104,17 +106,17 @@ fn run(program: &Path, name: &str) -> Result<Vec<u8>, String> {
     std::thread::spawn(move || {
         let mut bytes = Vec::new();
         let most = MASTER_KEY_BYTES_MAX as u64 + 1;
-        stdout.and_then(|stdout| stdout.take(most).read_to_end(&mut bytes).ok()); // Err: it is too short then
-        sender.send(bytes).ok(); // Err: it took too long
+        stdout.and_then(|stdout| stdout.take(most).read_to_end(&mut bytes).ok()); // After a read error, the key is rejected as too short.
+        sender.send(bytes).ok(); // An error means that the receiver has timed out.
     });
     let printed = printed.recv_timeout(KEY_COMMAND_WAIT);
     if printed.is_err() {
-        child.kill().ok(); // Err: it has just ended
+        child.kill().ok(); // An error means that the program has just exited.
     }
     match (printed, child.wait().map_err(|error| error.to_string())?) {
-        (Err(_), _) => Err(format!("it has not ended within {KEY_COMMAND_WAIT:?}")),
+        (Err(_), _) => Err(format!("the command did not exit within {KEY_COMMAND_WAIT:?}")),
         (Ok(bytes), status) if status.success() => Ok(bytes),
-        (Ok(_), status) => Err(format!("it has failed ({status})")),
+        (Ok(_), status) => Err(format!("the command failed ({status})")),
     }
 }
 
@@ -124,10 +126,10 @@ impl Shard {
         spawn_blocking(move || config.master(&name)).await.map_err(|error| error.to_string())?
     }
 
-    /// The key of a log, if it has one.
+    /// Returns the unwrapped key of a log, if the log is encrypted.
     ///
     /// # Errors
-    /// If its master key is missing or is another one.
+    /// Fails if the master key is missing, or is not the one that wrapped the log's key.
     pub(crate) async fn key_of(&self, log: LogId) -> Result<Option<SecretKey>, String> {
         let Some(wrapped) = self.catalog.borrow().key(log).cloned() else { return Ok(None) };
         let _turn = self.masters.reading.take().await;
@@ -150,7 +152,7 @@ impl Shard {
         master?.unwrap(&wrapped.bytes).map(Some).ok_or_else(other)
     }
 
-    /// Forgets the master keys that were read a while ago.
+    /// Evicts the expired master keys from the cache.
     pub(crate) fn forget_masters(&self) {
         self.masters
             .known
@@ -158,10 +160,10 @@ impl Shard {
             .retain(|_, (read, _)| time::now().since(*read) < MASTER_KEY_KEPT);
     }
 
-    /// The key of a log, or a new one, wrapped with a master key.
+    /// Wraps the key of `log` with a master key. Generates a new key if `log` is `None`.
     ///
     /// # Errors
-    /// If a master key cannot be had, or the log has no key.
+    /// Fails if a master key is unavailable, or the log is not encrypted.
     pub(crate) async fn wrap_key(
         &self,
         log: Option<LogId>,
@@ -184,14 +186,15 @@ impl Shard {
     }
 }
 
-/// What is appended in place of `payload`, if the log has a key. `is_sound`: its checksums are known to be right.
+/// Returns the encrypted batches to append instead of `payload`, or `None` if the log has no key. `is_sound` means that
+/// the checksums were already verified.
 pub(crate) fn for_log(
     key: Option<&SecretKey>,
     payload: &[u8],
     is_sound: bool,
 ) -> Result<Option<Vec<u8>>, BatchError> {
     let Some(key) = key else {
-        // No reader could open them.
+        // Reject encrypted batches for an unencrypted log, because no reader could decrypt them.
         let refused = BatchError::BodyKind { found: BodyKind::Encrypted.code() };
         return if has_body(payload, BodyKind::Encrypted) { Err(refused) } else { Ok(None) };
     };
@@ -207,7 +210,8 @@ pub(crate) fn for_log(
     Ok(Some(encrypted))
 }
 
-/// The answer to a fetch with its records decrypted. It ends before a batch that cannot be; if that is the first, it is damage.
+/// Decrypts the records of a fetch response. The response ends before the first batch that cannot be decrypted. If that
+/// is its first batch, the fetch fails with a corruption error.
 pub(crate) async fn for_reader(owned: &Owned, mut reply: CoreReply) -> Outcome {
     let partition = owned.partition()?;
     let Some(key) = &partition.config().key else { return Ok(reply) };

@@ -1,18 +1,18 @@
-//! What a core owns: partitions and connections; boot, routing between cores, shutdown.
+//! The server: the partitions and connections that each core owns, startup, routing between cores, and shutdown.
 //!
-//! [`Server`] is the whole of it for the binary and for tests: a [`Node`] on a machine of its own. Inside, every core
-//! has one [`Shard`](crate::shard) and shares nothing: a connection, a partition, a counter belongs to one core, and
-//! cores send each other owned messages (`shard::message`).
+//! [`Server`] is the entry point for the binary and for tests: a [`Node`] with its own runtime. Every core has one
+//! [`Shard`](crate::shard) and shares nothing. Each connection, partition and counter belongs to one core, and cores
+//! send each other owned messages (`shard::message`).
 //!
-//! An append on the core that owns the partition costs, for a frame of `n` bytes:
+//! An append of a frame of `n` bytes on the core that owns the partition has these costs:
 //!
-//! | what | how much |
+//! | operation | count |
 //! |---|---|
-//! | system calls to receive | one per receive buffer full; the buffer grows to the frame |
-//! | copies of the payload after the kernel's | one, into the group's direct-I/O buffer |
+//! | system calls to receive | one per filled receive buffer; the buffer grows to the frame size |
+//! | copies of the payload after the kernel's | one, into the write group's direct-I/O buffer |
 //! | checksum passes over the payload | one |
 //! | messages between cores, tasks | none |
-//! | system calls to answer | one per connection and group commit |
+//! | system calls to respond | one per connection and group commit |
 //! | allocations | none per record; a constant per request (`tests/allocations`) |
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! Every maximum of this crate, with its unit and derivation; what the protocol fixes is in `wire::limits`.
+//! All limits of this crate, each with its unit and derivation. The limits of the protocol are in `wire::limits`.
 
 use std::time::Duration;
 
@@ -10,225 +10,254 @@ declare_limits! {
     /// All limits, in the order in which they are printed.
     list LISTED;
 
-    /// Cores that one process drives. 256: lanes between cores grow with the square (65 536 of them), and machines with
-    /// more cores run several nodes.
+    /// The maximum number of cores in one process. Lanes between cores grow quadratically (65 536 for 256 cores), and
+    /// hosts with more cores run several nodes.
     pub const SHARDS_MAX: usize = 256, "cores";
-    /// Connections of one shard unless set otherwise: 1024 receive buffers of 64 KiB are 64 MiB.
+    /// The default connection limit per shard: 1024 receive buffers of 64 KiB use 64 MiB.
     pub const CONNECTIONS_PER_SHARD: usize = 1024, "connections";
-    /// Connections of one shard that settings may allow: what one process gets as file descriptors at most, by default.
+    /// The highest configurable connection limit per shard: the default maximum of file descriptors for one process.
     pub const CONNECTIONS_PER_SHARD_MAX: usize = 65_536, "connections";
-    /// First receive buffer of a connection, and what it returns to: large enough that 64 requests of 1 KiB come in one
-    /// receive, small enough for a thousand connections.
+    /// The initial size of a connection's receive buffer, to which it also shrinks. It is large enough to receive 64
+    /// requests of 1 KiB in one call, and small enough for a thousand connections.
     pub const RECEIVE_BYTES: usize = 64 << 10, "bytes";
-    /// Frames that must fit [`RECEIVE_BYTES`] in a row before a grown receive buffer is given back.
+    /// The number of consecutive frames that must fit in [`RECEIVE_BYTES`] before a grown receive buffer shrinks.
     pub const SMALL_FRAMES_TO_SHRINK: u32 = 64, "frames";
-    /// Bytes of appends and forwarded requests held by one core before it answers `Busy`: four connections at full credit.
+    /// The bytes of appends and forwarded requests that one core holds before it responds with `Busy`: four connections
+    /// at full credit.
     pub const IN_FLIGHT_BYTES: u64 = 4 * wire::CREDIT_BYTES, "bytes";
-    /// Bytes of fetched records held by one core for sockets that have not taken them yet: four connections with full outboxes.
+    /// The bytes of fetched records that one core holds for sockets that have not accepted them yet: four connections
+    /// with full outboxes.
     pub const FETCHED_BYTES: u64 = 4 * wire::OUTBOX_BYTES_MAX, "bytes";
-    /// A fetch that is granted less than this waits for room instead: below it the per-request work dominates.
+    /// The smallest memory grant for a fetch. A fetch waits instead of accepting less, because the per-request overhead
+    /// would dominate.
     pub const FETCH_GRANT_BYTES_MIN: u64 = 64 << 10, "bytes";
-    /// Share of the free room of a core that one fetch may take, as a divisor: slow readers then take ever smaller shares
-    /// and never all of it.
+    /// The divisor for the share of a core's free fetch budget that one fetch may use. Slow readers thus get ever
+    /// smaller shares, and never the whole budget.
     pub const FETCH_GRANT_SHARE: u64 = 8, "divisor";
-    /// Bytes of a fetch that crosses cores: its room is held while it waits at the tail.
+    /// The maximum size of a fetch that is forwarded to another core. It is small because the fetch holds its budget
+    /// while it waits at the tail.
     pub const FORWARDED_FETCH_BYTES_MAX: u32 = 1 << 20, "bytes";
-    /// How long a fetch waits for the core to have room for it before it is answered `Busy`.
+    /// The time for which a fetch waits for memory budget on its core before it fails with `Busy`.
     pub const GRANT_WAIT: Duration = Duration::from_secs(5), "ms";
-    /// Slices up to this length are copied next to their header, which saves a system call and a packet, and lets go of the
-    /// group buffer behind them; longer ones are sent from where they lie.
+    /// The longest slice of records that is copied next to its header. Copying saves a system call and a packet, and
+    /// releases the write group buffer. Longer slices are sent without copying.
     pub const COPY_BYTES_MAX: usize = 16 << 10, "bytes";
-    /// How long the reader of a connection waits for a full partition before it answers `Busy`: some group commits.
+    /// The time for which a connection's reader waits for a full partition before it responds with `Busy`: a few group
+    /// commits.
     pub const APPEND_WAIT: Duration = Duration::from_millis(50), "ms";
-    /// What a `Busy` answer tells the client to wait: a few group commits.
+    /// The retry delay that a `Busy` response suggests to the client: a few group commits.
     pub const BUSY_RETRY: Duration = Duration::from_millis(20), "ms";
-    /// Messages in a lane between two cores: a connection at full credit, twice; 256 x 256 lanes of it stay below 1 GiB.
+    /// The capacity of a lane between two cores: twice the full credit of a connection. 256 x 256 such lanes stay below
+    /// 1 GiB.
     pub const LANE_MESSAGES: usize = 512, "messages";
-    /// Requests of all threads of the process that are not cores, under way: a few dozen readers of logs with many partitions, each of
-    /// which is waited for.
+    /// The maximum number of requests in flight from all threads that are not cores: enough for a few dozen readers
+    /// that each wait on many partitions.
     pub const THREAD_REQUESTS_MAX: usize = 4096, "requests";
-    /// Bytes of their appends under way: two payloads of the largest size, or as many small ones.
+    /// The maximum bytes of appends in flight from threads that are not cores: two payloads of the largest size, or the
+    /// same total in small ones.
     pub const THREAD_APPEND_BYTES_MAX: usize = 2 * wire::PAYLOAD_BYTES_MAX as usize, "bytes";
-    /// Connections from other nodes that a shard takes beside those of clients: some from each core of each of them.
+    /// The connections from other nodes that a shard accepts in addition to client connections: a few from each core of
+    /// each node.
     pub const NODE_CONNECTIONS_MAX: usize = 4096, "connections";
-    /// Time between two signs of life that nodes exchange, unless set otherwise: six of them in the time after which a node counts as
-    /// silent. They are most of what an idle node does.
+    /// The default interval between heartbeats, so that six fit in the time after which a node counts as unresponsive.
+    /// Heartbeats are most of an idle node's work.
     pub const BEAT: Duration = Duration::from_millis(150), "ms";
-    /// A node that has not answered for so long counts as silent, unless set otherwise: longer than a busy machine or a garbage
-    /// collecting neighbour holds a process up.
+    /// The default time without a response after which a node counts as unresponsive. It is longer than the pauses that
+    /// a busy host or a neighbour's garbage collection causes.
     pub const SILENCE: Duration = Duration::from_secs(1), "ms";
-    /// Shortest pause before a node that could not be reached is dialled again; it doubles up to the time between beats.
+    /// The initial backoff before an unreachable node is dialled again. It doubles, and stays within the heartbeat
+    /// interval.
     pub const REDIAL_PAUSE: Duration = Duration::from_millis(2), "ms";
-    /// Administrative requests (create, alter, delete) waiting on shard 0.
+    /// The maximum number of administrative requests (create, alter, delete) queued on shard 0.
     pub const ADMIN_WAITING_MAX: usize = 256, "requests";
-    /// Partitions in one answer about how much logs hold, unless a single log has more: 45 bytes each are a third of a body.
+    /// The maximum number of partitions in one response about log sizes, unless a single log has more. At 45 bytes
+    /// each, they fill a third of a message body.
     pub const PARTITIONS_MEASURED_MAX: u32 = 8192, "partitions";
-    /// Problems of the node that clients are told one by one: a sentence each, of which a body holds more than anybody reads.
+    /// The maximum number of node problems that are listed to clients. Each is one sentence, and a message body could
+    /// hold more than anyone would read.
     pub const PROBLEMS_TOLD_MAX: usize = 100, "problems";
-    /// Questions from one core to others under way.
+    /// The maximum number of calls in flight from one core to other cores.
     pub const CALLS_IN_FLIGHT_MAX: usize = 1024, "questions";
-    /// How often a core without a mint tries to open one while it is asked for ids.
+    /// The interval at which a core without an id generator tries to open one while ids are requested.
     pub const IDS_RETRY: Duration = Duration::from_secs(1), "ms";
-    /// Counters of one core: their names are held in memory, at most 16 MiB of them.
+    /// The maximum number of counters per core. Their names are held in memory, and use at most 16 MiB.
     pub const COUNTERS_PER_SHARD_MAX: usize = 65_536, "counters";
-    /// Counters of one core that are open: each costs a descriptor, of which a process has 1024 by default.
+    /// The maximum number of open counters per core. Each uses a file descriptor, and a process has 1024 by default.
     pub const COUNTERS_OPEN_MAX: usize = 128, "counters";
-    /// Logs in the catalog: the replicas on all cores hold it in memory, at about 400 bytes a log.
+    /// The maximum number of logs in the catalog. Every core holds a replica in memory, at about 400 bytes per log.
     pub const LOGS_MAX: usize = 100_000, "logs";
-    /// Bytes of the definitions of all logs and accounts: half of a snapshot of group 0. A log takes 160 bytes and its name.
+    /// The maximum size of the definitions of all logs and accounts: half of a snapshot of the global Raft group. A log
+    /// uses 160 bytes plus its name.
     pub const CATALOG_BYTES_MAX: usize = replication::SNAPSHOT_BYTES_MAX / 2, "bytes";
-    /// Largest id of a log that is restored: every id below it is made and deleted again, two commands of the catalog, which takes
-    /// a minute. A backup that says more was changed by hand.
+    /// The highest log id that can be restored. Every unused id below it costs two catalog commands, to create and
+    /// delete a log, which takes a minute at this limit. A backup with a higher id was edited by hand.
     pub const RESTORED_LOG_ID_MAX: u64 = 1 << 20, "id";
-    /// Partitions of all logs: each open one costs file handles and buffers on its core.
+    /// The maximum number of partitions of all logs. Each open partition uses file handles and buffers on its core.
     pub const PARTITIONS_TOTAL_MAX: u64 = 100_000, "partitions";
-    /// Partitions that one core opens at the same time at boot: enough to keep a disk busy with scans.
+    /// The number of partitions that one core opens concurrently at startup: enough to keep a disk busy with scans.
     pub const OPENING_AT_ONCE: usize = 8, "partitions";
-    /// Positions of consumer groups that the HTTP listener follows to tell how far they are behind, some hundred bytes each.
+    /// The maximum number of committed offsets that the HTTP listener tracks to report consumer group lag. Each uses a
+    /// few hundred bytes.
     pub const FOLLOWED_POSITIONS_MAX: usize = 100_000, "positions";
-    /// Bytes of them that it reads at once.
+    /// The bytes of committed offsets that the HTTP listener reads per fetch.
     pub const POSITIONS_READ_BYTES: u32 = 1 << 20, "bytes";
-    /// Partitions with metrics of their own on `/metrics` before only sums are shown (cardinality guard).
+    /// The maximum number of partitions with their own series on `/metrics`. Above it only sums are shown, to limit
+    /// cardinality.
     pub const LABELLED_PARTITIONS_MAX: usize = 1000, "partitions";
-    /// Smallest tail cache of a partition, however many there are: one usual batch.
+    /// The minimum size of a partition's tail cache, regardless of the number of partitions: one typical batch.
     pub const TAIL_BYTES_MIN: u64 = 1 << 20, "bytes";
-    /// Largest tail cache of a partition, however few there are.
+    /// The maximum size of a partition's tail cache, regardless of the number of partitions.
     pub const TAIL_BYTES_MAX: u64 = 64 << 20, "bytes";
-    /// How long a stop waits for clients to take their last answers unless set otherwise.
+    /// The default time for which a shutdown waits for clients to read their last responses.
     pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5), "ms";
-    /// How long one request for a snapshot waits for a core.
+    /// The time for which a request for a metrics snapshot waits for a core.
     pub const SNAPSHOT_WAIT: Duration = Duration::from_secs(2), "ms";
-    /// How long a socket may refuse every byte before its connection is closed: a reader that slow has stopped.
+    /// The time for which a socket may accept no bytes before its connection is closed. A client that slow has stopped
+    /// reading.
     pub const SEND_STALL_MAX: Duration = Duration::from_mins(1), "ms";
-    /// How long one core waits for another's answer to an administrative question.
+    /// The time for which a core waits for another core's response to an administrative call.
     pub const CALL_WAIT: Duration = Duration::from_secs(30), "ms";
-    /// Largest id of a node or cluster: integers up to 2^53 - 1 survive TOML, JSON and spreadsheets.
+    /// The highest node or cluster id. TOML, JSON and spreadsheets represent integers up to 2^53 - 1 exactly.
     pub const NODE_ID_MAX: u64 = (1 << 53) - 1, "id";
-    /// How long a start waits for a shard to open its partitions: recovery reads at disk speed, so a day is never.
+    /// The time for which startup waits for a shard to open its partitions. Recovery reads at disk speed, so a day is
+    /// effectively unlimited.
     pub const BOOT_WAIT: Duration = Duration::from_hours(24), "ms";
-    /// How long each step of a stop waits for another shard that does not get on.
+    /// The time for which each shutdown step waits for a shard that makes no progress.
     pub const STOP_WAIT: Duration = Duration::from_mins(1), "ms";
-    /// How long a closed connection is still read, so that the close does not destroy the last answer on its way.
+    /// The time for which a closing connection is still read, so that the close does not destroy the last response in
+    /// transit.
     pub const LINGER: Duration = Duration::from_millis(250), "ms";
-    /// How long accepting pauses when the process has no descriptors left.
+    /// The backoff before accepting connections again when the process has run out of file descriptors.
     pub const ACCEPT_RETRY: Duration = Duration::from_millis(100), "ms";
-    /// How long a start waits for its ports. When a process is killed, the kernel takes a moment more to release the
-    /// sockets that its `io_uring` still refers to: 5 to 100 ms were seen after the process was gone.
+    /// The time for which startup waits for its ports. After a process is killed, the kernel needs a moment to release
+    /// the sockets that its `io_uring` still references: 5 to 100 ms were measured.
     pub const PORT_RELEASE_WAIT: Duration = Duration::from_secs(2), "ms";
-    /// Buffers for direct I/O of a core that has no disk to write to: the records of memory logs live elsewhere, and whoever
-    /// sizes a machine by `max_memory` should not find a second pool beside it.
+    /// The direct I/O buffers of a core on a memory-only node. In-memory logs store their records elsewhere, and an
+    /// operator who sizes a host by `max_memory` does not expect a second large pool.
     pub const MEMORY_ONLY_IO_BYTES: usize = 8 << 20, "bytes";
-    /// How often it looks meanwhile.
+    /// The interval at which startup checks whether a port has become free.
     pub const PORT_RELEASE_STEP: Duration = Duration::from_millis(10), "ms";
 
-    /// Such tries for a port that the server can do without: each start beside another user of that port takes so many.
+    /// The number of attempts to bind an optional port. Every start makes all of them while another program uses that
+    /// port.
     pub const OPTIONAL_PORT_TRIES: u32 = 15, "tries";
-    /// Refused connections that are told why at the same time; more are closed without a word.
+    /// The maximum number of rejected connections that are sent an error at the same time. Further ones are closed
+    /// without an error.
     pub const REFUSING_AT_ONCE: usize = 64, "connections";
-    /// Shortest master key: 128 bits in hexadecimal digits.
+    /// The minimum length of a master key: 128 bits in hexadecimal digits.
     pub const MASTER_KEY_BYTES_MIN: usize = 32, "bytes";
-    /// Longest master key: a file or an output that is longer is something else.
+    /// The maximum length of a master key. A longer file or command output is not a key.
     pub const MASTER_KEY_BYTES_MAX: usize = 4096, "bytes";
-    /// How long a core keeps a master key that it has read, or the reason why it could not: until the next partition is opened.
+    /// The time for which a core caches a master key, or the error from reading it: long enough to open the next
+    /// partition.
     pub const MASTER_KEY_KEPT: Duration = Duration::from_secs(2), "ms";
-    /// How long the program that prints a master key may take.
+    /// The timeout of the command that prints a master key.
     pub const KEY_COMMAND_WAIT: Duration = Duration::from_secs(5), "ms";
-    /// How long a wrong password waits for its answer, and the next try of that name from that address for its turn.
+    /// The delay before a wrong password is rejected, and before the next attempt with that name from that address is
+    /// checked.
     pub const LOGIN_PAUSE: Duration = Duration::from_millis(500), "ms";
-    /// How long a login waits for its turn; well within the time that a connection has to log in.
+    /// The maximum time for which a throttled login waits. It is well within the time that a connection has to log in.
     pub const LOGIN_WAIT: Duration = Duration::from_secs(3), "ms";
-    /// Pairs of name and address that a core tells apart when it pauses them.
+    /// The number of pairs of name and address that a core distinguishes when it throttles logins.
     pub const LOGIN_SLOTS: u16 = 4096, "slots";
-    /// Pause after a wrong plain password was hashed, which takes 5 to 10 ms: so wrong ones take under a tenth of a CPU.
+    /// The pause after hashing a wrong plain password. Hashing takes 5 to 10 ms, so wrong passwords use less than a
+    /// tenth of a CPU.
     pub const HASHING_REST: Duration = Duration::from_millis(100), "ms";
-    /// Bytes after which a page of accounts ends: with the largest account behind them it fits a body.
+    /// The size after which a page of accounts ends. Even with the largest possible account added, the page fits in a
+    /// message body.
     pub const ACCOUNT_PAGE_BYTES: usize = 512 << 10, "bytes";
-    /// A user may use at once what its quota allows in this time.
+    /// The burst allowance: a user may consume at once what the quota allows in this time.
     pub const QUOTA_BURST: Duration = Duration::from_secs(1), "ms";
-    /// How long a request waits for its quota before it is refused: clients of a cluster give a silent node up after a second.
+    /// The time for which a request waits for its quota before it is rejected. Cluster clients give up on an
+    /// unresponsive node after a second.
     pub const QUOTA_WAIT: Duration = Duration::from_millis(500), "ms";
-    /// How long the answer to a change waits for its record in the audit log.
+    /// The time for which the response to a change waits for its record in the audit log.
     pub const AUDIT_WAIT: Duration = Duration::from_secs(2), "ms";
-    /// Pause after the audit log has refused records.
+    /// The backoff after a failed append to the audit log.
     pub const AUDIT_RETRY: Duration = Duration::from_millis(200), "ms";
-    /// Records of a core that wait for the audit log: about a megabyte.
+    /// The maximum number of records that a core queues for the audit log: about a megabyte.
     pub const AUDIT_WAITING_MAX: usize = 4096, "records";
-    /// Equal logins and refusals within this time are one record and a count.
+    /// The interval within which identical logins and denials are written as one audit record and a count.
     pub const AUDIT_NOTES_TIME: Duration = Duration::from_mins(1), "ms";
-    /// Different ones that a core writes in that time: a flood adds some hundred megabytes a day and core.
+    /// The maximum number of distinct logins and denials that a core audits per interval. A flood then adds a few
+    /// hundred megabytes per day and core.
     pub const AUDIT_NOTES_MAX: usize = 500, "records";
-    /// How often connections are looked at: four times within the shortest of their deadlines, within these bounds.
+    /// The longest interval between the watchdog's checks of connections. Within its bounds, the interval is a quarter
+    /// of the shortest connection timeout.
     pub const WATCH_PERIOD: Duration = Duration::from_secs(1), "ms";
-    /// The shortest of these periods, which tests with short deadlines use.
+    /// The shortest interval between the watchdog's checks, used by tests with short timeouts.
     pub const WATCH_PERIOD_MIN: Duration = Duration::from_millis(10), "ms";
-    /// Silence after which a connection gives its grown receive buffer back.
+    /// The idle time after which a connection shrinks its grown receive buffer.
     pub const RECEIVE_SILENCE: Duration = Duration::from_secs(2), "ms";
-    /// Time between two rounds of housekeeping: what a bound in time is late by, and little work where nothing is due.
+    /// The default interval between housekeeping rounds. Time-based limits are enforced at most this late, and a round
+    /// is cheap if nothing is due.
     pub const HOUSEKEEPING_INTERVAL: Duration = Duration::from_mins(1), "ms";
-    /// A wall clock that is further ahead than this of what it should show is not believed about the age of records.
+    /// The largest forward jump of the wall clock that is trusted when the age of records is computed.
     ///
-    /// 1 h: as for ids; less than that is a clock that is set right.
+    /// It is 1 h, as for ids. A smaller jump counts as a correction of the clock.
     pub const CLOCK_LEAP_MAX: Duration = Duration::from_hours(1), "ms";
-    /// The shortest of these, for tests: below it a core with many partitions would do nothing else.
+    /// The shortest housekeeping interval, for tests. Below it, a core with many partitions would do nothing else.
     pub const HOUSEKEEPING_INTERVAL_MIN: Duration = Duration::from_millis(10), "ms";
-    /// Bytes per second that the background reads and writes on each core: a thirtieth of what a disk of 2 GB/s does, and
-    /// 5 TiB a day.
+    /// The default bytes per second that housekeeping reads and writes on each core: a thirtieth of a 2 GB/s disk, or 5
+    /// TiB a day.
     pub const HOUSEKEEPING_IO_BYTES: u64 = 64 << 20, "bytes";
-    /// The least of these: a segment of 1 GiB then takes a quarter of an hour.
+    /// The lowest housekeeping I/O rate, in bytes per second. A segment of 1 GiB then takes a quarter of an hour.
     pub const HOUSEKEEPING_IO_BYTES_MIN: u64 = 1 << 20, "bytes";
-    /// Bytes per second that the scrubber reads on each core: 675 GiB a day, and nothing that a disk notices.
+    /// The default bytes per second that the scrubber reads on each core: 675 GiB a day, a negligible load for a disk.
     pub const SCRUB_BYTES: u64 = 8 << 20, "bytes";
-    /// The least memory of compaction: 32 thousand keys a pass.
+    /// The minimum memory for compaction: 32 thousand keys per pass.
     pub const COMPACTION_MEMORY_MIN: u64 = 1 << 20, "bytes";
-    /// Bytes of `node.toml`: five short lines.
+    /// The maximum size of `node.toml`, which has five short lines.
     pub const NODE_FILE_BYTES_MAX: usize = 4096, "bytes";
-    /// How long a request waits for a leader, of its partition or of the cluster: some elections, and less than clients wait.
+    /// The time for which a request waits for a partition leader or a cluster leader: a few elections, and less than
+    /// the clients' timeout.
     pub const LEADER_WAIT: Duration = Duration::from_secs(2), "ms";
-    /// How often it looks meanwhile.
+    /// The interval at which a waiting request checks for a leader.
     pub const LEADER_LOOK: Duration = Duration::from_millis(10), "ms";
-    /// Id slots of each node of a cluster: an equal share for 32 nodes, and one for each core of most machines.
+    /// The id slots of each cluster node: an equal share for 32 nodes, and one per core on most hosts.
     pub const ID_SLOTS_PER_NODE: u16 = 32, "slots";
-    /// Most of `first.toml`, which lists the members of the cluster that a node joined: 256 of them with 200 bytes each.
+    /// The maximum size of `first.toml`, which lists the members of a node's cluster: 256 members of 200 bytes each.
     pub const FIRST_FILE_BYTES_MAX: usize = 64 << 10, "bytes";
-    /// Bytes of `tier/home`: a time and its checksum.
+    /// The size of `tier/home`: a timestamp and its checksum.
     pub const TIER_HOME_BYTES: usize = 12, "bytes";
-    /// Bytes of the lock that are looked at for the holder's process id: more than it can have.
+    /// The bytes of the lock file that are read to get the holder's process id: more than any process id needs.
     pub const LOCK_FILE_BYTES_MAX: usize = 32, "bytes";
-    /// Bytes of buffers of the core that works on a directory without a server: one partition at a time, whose largest group has
-    /// 16 MiB and is read while another is written.
+    /// The I/O buffers of the core that runs offline operations. It handles one partition at a time, and reads one
+    /// write group of at most 16 MiB while it writes another.
     pub const OFFLINE_BUFFER_BYTES: usize = 64 << 20, "bytes";
-    /// Bytes of a file of a backup that are read at a time when it is restored; a batch that is longer is read whole.
+    /// The bytes of a backup file that a restore reads at a time. A longer batch is read whole.
     pub const RESTORE_READ_BYTES: u64 = 4 << 20, "bytes";
-    /// Bytes of a node's or host's name in settings.
+    /// The maximum length of a node name or host name in the settings.
     pub const NODE_NAME_BYTES_MAX: usize = 255, "bytes";
-    /// Segments of one partition that are uploaded before the next partition has its turn.
+    /// The number of segments that one partition uploads before the next partition gets its turn.
     ///
-    /// 4: a partition with a backlog of days does not keep the others from theirs.
+    /// With 4, a partition with a backlog of days does not starve the others.
     pub const TIER_ROUNDS_MAX: u32 = 4, "segments";
-    /// So long after the last look at the objects of a deleted log there is another one; or after `housekeeping.interval`, if
-    /// that is less.
+    /// The interval between checks for the objects of a deleted log. `housekeeping.interval` is used instead if it is
+    /// shorter.
     ///
-    /// 1 min: a store that is away comes back, and nobody waits for it.
+    /// One minute gives an unavailable object store time to recover, and no request waits for the cleanup.
     pub const OBJECTS_RETRY_AFTER: Duration = Duration::from_mins(1), "ms";
-    /// For so long no object of a deleted log must have been found for it to be forgotten.
+    /// The time for which no object of a deleted log must be found before its cleanup ends.
     ///
-    /// 5 min: the client of the store gives a call up after less than half of that.
+    /// Five minutes is more than twice the time after which the object store client abandons a call.
     pub const OBJECTS_LATE_MAX: Duration = Duration::from_mins(5), "ms";
 }
 
 const _: () = assert!(RECEIVE_BYTES > wire::HELLO_BODY_BYTES_MAX as usize + wire::HEADER_BYTES);
-const _: () = assert!(IN_FLIGHT_BYTES >= 2 * wire::FRAME_BYTES_MAX as u64, "one request fits");
+const _: () = assert!(IN_FLIGHT_BYTES >= 2 * wire::FRAME_BYTES_MAX as u64, "the in-flight budget must fit one request");
 const _: () = assert!(FETCHED_BYTES >= wire::OUTBOX_BYTES_MAX);
 const _: () = assert!(LANE_MESSAGES >= wire::CREDIT_REQUESTS as usize);
 const _: () = assert!(PARTITIONS_TOTAL_MAX >= wire::PARTITIONS_MAX as u64);
-// A snapshot of group 0 fits its file at all limits together. The constants are upper bounds of lengths, tags and fixed fields.
+// A snapshot of the global Raft group must fit in its file when all limits are reached at once. The constants are upper
+// bounds for lengths, tags and fixed fields.
 const _: () = {
     let counters = replication::COUNTERS_MAX * (wire::COUNTER_NAME_BYTES_MAX + 32);
     // A log has at least one partition, so each partition is counted with a log of its own.
     let places = PARTITIONS_TOTAL_MAX * (40 + 8 * replication::REPLICAS_MAX as u64);
     let member = (wire::NODE_SHARDS_MAX + 4) * (wire::NODE_TEXT_BYTES_MAX + 8);
     let members = replication::MEMBERS_MAX as usize * member;
-    // Copysets, removed nodes and the Raft membership.
+    // This covers copysets, removed nodes and the Raft membership.
     let rest = 1 << 20;
     let bytes = (CATALOG_BYTES_MAX + counters + members + rest) as u64 + places;
     assert!(bytes <= replication::SNAPSHOT_BYTES_MAX as u64);

@@ -1,16 +1,16 @@
-//! Connections of a core to the other nodes of its cluster, over the client's protocol.
+//! A core's connections to the other nodes of its cluster. They use the native client protocol.
 //!
-//! A core has its own links, made when they are needed: one for each core of another node that it talks to and for each
-//! [`Purpose`], so that replicated bytes never change cores, and a hundred readers that wait for new records, or a disk that holds
-//! up replicas, never delay a vote.
+//! Each core opens its own links on demand: one per remote core that it talks to and per [`Purpose`]. So replicated
+//! bytes never cross cores, and a vote is never delayed by a hundred readers waiting for new records or by a disk that
+//! stalls replication.
 //!
 //! ```text
 //! call -> Link::waiting -> (credit) -> outbox -> socket -> reply -> caller
 //! ```
 //!
-//! The credit that the other node grants bounds what is on its way. The rest waits with its callers and is forgotten with them. A link
-//! that breaks fails its calls, and the next call dials again. If only the path between two nodes is broken, their links lead through
-//! a third one: see [`route`].
+//! The credit granted by the other node bounds the calls in flight. Further calls wait with their callers, and are
+//! discarded if the caller is dropped. A broken link fails its calls, and the next call reconnects. If only the path
+//! between two nodes is broken, their links go through a third node: see [`route`].
 
 mod dial;
 mod health;
@@ -47,19 +47,19 @@ use crate::limits::REDIAL_PAUSE;
 use crate::ownership::CATALOG_SHARD;
 use crate::service::{Subject, busy};
 
-/// What only a process of a node that belongs to a cluster has.
+/// The per-process state that only a cluster member has.
 #[derive(Debug, Clone)]
 pub(crate) struct Member {
-    /// A random number of the process.
+    /// The incarnation: a random number that identifies this run of the process.
     pub(crate) life: u64,
-    /// What it proves to other nodes that it is itself.
+    /// The key pair with which the node authenticates to other nodes.
     pub(crate) identity: NodeIdentity,
-    /// The port on which it listens for other nodes if any will do: that of before, if it is free.
+    /// The inter-node port to use if the configured port is 0: the previous port, if it is free.
     pub(crate) port: u16,
 }
 
 impl Member {
-    /// Draws the life, and opens the key in the data directory of a node, or makes it. Blocks.
+    /// Generates the incarnation, and opens or creates the node's key in its data directory. Blocks.
     pub(crate) fn open(data: &Path) -> Result<Self, DataDirError> {
         let folder = membership::folder(data);
         let path = folder.join("key");
@@ -77,7 +77,7 @@ impl Member {
     }
 }
 
-/// This node, as its links introduce it.
+/// The identity with which this node's links introduce themselves.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalNode {
     pub(crate) node: NodeId,
@@ -87,31 +87,31 @@ pub(crate) struct LocalNode {
     pub(crate) shard: usize,
 }
 
-/// Where another node listens for nodes.
+/// The inter-node address and the key of another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeAddress {
     pub(crate) node: NodeId,
-    /// Host and port.
+    /// The host and port.
     pub(crate) address: String,
-    /// What it proves.
+    /// The public key with which the node authenticates.
     pub(crate) key: PeerKey,
 }
 
-/// The answer of another node.
+/// A response from another node.
 #[derive(Debug)]
 pub(crate) struct LinkReply {
     pub(crate) response: Response,
     pub(crate) payload: Bytes,
 }
 
-/// Why another node did not answer as asked.
+/// The reason why a call to another node failed.
 #[derive(Debug, Clone)]
 pub(crate) enum LinkError {
     /// The node cannot be reached. Nothing was sent.
     Unreachable(String),
-    /// The connection broke. The request may have been carried out.
+    /// The connection broke. The request may have been executed.
     Lost(String),
-    /// The node refused the request.
+    /// The node rejected the request.
     Refused(ErrorReply),
 }
 
@@ -125,7 +125,7 @@ impl fmt::Display for LinkError {
 }
 
 impl From<LinkError> for ErrorReply {
-    /// What a client is told whose request was forwarded.
+    /// Converts the error for a client whose request was forwarded.
     fn from(error: LinkError) -> Self {
         match error {
             LinkError::Unreachable(problem) => busy(&problem),
@@ -135,16 +135,16 @@ impl From<LinkError> for ErrorReply {
     }
 }
 
-/// What a link is for. Requests of one never wait for those of another.
+/// The kind of traffic on a link. Requests of one kind never wait for those of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    /// Signs of life and agreement.
+    /// Heartbeats and consensus.
     Control,
-    /// Records for replicas.
+    /// Records that are sent to replicas.
     Replicas,
-    /// Requests of clients, and what replicas read of each other beside.
+    /// Forwarded client requests, and reads between replicas.
     Clients,
-    /// Requests of clients that the other node routes for this one.
+    /// Client requests that the other node routes on behalf of this node.
     Proxy,
 }
 
@@ -165,7 +165,7 @@ impl Purpose {
     }
 }
 
-/// The links of a core. Clones are the same.
+/// The links of a core. Clones share the same state.
 #[derive(Debug, Clone)]
 pub(crate) struct Links(Rc<Shared>);
 
@@ -176,41 +176,42 @@ struct Shared {
     silence: Duration,
     peers: RefCell<BTreeMap<NodeId, Rc<Peer>>>,
     health_changed: Event,
-    /// Another node has taken this one for a stranger.
+    /// Notified when another node does not recognize this node as a member.
     doubted: Event,
-    /// A node has called that is none of the members.
+    /// Notified when a node that is not a known member has connected.
     strange: Event,
 }
 
-/// Another node.
+/// The connection state of another node.
 #[derive(Debug)]
 struct Peer {
     node: NodeId,
     address: RefCell<String>,
     key: Cell<PeerKey>,
-    /// How many cores it has; 0 until it has said so.
+    /// The node's number of cores, or 0 until it has reported it.
     shards: Cell<usize>,
     /// Keeps calls in order while they wait for the number of cores.
     routing: Turns,
-    /// By purpose and core there.
+    /// The links, by purpose and remote core.
     links: RefCell<BTreeMap<(Purpose, usize), Rc<Link>>>,
-    /// A link that had been open has ended.
+    /// Notified when a link that was open has ended.
     link_ended: Event,
     health: Cell<Health>,
-    /// Shard 0 only: when it last responded to a heartbeat, and what it reported. An older release reports nothing.
+    /// The time of the node's last heartbeat response, on shard 0 only. `report` holds its contents, which an older
+    /// release does not send.
     heard: Cell<Monotonic>,
     report: RefCell<Option<Rc<ClusterHealth>>>,
-    /// The member that relays its links, if the direct path is broken.
+    /// The member that relays the links to this node, if the direct path is broken.
     relay: Cell<Option<NodeId>>,
     rerouted: Event,
     redial: Cell<Redial>,
-    /// The error of the link that ended last. Calls get it until the node may be dialled again.
+    /// The error of the link that ended last. Calls fail with it until the reconnect backoff expires.
     last_error: RefCell<String>,
-    /// False once it is no member of the cluster any more.
+    /// False once the node is no longer a member of the cluster.
     is_member: Cell<bool>,
 }
 
-/// When a node may be dialled again.
+/// The reconnect backoff for a node.
 #[derive(Debug, Clone, Copy, Default)]
 struct Redial {
     pause: Duration,
@@ -218,29 +219,29 @@ struct Redial {
 }
 
 impl Links {
-    /// The links of a core without any node to talk to.
+    /// Creates the links of a core, initially without any peer.
     pub(crate) fn new(me: LocalNode, beat: Duration, silence: Duration) -> Self {
         let [health_changed, doubted, strange] = [(); 3].map(|()| Event::new());
         let peers = RefCell::default();
         Self(Rc::new(Shared { me, beat, silence, peers, health_changed, doubted, strange }))
     }
 
-    /// The sign of life of this node.
+    /// Returns this node's heartbeat.
     pub(crate) fn beat(&self) -> Beat {
         Beat { node: self.0.me.node.get(), life: self.0.me.member.life }
     }
 
-    /// The port on which this node listens for others if any will do; 0 for any.
+    /// Returns the inter-node port to use if the configured port is 0. A result of 0 means any free port.
     pub(crate) fn port(&self) -> u16 {
         self.0.me.member.port
     }
 
-    /// What this node proves to others.
+    /// Returns the key pair with which this node authenticates.
     pub(crate) fn identity(&self) -> &NodeIdentity {
         &self.0.me.member.identity
     }
 
-    /// Whether the key is that of another member.
+    /// Returns whether the key belongs to another member.
     pub(crate) fn knows(&self, key: PeerKey) -> bool {
         let is_known = self.0.peers.borrow().values().any(|peer| peer.key.get() == key);
         if !is_known {
@@ -249,13 +250,13 @@ impl Links {
         is_known
     }
 
-    /// Resolves when a node has called that is none of the members, as far as this one knows.
+    /// Resolves when a node has connected that this node does not know as a member.
     pub(crate) fn strange(&self) -> Listener {
         self.0.strange.listen()
     }
 
-    /// These are the members of the cluster now, and any of them may be back. Calls to others fail. On shard 0 this begins to watch
-    /// over new ones.
+    /// Replaces the set of members and resets their reconnect backoff. Calls to other nodes fail. On shard 0 this also
+    /// starts monitoring new members.
     pub(crate) fn learn(&self, nodes: Vec<NodeAddress>) {
         let mut before = self.0.peers.take();
         let mut peers = BTreeMap::new();
@@ -295,18 +296,18 @@ impl Links {
             is_member: Cell::new(true),
         });
         if self.0.me.shard == CATALOG_SHARD {
-            // Ends when the node is no member any more, or with the core.
+            // These tasks end when the node is no longer a member, or with the core.
             spawn(health::watch(self.clone(), Rc::clone(&peer))).detach();
             spawn(route::maintain(self.clone(), Rc::clone(&peer))).detach();
         }
         peer
     }
 
-    /// Has another node carry out a request, on the core that owns what it is about. Calls for one core are sent in the order in
-    /// which they were first polled. A dropped call may be carried out or not.
+    /// Sends a request to another node, to the core that owns the request's subject. Calls to one core are sent in the
+    /// order in which they were first polled. A dropped call may or may not be executed.
     ///
     /// # Errors
-    /// See [`LinkError`].
+    /// Returns a [`LinkError`] if the node is unreachable, the connection breaks, or the node rejects the request.
     pub(crate) async fn call(
         &self,
         to: NodeId,
@@ -316,10 +317,11 @@ impl Links {
         self.call_for(Purpose::of(request.kind()), to, request, payload).await
     }
 
-    /// As [`Links::call`], for an authorized request of a client that the other node routes like one of its own clients.
+    /// Sends an authorized client request like [`Links::call`]. The other node routes it like a request of its own
+    /// clients.
     ///
     /// # Errors
-    /// See [`LinkError`].
+    /// Returns a [`LinkError`] if the node is unreachable, the connection breaks, or the node rejects the request.
     pub(crate) async fn call_proxy(
         &self,
         proxy: NodeId,
@@ -337,7 +339,7 @@ impl Links {
         payload: Vec<Slice>,
     ) -> Result<LinkReply, LinkError> {
         let Some(peer) = self.peer(to) else {
-            return Err(LinkError::Unreachable(format!("node {to} is no member of the cluster")));
+            return Err(LinkError::Unreachable(format!("node {to} is not a member of the cluster")));
         };
         let turn = peer.routing.take().await;
         if peer.shards.get() == 0 {
@@ -358,23 +360,24 @@ impl Links {
         self.0.peers.borrow().get(&node).cloned()
     }
 
-    /// Returns how many cores another node has; 0 before it has responded.
+    /// Returns the number of cores of another node, or 0 before it has responded.
     pub(crate) fn shards_of(&self, node: NodeId) -> usize {
         self.peer(node).map_or(0, |peer| peer.shards.get())
     }
 
-    /// Returns what a node reported in its last heartbeat, while it responds. For shard 0.
+    /// Returns the report in a node's last heartbeat, while the node is responsive. Only shard 0 has it.
     pub(crate) fn report(&self, node: NodeId) -> Option<Rc<ClusterHealth>> {
         let peer = self.peer(node).filter(|peer| matches!(peer.health.get(), Health::Alive { .. }));
         peer?.report.borrow().clone()
     }
 
-    /// Returns the member through which this core reaches a node, unless it does so directly.
+    /// Returns the member through which this core reaches a node, or `None` for a direct route.
     pub(crate) fn relay_of(&self, node: NodeId) -> Option<NodeId> {
         self.peer(node)?.relay.get()
     }
 
-    /// Reaches a node through `relay` from now on, or directly. Shard 0 decides that for all cores.
+    /// Routes the links to a node through `relay` from now on, or directly with `None`. Shard 0 decides this for all
+    /// cores.
     pub(crate) fn set_relay(&self, node: NodeId, relay: Option<NodeId>) {
         if let Some(peer) = self.peer(node)
             && peer.relay.replace(relay) != relay
@@ -385,14 +388,15 @@ impl Links {
         }
     }
 
-    /// Ends the idle links to a node. If its machine has restarted, the next call over one would fail with an unknown outcome.
+    /// Closes the idle links to a node. If its host has restarted, the next call over such a link would fail with an
+    /// unknown outcome.
     pub(crate) fn close_idle(&self, node: NodeId) {
         if let Some(peer) = self.peer(node) {
             peer.links.borrow().values().filter(|link| link.is_idle()).for_each(|link| link.cut());
         }
     }
 
-    /// What shard 0 knows about the process of another node.
+    /// Returns the health of another node's process. Only shard 0 tracks it.
     pub(crate) fn health(&self, node: NodeId) -> Health {
         self.0.peers.borrow().get(&node).map_or(Health::Unknown, |peer| peer.health.get())
     }
@@ -402,7 +406,8 @@ impl Links {
         self.0.health_changed.listen()
     }
 
-    /// Resolves when another member has taken this node for a stranger: that one is behind, or this node was removed.
+    /// Resolves when another member does not recognize this node. Either that member's state is outdated, or this node
+    /// was removed.
     pub(crate) fn doubted(&self) -> Listener {
         self.0.doubted.listen()
     }
@@ -414,7 +419,7 @@ impl Links {
         }
     }
 
-    /// The link to a core of another node, which is dialled if there is none.
+    /// Returns the link to a core of another node, and starts connecting if there is none.
     fn link(&self, peer: &Rc<Peer>, key: (Purpose, usize)) -> Result<Rc<Link>, LinkError> {
         if let Some(link) = peer.links.borrow().get(&key) {
             return Ok(Rc::clone(link));
@@ -429,7 +434,7 @@ impl Links {
         Ok(link)
     }
 
-    /// The life of a link: dials, carries calls until the connection ends, and fails those that are left.
+    /// Runs a link: connects, carries calls until the connection ends, and then fails the remaining calls.
     async fn run(self, peer: Rc<Peer>, key: (Purpose, usize), link: Rc<Link>) {
         let (relay, mut was_open) = (peer.relay.get(), false);
         let carrying = async {
@@ -467,7 +472,7 @@ impl Links {
 }
 
 impl Peer {
-    /// Does not dial again for a while: longer each time, up to `most`.
+    /// Delays the next connection attempt with exponential backoff, up to `most`.
     fn pause(&self, most: Duration) {
         let pause = (self.redial.get().pause * 2).max(REDIAL_PAUSE).min(most);
         self.redial.set(Redial { pause, after: time::now() + pause });

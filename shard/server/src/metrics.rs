@@ -1,8 +1,8 @@
-//! Counters and histograms of one core, and what all cores say together at a scrape.
+//! The counters and histograms of one core, and their aggregation over all cores for a scrape.
 //!
-//! The data path increments plain numbers of its own core: no atomic, no lock, no label lookup. A scrape asks every
-//! core for a [`ShardSnapshot`] with a message, merges them on the admin listener's thread and prints them there
-//! ([`text`]). Histograms are HDR histograms of microseconds, so that merging loses nothing.
+//! The data path increments plain integers on its own core, without atomics, locks or label lookups. A scrape requests
+//! a [`ShardSnapshot`] from every core by message, and then merges and renders them on the admin listener's thread
+//! ([`text`]). Histograms are HDR histograms of microseconds, so merging them is lossless.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,16 +21,16 @@ pub use cluster::ClusterSnapshot;
 pub use sequencers::{CountersSnapshot, IdsSnapshot};
 pub use snapshot::{GroupLag, NodeSnapshot, PartitionSnapshot, ShardSnapshot};
 
-/// Longest time that a histogram tells apart, in microseconds: a minute. Longer ones count as this.
+/// The highest latency that a histogram distinguishes, in microseconds: one minute. Longer times are clamped to it.
 const LATENCY_US_MAX: u64 = 60_000_000;
-/// Most records of a batch that the histogram tells apart.
+/// The highest number of records per batch that the histogram distinguishes.
 const BATCH_RECORDS_MAX: u64 = pyralog_log::limits::RECORDS_PER_BATCH_MAX as u64;
-/// Two significant digits: one percent of error, 20 KiB a histogram.
+/// The histograms' precision in significant digits. Two digits give an error of one percent at 20 KiB per histogram.
 const DIGITS: u8 = 2;
 
 macro_rules! counters {
     ($($(#[doc = $doc:literal])+ $name:ident = $metric:literal,)+) => {
-        /// The counters of a core. They only grow, from zero at the start of the process.
+        /// The counters of a core. They start at zero with the process and only increase.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Counter { $($(#[doc = $doc])+ $name,)+ }
 
@@ -38,13 +38,13 @@ macro_rules! counters {
             /// Every counter, in the order in which they are printed.
             pub const ALL: &'static [Counter] = &[$(Counter::$name,)+];
 
-            /// Name without the prefix `pyralog_` and the suffix `_total`.
+            /// Returns the metric's name without the prefix `pyralog_` and the suffix `_total`.
             #[must_use]
             pub const fn metric(self) -> &'static str {
                 match self { $(Self::$name => $metric,)+ }
             }
 
-            /// One sentence for people, without its full stop.
+            /// Returns the metric's help text: one sentence without the final period.
             #[must_use]
             pub fn help(self) -> &'static str {
                 let doc = match self { $(Self::$name => concat!($($doc),+),)+ };
@@ -61,53 +61,53 @@ counters! {
     WriteBytes = "write_bytes",
     /// Records appended.
     RecordsWritten = "records_written",
-    /// Fetch requests answered.
+    /// Fetch requests completed.
     Reads = "reads",
-    /// Fetches answered from a block that was read ahead.
+    /// Fetches served from a read-ahead block.
     ReadsAhead = "reads_ahead",
     /// Bytes of batches sent to readers.
     ReadBytes = "read_bytes",
-    /// Requests answered, refusals included.
+    /// Requests completed, including rejected ones.
     Requests = "requests",
-    /// Requests handed to another core of this node.
+    /// Requests forwarded to another core of this node.
     Forwarded = "requests_forwarded",
     /// Connections accepted.
     Connections = "connections_accepted",
-    /// Connections refused because there were too many.
+    /// Connections rejected because there were too many.
     ConnectionsRefused = "connections_refused",
-    /// Connections closed because the client broke the protocol or a deadline.
+    /// Connections closed because the client violated the protocol or missed a deadline.
     ConnectionsFailed = "connections_failed",
-    /// Connections closed by a bug in the server.
+    /// Connections closed because of a bug in the server.
     ConnectionPanics = "connection_panics",
-    /// Writes to segment files, each with the batches that had gathered.
+    /// Writes to segment files, each of which holds one write group of batches.
     Groups = "group_writes",
-    /// Bytes written to segment files, padding included.
+    /// Bytes written to segment files, including padding.
     GroupBytes = "wal_bytes",
-    /// Retries that were recognised and not appended again.
+    /// Retries that were recognised as duplicates and not appended again.
     DedupHits = "dedup_hits",
-    /// Partitions opened with an incomplete last write, which was cut.
+    /// Partitions opened with an incomplete last write, which was truncated.
     TornTails = "recovery_torn_tails",
-    /// Damaged ranges found while opening partitions.
+    /// Corrupt ranges found while opening partitions.
     DamagedRanges = "recovery_damaged_ranges",
-    /// Rounds of background work through the partitions of a core.
+    /// Rounds of background maintenance over the partitions of a core.
     HousekeepingRounds = "housekeeping_rounds",
     /// Bytes that scrubbing has checked.
     ScrubbedBytes = "scrub_bytes",
-    /// Damaged records that scrubbing has found.
+    /// Corrupt records that scrubbing has found.
     ScrubDamagedRecords = "scrub_damaged_records",
-    /// Records that were damaged, or beside such, and came from another replica.
+    /// Records copied from another replica to repair corruption, including intact neighbouring records.
     HealedRecords = "healed_records",
-    /// Records that are not the same on this node and on another one.
+    /// Records that differ between this node's replica and another replica.
     DifferingRecords = "replicas_differing_records",
-    /// Records that share groups have given up after their last attempt.
+    /// Records that share groups have abandoned after their last delivery attempt.
     ShareRecordsGivenUp = "share_records_given_up",
     /// Logins with a wrong name or password.
     LoginsFailed = "logins_failed",
-    /// Requests refused because the account lacks a permission.
+    /// Requests rejected because the account lacks a permission.
     Denied = "requests_denied",
-    /// Times that a request has waited because its user was over the rate of a quota.
+    /// Times that a request was throttled because its user exceeded the rate limit of a quota.
     QuotaWaits = "quota_waits",
-    /// Records that could not be written to the audit log, and are in the server's own log instead.
+    /// Records that could not be written to the audit log, and went to the server's diagnostic log instead.
     AuditRecordsLost = "audit_records_lost",
 }
 
@@ -115,7 +115,7 @@ const COUNTERS: usize = Counter::ALL.len();
 const KINDS: usize = Kind::ALL.len();
 const LEVELS: usize = Durability::ALL.len();
 
-/// The numbers of one core, touched by that core only.
+/// The metrics of one core. Only that core accesses them.
 #[derive(Debug)]
 pub struct Metrics {
     counters: [Cell<u64>; COUNTERS],
@@ -126,20 +126,20 @@ pub struct Metrics {
 /// The histograms of one core, or of several after a merge.
 #[derive(Debug, Clone)]
 pub struct Histograms {
-    /// From the arrival of an append to its acknowledgement, by level asked for, in microseconds.
+    /// The time from the arrival of an append to its acknowledgement, by requested durability, in microseconds.
     pub write_latency_us: [Histogram<u64>; LEVELS],
-    /// From the start of a read to its last byte handed to the socket's queue, in microseconds.
+    /// The time from the start of a read until its last byte is queued for the socket, in microseconds.
     pub read_latency_us: Histogram<u64>,
-    /// From the arrival of a request to its answer, by kind (as in [`Kind::ALL`]), in microseconds.
+    /// The time from the arrival of a request to its response, in microseconds, by kind in the order of [`Kind::ALL`].
     pub request_us: [Histogram<u64>; KINDS],
-    /// From the start of a synced write to its end, in microseconds.
+    /// The duration of synced writes, in microseconds.
     pub fsync_us: Histogram<u64>,
-    /// Records of each batch appended.
+    /// The number of records per appended batch.
     pub batch_records: Histogram<u64>,
 }
 
 fn histogram(most: u64) -> Histogram<u64> {
-    Histogram::new_with_max(most, DIGITS).expect("the bounds are constants that fit")
+    Histogram::new_with_max(most, DIGITS).expect("the histogram bounds are valid constants")
 }
 
 impl Default for Histograms {
@@ -169,10 +169,10 @@ impl Histograms {
         }
     }
 
-    /// All write latencies as one histogram.
+    /// Returns the write latencies of all durability levels as one histogram.
     ///
     /// # Panics
-    /// Never: all levels have the same bounds.
+    /// Never panics, because all durability levels use the same bounds.
     #[must_use]
     pub fn write_latency_all(&self) -> Histogram<u64> {
         let mut all = histogram(LATENCY_US_MAX);
@@ -208,13 +208,13 @@ impl Metrics {
         cell.set(cell.get().wrapping_add(count));
     }
 
-    /// The value of a counter.
+    /// Returns the value of a counter.
     #[must_use]
     pub fn get(&self, counter: Counter) -> u64 {
         self.counters[counter as usize].get()
     }
 
-    /// An append was acknowledged at `level`, `took` after it arrived.
+    /// Records an append that was acknowledged at `level`. `took` is the time since it arrived.
     pub fn wrote(&self, level: Durability, records: u64, bytes: u64, took: Duration) {
         self.add(Counter::Writes, 1);
         self.add(Counter::RecordsWritten, records);
@@ -224,7 +224,7 @@ impl Metrics {
         histograms.batch_records.saturating_record(records);
     }
 
-    /// A group of `bytes` was written to a segment file, and to stable storage if `synced`.
+    /// Records that a write group of `bytes` was written to a segment file, and to stable storage if `synced`.
     pub fn wrote_group(&self, bytes: u64, took: Duration, synced: bool) {
         self.add(Counter::Groups, 1);
         self.add(Counter::GroupBytes, bytes);
@@ -233,47 +233,47 @@ impl Metrics {
         }
     }
 
-    /// A fetch was answered with `bytes`, `took` after its data was there.
+    /// Records a fetch that returned `bytes`. `took` is the time since its data became available.
     pub fn read(&self, bytes: u64, took: Duration) {
         self.add(Counter::Reads, 1);
         self.add(Counter::ReadBytes, bytes);
         self.histograms.borrow_mut().read_latency_us.saturating_record(micros(took));
     }
 
-    /// A request was answered, `took` after it arrived.
+    /// Records a completed request. `took` is the time since it arrived.
     pub fn answered(&self, kind: Kind, took: Duration) {
         self.add(Counter::Requests, 1);
         let place = place_of(kind);
         self.histograms.borrow_mut().request_us[place].saturating_record(micros(took));
     }
 
-    /// A request, or with `None` a connection, was refused or failed.
+    /// Records a rejected or failed request, or a rejected or failed connection if `kind` is `None`.
     pub fn failed(&self, kind: Option<Kind>, code: u16) {
         let key = (kind.map_or(0, Kind::number), code);
-        // Bounded by kinds times codes; both are ours, not the peer's.
+        // The map is bounded by kinds times codes, and the peer controls neither set.
         *self.failures.borrow_mut().entry(key).or_default() += 1;
     }
 
-    /// Answers so far that carried this error.
+    /// Returns the number of responses so far with this error code.
     #[must_use]
     pub fn failures(&self, code: ErrorCode) -> u64 {
         let failures = self.failures.borrow();
         failures.iter().filter(|((_, found), _)| *found == code.number()).map(|(_, n)| n).sum()
     }
 
-    /// All answers so far that carried an error.
+    /// Returns the number of error responses so far.
     #[must_use]
     pub fn failures_all(&self) -> u64 {
         self.failures.borrow().values().sum()
     }
 
-    /// A copy of the histograms.
+    /// Returns a copy of the histograms.
     #[must_use]
     pub fn histograms(&self) -> Histograms {
         self.histograms.borrow().clone()
     }
 
-    /// Copies the counters and histograms into a snapshot; what else it holds, the caller fills in.
+    /// Copies the counters and histograms into a snapshot. The caller fills in the other fields.
     #[must_use]
     pub fn snapshot(&self) -> ShardSnapshot {
         ShardSnapshot {

@@ -1,8 +1,8 @@
-//! A node: what a server is without the threads, the ports and the signals of a process.
+//! A node: the server without the threads, ports and signals of a process.
 //!
-//! [`Server`](crate::Server) puts a node on a machine of its own. Whoever has a machine to run it on does the same in
-//! four steps: open the node, start a machine of [`Node::machine_config`] with [`Node::main`], ask
-//! [`Node::try_started`] until it serves, and ask the machine to stop.
+//! [`Server`](crate::Server) runs a node on its own runtime. A caller that provides the runtime does the same in four
+//! steps: open the node, start a runtime with [`Node::machine_config`] and [`Node::main`], poll [`Node::try_started`]
+//! until the node serves, and finally stop the runtime.
 
 pub(crate) mod boot;
 pub(crate) mod server;
@@ -43,47 +43,48 @@ use crate::shard::{NodeSettings, Phase, Shard};
 /// The time for which a new member waits for the catalog before it reports its start: several elections.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
-/// What a node is once it serves.
+/// The description of a node that has started serving.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Started {
-    /// Where its shards listen, with real ports; the admin listener is not the node's.
+    /// The bound addresses of the shards. The admin listener is not part of the node.
     pub addresses: Addresses,
-    /// One line for each partition that needed more than a clean open: cut tails, damaged ranges, failures.
+    /// One line for each partition that did not open cleanly: truncated tails, corrupt ranges and failures.
     pub recovery: Vec<String>,
-    /// Whose signatures its checkpoints have.
+    /// The public key that verifies the node's signed checkpoints.
     pub key: PublicKey,
-    /// Whether it has users.
+    /// Whether the node has user accounts.
     pub has_accounts: bool,
 }
 
 type Outcome = Result<Started, StartError>;
 
-/// Gives a core its end of an object store that is not the node's own: that of a simulated world.
+/// A function that gives a core its client for an externally provided object store, such as that of a simulation.
 pub type GivenStore = fn(&Core) -> Rc<dyn RemoteStore>;
 
-/// Where cores get their ends of the object store from.
+/// The source of the cores' object store clients.
 #[derive(Debug, Clone)]
 enum Stores {
     Opened(Store),
     Given(GivenStore),
 }
 
-/// A node that was opened: its settings hold, its data directory is its own, its lanes are laid.
+/// An opened node: its settings are validated, its data directory is locked, and its lanes are created.
 ///
-/// Belongs to the thread that opened it, which need not be a core. It must live for as long as a core of it may write:
-/// the lock of the data directory goes with it.
+/// It belongs to the thread that opened it, which need not be a core. It must outlive all writes of its cores, because
+/// dropping it releases the lock of the data directory.
 #[derive(Debug)]
 pub struct Node {
     config: ServerConfig,
     identity: Identity,
-    /// A node that has just joined a cluster has none yet.
+    /// The signing key. A node that has just joined a cluster has none yet.
     key: Option<NodeKey>,
-    /// If it belongs to a cluster.
+    /// The member state, if the node belongs to a cluster.
     member: Option<Member>,
     mesh: Mesh<Message>,
-    /// Goes to the cores with [`Node::main`]; when the last of them has dropped it, no report can come any more.
+    /// The sender for the startup result. [`Node::main`] passes it to the cores, and no result can arrive once all of
+    /// them have dropped it.
     reporter: Option<mpsc::Sender<Outcome>>,
-    /// Until the report has come.
+    /// The receiver for the startup result, until the result has arrived.
     #[expect(
         clippy::disallowed_types,
         reason = "waited for by an ordinary thread, never by a core"
@@ -91,16 +92,17 @@ pub struct Node {
     report: Option<mpsc::Receiver<Outcome>>,
     data: Option<DataDir>,
     stores: Option<Stores>,
-    /// Only a [`Server`](crate::Server) has any: a thread follows their files.
+    /// The TLS certificates. Only a [`Server`](crate::Server) has any, because a thread must watch their files.
     pub(crate) certificates: Certificates,
 }
 
 impl Node {
-    /// Checks the settings and takes the data directory, which is made if it is new. Blocks: from a thread that is not
-    /// a core.
+    /// Validates the settings, and locks the data directory, which is created if necessary. Blocks, so it must not be
+    /// called on a core.
     ///
     /// # Errors
-    /// [`StartError::Config`], [`StartError::Tier`] or [`StartError::DataDir`]; nothing is held then.
+    /// Returns [`StartError::Config`], [`StartError::Tier`] or [`StartError::DataDir`]. No resource is held after an
+    /// error.
     pub fn open(config: ServerConfig) -> Result<Self, StartError> {
         config.validate().map_err(StartError::Config)?;
         let store = config.tier.as_ref().map(|tier| Store::open(&tier.store, config.shards));
@@ -108,11 +110,11 @@ impl Node {
         Self::open_in(config, store.map(Stores::Opened))
     }
 
-    /// As [`Node::open`], with an object store that somebody else has: `config.tier` says whether there is one and how much
-    /// of it is held, and its URL is not looked at.
+    /// Opens a node like [`Node::open`], with an object store that the caller provides. `config.tier` enables the store
+    /// and sets its cache size, and its URL is ignored.
     ///
     /// # Errors
-    /// As [`Node::open`].
+    /// Fails in the same cases as [`Node::open`].
     pub fn open_with(config: ServerConfig, given: GivenStore) -> Result<Self, StartError> {
         config.validate().map_err(StartError::Config)?;
         let stores = config.tier.is_some().then_some(Stores::Given(given));
@@ -156,14 +158,14 @@ impl Node {
         })
     }
 
-    /// Who it is.
+    /// Returns the identity of the node.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
-    /// Has a node that may listen on any port for others take the one of before, if that is free: when all were off, they look for
-    /// each other where they were. Blocks.
+    /// Reuses the previous inter-node port if the configured port is 0 and the previous one is free. After a restart of
+    /// the whole cluster, nodes look for each other at their old addresses. Blocks.
     pub(crate) fn listen_as_before(&mut self, is_free: impl FnOnce(SocketAddr) -> bool) {
         let (node, listen) = (self.identity.node_id, self.config.cluster.listen);
         let (Some(member), Some(data)) = (&mut self.member, &self.data) else { return };
@@ -175,18 +177,18 @@ impl Node {
         }
     }
 
-    /// What it deals ids from.
+    /// Returns the node's id slots.
     pub(crate) fn slots(&self) -> SlotSet {
         self.config.ids.slots
     }
 
-    /// Whether it belongs to a cluster of several nodes.
+    /// Returns whether the node belongs to a cluster.
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.member.is_some()
     }
 
-    /// The machine that it needs. The seed is left to chance.
+    /// Returns the runtime configuration that the node needs, with a random seed.
     #[must_use]
     pub fn machine_config(&self) -> MachineConfig {
         let config = &self.config;
@@ -203,12 +205,12 @@ impl Node {
         }
     }
 
-    /// What runs on each core of that machine. It boots, serves until the machine is asked to stop, and stops in order:
-    /// requests in flight are answered, everything acknowledged is synced. A node that cannot serve asks the machine to
-    /// stop by itself.
+    /// Returns the main function for each core of the runtime. It starts the node, serves until the runtime is stopped,
+    /// and shuts down gracefully: requests in flight complete, and all acknowledged records are synced. A node that
+    /// cannot serve stops the runtime itself.
     ///
     /// # Panics
-    /// If it is asked for twice: a node runs once.
+    /// Panics if it is called twice, because a node runs only once.
     pub fn main(
         &mut self,
     ) -> impl Fn(Core) -> LocalBoxFuture<'static, ()> + Clone + Send + 'static + use<> {
@@ -226,11 +228,11 @@ impl Node {
         }
     }
 
-    /// Whether the start has come to an end, and to which: every shard listens and every partition is open, or why not.
-    /// Says it once; `None` before and after. Does not wait.
+    /// Polls the result of startup without waiting. Success means that every shard listens and every partition is open.
+    /// Returns the result once, and `None` before and after that.
     ///
     /// # Errors
-    /// [`StartError`], in the answer; the cores are ending then.
+    /// The result is a [`StartError`] if startup failed. The cores are then stopping.
     pub fn try_started(&mut self) -> Option<Result<Started, StartError>> {
         let outcome = match self.report.as_ref()?.try_recv() {
             Ok(outcome) => outcome,
@@ -241,35 +243,36 @@ impl Node {
         Some(outcome)
     }
 
-    /// Waits for what [`Node::try_started`] asks for. Blocks.
+    /// Blocks until the result of [`Node::try_started`] is available.
     ///
     /// # Panics
-    /// If it was told before, or nobody has asked for [`Node::main`]: it would wait for ever.
+    /// Panics if the result was already returned, or [`Node::main`] was never called. It would otherwise wait forever.
     pub(crate) fn started(&mut self) -> Result<Started, StartError> {
-        assert!(self.reporter.is_none(), "a node that does not run never serves");
-        let report = self.report.take().expect("the report comes once");
+        assert!(self.reporter.is_none(), "Node::main must be called before waiting for the start");
+        let report = self.report.take().expect("the startup result is taken only once");
         report.recv().unwrap_or_else(|_ended| Err(ended()))
     }
 
-    /// The HTTP listener's view of it. `key` is what it signs with.
+    /// Returns the HTTP listener's view of the node. `key` is the public half of the node's signing key.
     pub(crate) fn admin(&self, key: PublicKey) -> Admin {
         Admin::new(&self.config, self.identity, key, self.mesh.outside(), self.certificates.clone())
     }
 
-    /// The way in for programs on threads of their own.
+    /// Returns the entry point for requests from threads that are not cores.
     pub(crate) fn service(&self) -> Arc<ThreadService> {
         Arc::new(ThreadService::new(self.mesh.outside()))
     }
 
-    /// The data directory, for who outlives this.
+    /// Transfers the locked data directory to an owner that outlives the node.
     pub(crate) fn take_data(&mut self) -> Option<DataDir> {
         self.data.take()
     }
 }
 
-/// Every core has ended, or dropped its part of the start, without a word.
+/// Returns the error for the case that every core has stopped, or dropped its sender, without reporting a startup
+/// result.
 fn ended() -> StartError {
-    let problem = "a core ended during the start: see the log".to_string();
+    let problem = "a core stopped during startup: see the log".to_string();
     StartError::Shard { shard: CATALOG_SHARD, problem }
 }
 
@@ -278,7 +281,7 @@ fn open_data(config: &ServerConfig) -> Result<Option<DataDir>, StartError> {
     if let Some(setting) = member_setting(config)
         && identity_of(path).is_ok_and(|identity| identity.is_none())
     {
-        // As a server of its own it would acknowledge writes that the cluster never gets.
+        // As a standalone server, the node would acknowledge writes that the cluster never receives.
         return Err(StartError::DataDir(DataDirError::Empty { path: path.clone(), setting }));
     }
     let asked = ExpectedOwner { node: config.node_id, cluster: config.cluster_id };
@@ -297,8 +300,8 @@ fn member_setting(config: &ServerConfig) -> Option<&'static str> {
     settings.into_iter().find_map(|(name, is_set)| is_set.then_some(name))
 }
 
-/// The key that the node signs with. A node without a data directory has one for as long as it runs. The nodes of a cluster have that
-/// of the first one: `None` if this one has to get it.
+/// Returns the node's signing key. A node without a data directory gets a temporary key. Cluster nodes use the key of
+/// the first node, so this returns `None` if this node must still fetch it.
 fn open_key(data: Option<&DataDir>) -> Result<Option<NodeKey>, StartError> {
     let Some(data) = data else { return Ok(Some(node_key::draw())) };
     let path = data.path();
@@ -310,7 +313,7 @@ fn open_key(data: Option<&DataDir>) -> Result<Option<NodeKey>, StartError> {
     opened.map_err(StartError::DataDir)
 }
 
-/// The identity of a node that has none yet.
+/// Generates the identity of a new node.
 fn fresh(config: &ServerConfig) -> Identity {
     let draw = || rng::entropy_u64() % NODE_ID_MAX + 1;
     Identity {
@@ -320,7 +323,7 @@ fn fresh(config: &ServerConfig) -> Identity {
     }
 }
 
-/// The core's end of the object store.
+/// Returns the core's client for the object store, if one is configured.
 fn tier_of(
     core: &Core,
     stores: Option<&Stores>,
@@ -335,7 +338,7 @@ fn tier_of(
     Some(Tier::new(store, identity.cluster_id, tier.cache_bytes))
 }
 
-/// What runs on each core.
+/// Runs one core of the node from startup to shutdown.
 async fn shard_main(
     core: Core,
     mesh: &Mesh<Message>,
@@ -348,7 +351,7 @@ async fn shard_main(
     let _released = Released(Rc::clone(&shard));
     let receiving = spawn_durable("inbox", inbox::run(Rc::clone(&shard), inbox));
     let posting = Rc::clone(&shard);
-    spawn(async move { posting.post_late().await }).detach(); // ends with the core
+    spawn(async move { posting.post_late().await }).detach(); // Ends with the core.
     if core.shard == CATALOG_SHARD {
         lead(&core, &shard, reporter).await;
     } else {
@@ -356,12 +359,12 @@ async fn shard_main(
         shard.reached(Phase::Closed).await;
     }
     shard.advance(Phase::Closed);
-    // Err: it was cancelled, which is as well now.
+    // An error means that the task was cancelled, which is harmless at this point.
     receiving.await.ok();
 }
 
-/// Breaks the reference cycles between a core and its requests, partitions and Raft groups when the core ends. It may also end by
-/// a panic, or by a simulated crash, which the process survives.
+/// A guard that breaks the reference cycles between a core and its requests, partitions and Raft groups when the core
+/// ends. A core may also end by a panic or a simulated crash, both of which the process survives.
 struct Released(Rc<Shard>);
 
 impl Drop for Released {
@@ -375,18 +378,18 @@ impl Drop for Released {
     }
 }
 
-/// Boots the node, reports how that went, and stops the node when asked to.
+/// Starts the node, reports the result, and shuts the node down when a stop is requested.
 async fn lead(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Sender<Outcome>) {
     let booted = match select(pin!(boot::lead(shard)), pin!(core.stopping())).await {
         Either::Left((booted, _)) => booted,
         Either::Right(((), _)) => Err(StartError::Shard {
             shard: shard.index,
-            problem: "the node was stopped during its start: see the log".into(),
+            problem: "the node was stopped during startup: see the log".into(),
         }),
     };
     let (outcome, changes) = match booted {
         Ok((mut serving, changes)) => {
-            // A new member is ready when it can authorize clients. Elapsed: `/readyz` reports why it cannot.
+            // A new member is ready once it can authorize clients. After a timeout, `/readyz` reports why it cannot.
             let catching_up = time::timeout(CATCH_UP_WAIT, shard.until_caught_up());
             select(pin!(catching_up), pin!(core.stopping())).await;
             serving.has_accounts = !shard.catalog.borrow().accounts().are_open();
@@ -395,7 +398,7 @@ async fn lead(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Sender<Outcome>) {
         Err(error) => (Err(error), None),
     };
     let failed = outcome.is_err();
-    // Err: nobody waits for the start any more, and so will stop the machine.
+    // An error means that the caller no longer waits for the start, and will stop the runtime.
     reporter.send(outcome).ok();
     if failed {
         core.stopper().stop();

@@ -1,12 +1,13 @@
-//! Which core owns a partition or a counter: a pure function of its name and the number of cores, by the
-//! [Ankh ring](pyralog_seq::ankh) of the cores.
+//! Assigns partitions and counters to cores with the [Ankh ring](pyralog_seq::ankh). The owner is a pure function of
+//! the name and the number of cores.
 //!
-//! The ring puts the cores in an order for each log, and partition *p* goes to the *p*-th of them, beginning again after
-//! the last: no core owns two partitions of a log more than another. Directories are named by log and partition
-//! only, so a restart with another number of cores moves ownership and nothing else. The catalog partition (log 0)
-//! belongs to shard 0 for every number of cores.
+//! The ring orders the cores for each log, and partition *p* goes to the *p*-th core, wrapping around after the last.
+//! So the cores' shares of a log differ by at most one partition. Directories are named only by log and partition, so a
+//! restart with a different number of cores changes ownership but moves no data. The catalog partition (log 0) always
+//! belongs to shard 0.
 //!
-//! Decision 6 (`docs/internals/decisions`) says what moves then, and what this costs beside a remainder.
+//! Decision 6 (`docs/internals/decisions`) describes which partitions change their owner then, and compares the cost
+//! with modulo assignment.
 
 use std::cell::RefCell;
 
@@ -19,8 +20,8 @@ pub const CATALOG_LOG: LogId = LogId::ZERO;
 pub const CATALOG_SHARD: usize = 0;
 
 thread_local! {
-    /// What the last question was answered with: a core asks with one number of shards all its life, and in runs of
-    /// partitions of one log.
+    /// The cached ring of the last lookup. A core always uses the same number of shards, and looks up the partitions of
+    /// one log in runs.
     static PREPARED: RefCell<Option<Prepared>> = const { RefCell::new(None) };
 }
 
@@ -32,10 +33,10 @@ struct Prepared {
     order: Vec<usize>,
 }
 
-/// The shard in `0..shards` that owns a partition.
+/// Returns the shard in `0..shards` that owns a partition.
 ///
 /// # Panics
-/// If `shards` is zero: a machine has at least one core.
+/// Panics if `shards` is zero. A runtime has at least one core.
 #[must_use]
 pub fn owner(log: LogId, partition: PartitionId, shards: usize) -> usize {
     if log == CATALOG_LOG {
@@ -51,16 +52,16 @@ pub fn owner(log: LogId, partition: PartitionId, shards: usize) -> usize {
     })
 }
 
-/// The shard in `0..shards` that owns a counter.
+/// Returns the shard in `0..shards` that owns a counter.
 ///
 /// # Panics
-/// If `shards` is zero: a machine has at least one core.
+/// Panics if `shards` is zero. A runtime has at least one core.
 #[must_use]
 pub fn counter_owner(name: &str, shards: usize) -> usize {
     with_ring(shards, |prepared| prepared.locate(name.as_bytes(), 1)[0])
 }
 
-/// Answers with the ring of so many shards.
+/// Calls `question` with the cached ring for `shards` shards.
 fn with_ring(shards: usize, question: impl FnOnce(&mut Prepared) -> usize) -> usize {
     PREPARED.with_borrow_mut(|prepared| match prepared {
         Some(prepared) if prepared.shards == shards => question(prepared),
@@ -72,13 +73,13 @@ impl Prepared {
     fn new(shards: usize) -> Self {
         assert!(shards > 0, "no shards");
         let members: Vec<_> = (0..shards as u64).map(Member::new).collect();
-        let ring = AnkhRing::new(&members).expect("shards differ, and are few");
-        // No partition of the catalog's log is looked up here.
+        let ring = AnkhRing::new(&members).expect("the shard ids are distinct and few enough for a ring");
+        // The catalog's log is a safe placeholder, because its partition is never looked up in the ring.
         Self { shards, ring, log: CATALOG_LOG, order: Vec::new() }
     }
 
     fn locate(&self, key: &[u8], copies: usize) -> Vec<usize> {
-        let shard = |id| usize::try_from(id).expect("a shard's number");
+        let shard = |id| usize::try_from(id).expect("a shard index fits in usize");
         self.ring.locate(key, copies).into_iter().map(shard).collect()
     }
 }
@@ -140,7 +141,7 @@ mod tests {
         assert_eq!(questions.map(|(log, partition, shards)| ask(log, partition, shards)), alone);
     }
 
-    /// Files do not depend on owners, so this may change; it should not do so unnoticed.
+    /// Files do not depend on ownership, so the assignment may change, but not unnoticed.
     #[test]
     fn owners_are_those_of_the_last_release() {
         let of_log = |log| {

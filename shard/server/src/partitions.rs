@@ -1,7 +1,7 @@
-//! The partitions that a core owns: opened at boot or at creation, closed at the stop, removed at deletion.
+//! The partitions that a core owns: opened at startup or creation, closed at shutdown, and removed at deletion.
 //!
-//! A partition that cannot be opened, or whose file failed, stays in the list with its cause: its requests are answered
-//! with that, the node is not ready, and everything else is served.
+//! A partition that cannot be opened, or whose file has failed, stays in the list with the cause. Its requests fail
+//! with that cause and the node is not ready, but all other partitions are served.
 
 pub(crate) mod deleted_logs;
 pub(crate) mod disk_space;
@@ -54,9 +54,9 @@ type Key = (LogId, PartitionId);
 #[derive(Debug, Default)]
 pub(crate) struct Partitions {
     pub(crate) space: Rc<Space>,
-    /// A reader met damaged records that another replica has.
+    /// Notified when a reader finds corrupt records that another replica has.
     pub(crate) damaged: Event,
-    /// Whose turn it is to open partitions: one that two tasks find missing is opened once.
+    /// Serializes opening, so that a partition is opened only once if two tasks find it missing.
     opening: Turns,
     owned: RefCell<HashMap<Key, Rc<Owned>>>,
 }
@@ -71,42 +71,41 @@ pub(crate) struct Owned {
     growth: Cell<Growth>,
     space: Rc<Space>,
     state: RefCell<State>,
-    /// The epoch that this node leads, if the log has replicas.
+    /// The epoch that this node leads, if the log is replicated.
     reign: RefCell<Option<Reign>>,
-    /// Appends that wait for its leader.
+    /// The appends that wait for the partition's leader.
     pub(crate) waiting: Waiting,
-    /// One task at a time closes it and opens it again.
+    /// Ensures that only one task at a time closes and reopens the partition.
     opening: Turns,
-    /// When that may be tried again.
+    /// The earliest time of the next attempt to reopen the partition.
     reopen_after: Cell<Monotonic>,
-    /// When it may be tried again to heal it.
+    /// The earliest time of the next attempt to repair the partition.
     pub(crate) heal_after: Cell<Monotonic>,
 }
 
 #[derive(Debug, Clone)]
 enum State {
     Open(Partition),
-    /// It could not be opened, and why.
+    /// The partition could not be opened, for the given reason.
     Failed(String),
 }
 
 impl Owned {
-    /// Its log.
     pub(crate) const fn log(&self) -> LogId {
         self.log
     }
 
-    /// Notes how much was appended until now, for the rate.
+    /// Samples the amount appended so far, to compute the append rate.
     pub(crate) fn look(&self) {
         self.growth.set(self.growth.get().after(self.appended()));
     }
 
-    /// The epoch that this node leads.
+    /// Returns the epoch that this node leads, if any.
     pub(crate) fn reign(&self) -> Ref<'_, Option<Reign>> {
         self.reign.borrow()
     }
 
-    /// This node leads another epoch, or none any more.
+    /// Replaces the epoch that this node leads. `None` ends its leadership.
     pub(crate) fn set_reign(&self, reign: Option<Reign>) {
         let before = self.reign.replace(reign);
         drop(before);
@@ -123,7 +122,7 @@ impl Owned {
         }
     }
 
-    /// How much it holds.
+    /// Returns the partition's size and append rate.
     pub(crate) async fn usage(&self) -> PartitionUsage {
         let state = self.state.borrow().clone();
         let RecordCount { records, is_exact } = match &state {
@@ -143,22 +142,22 @@ impl Owned {
         }
     }
 
-    /// The name of its log.
+    /// Returns the name of the partition's log.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its number within the log.
+    /// Returns the partition's number within its log.
     pub(crate) const fn number(&self) -> PartitionId {
         self.partition
     }
 
-    /// The configuration of its log.
+    /// Returns the configuration of the partition's log.
     pub(crate) fn config(&self) -> LogConfig {
         self.config.get()
     }
 
-    /// The partition itself, or what its requests are answered if it could not be opened.
+    /// Returns the open partition, or the error for its requests if it could not be opened.
     pub(crate) fn partition(&self) -> Result<Partition, ErrorReply> {
         match &*self.state.borrow() {
             State::Open(partition) => Ok(partition.clone()),
@@ -171,7 +170,7 @@ impl Owned {
         }
     }
 
-    /// Why it takes no appends, if so.
+    /// Returns the reason why the partition accepts no appends, if it has failed.
     pub(crate) fn failure(&self) -> Option<String> {
         match &*self.state.borrow() {
             State::Open(partition) => {
@@ -182,15 +181,15 @@ impl Owned {
         }
     }
 
-    /// Why it refuses appends for now, and what to do, if it does.
+    /// Returns the cause and the remedy if the partition temporarily rejects appends.
     fn starvation(&self) -> Option<String> {
-        // What one partition with files meets the others of its core meet with their next append.
+        // A disk space problem of one durable partition affects the next append of all others on its core.
         let has_files = self.config.get().storage == LogStorage::Durable;
         let is_open = matches!(*self.state.borrow(), State::Open(_));
         self.space.problem().filter(|_| has_files && is_open).map(str::to_owned)
     }
 
-    /// Its state, for clients.
+    /// Returns the partition's state for clients.
     pub(crate) fn info(&self, shard: usize) -> PartitionInfo {
         let snapshot = self.snapshot(shard);
         PartitionInfo {
@@ -209,7 +208,7 @@ impl Owned {
         }
     }
 
-    /// Its state, for metrics and status.
+    /// Returns the partition's state for metrics and status output.
     pub(crate) fn snapshot(&self, shard: usize) -> PartitionSnapshot {
         let empty = PartitionSnapshot {
             log: self.log,
@@ -226,7 +225,7 @@ impl Owned {
             low: watermarks.low,
             high: watermarks.high,
             end: watermarks.end,
-            // What a log on disk has in memory it has in files, too.
+            // The records that a durable log has in memory are also in its files, so they are counted once.
             bytes: if stats.segments > 0 { stats.file_bytes } else { stats.memory_bytes },
             segments: stats.segments,
             sessions: stats.sessions,
@@ -255,12 +254,12 @@ impl Partitions {
         self.owned.borrow().len()
     }
 
-    /// Lets go of all of them, so that nothing holds the core's state in a circle.
+    /// Releases all partitions, to break their reference cycles with the core's state.
     pub(crate) fn clear(&self) {
         self.owned.take();
     }
 
-    /// All of them, by log and number.
+    /// Returns all partitions, ordered by log and number.
     pub(crate) fn all(&self) -> Vec<Rc<Owned>> {
         let owned = self.owned.borrow();
         let ordered: BTreeMap<Key, Rc<Owned>> =
@@ -268,7 +267,7 @@ impl Partitions {
         ordered.into_values().collect()
     }
 
-    /// Those of a log, by number.
+    /// Returns the partitions of a log, ordered by number.
     pub(crate) fn of_log(&self, log: LogId) -> Vec<Rc<Owned>> {
         self.all().into_iter().filter(|owned| owned.log == log).collect()
     }
@@ -276,7 +275,7 @@ impl Partitions {
     fn insert(&self, owned: Owned) {
         let key = (owned.log, owned.partition);
         let before = self.owned.borrow_mut().insert(key, Rc::new(owned));
-        assert!(before.is_none(), "partition {key:?} is opened once");
+        assert!(before.is_none(), "partition {key:?} is opened only once");
     }
 
     fn remove(&self, log: LogId, partition: PartitionId) {
@@ -290,13 +289,13 @@ impl Partitions {
     }
 }
 
-/// What recovery had to do, in one line; `None` after a clean open.
+/// Summarizes a recovery in one line. Returns `None` after a clean open.
 pub(crate) fn recovery_line(report: &RecoveryReport) -> Option<String> {
     let mut parts = Vec::new();
     if let Some(cut) = &report.cut {
-        parts.push(format!("unfinished writes were cut off at offset {}", cut.offset));
+        parts.push(format!("unfinished writes were truncated at offset {}", cut.offset));
         if cut.dropped_below > cut.offset {
-            parts.push(format!("records up to {} behind them were dropped", cut.dropped_below));
+            parts.push(format!("the records after them were dropped, up to offset {}", cut.dropped_below));
         }
     }
     parts.extend(report.damaged.iter().map(|damage| format!("damaged: {damage}")));
@@ -310,8 +309,8 @@ pub(crate) fn recovery_line(report: &RecoveryReport) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-/// The folder of files that new segments may write over, whichever core they are of. Earlier releases had one per core, of which
-/// this was the first: they find the files here, too.
+/// Returns the directory of recycled segment files, which all cores share. Earlier releases had one per core. This one
+/// was the first of them, so those releases also find the files here.
 pub(crate) fn recycle_folder(data: &Path) -> PathBuf {
     data.join("recycle").join(RECYCLE_SHARED)
 }
@@ -320,7 +319,7 @@ fn ttl(config: &LogConfig) -> Option<Duration> {
     (config.ttl_ms > 0).then(|| Duration::from_millis(config.ttl_ms))
 }
 
-/// How the records of a log age.
+/// Returns the retention and segment age settings of a log.
 fn life(config: &LogConfig) -> Life {
     let bound = |value: u64| (value > 0).then_some(value);
     let time = |ms: u64| bound(ms).map(Duration::from_millis);
@@ -329,7 +328,7 @@ fn life(config: &LogConfig) -> Life {
     Life { segment_age: time(config.segment_age_ms), retention }
 }
 
-/// A partition as its log is configured, with the tail cache of one that nobody reads.
+/// Returns the configuration of a log's partition, with the tail cache size of a partition without readers.
 pub(crate) fn partition_config(
     entry: &LogEntry,
     partition: PartitionId,
@@ -345,7 +344,7 @@ pub(crate) fn partition_config(
     }
 }
 
-/// What a partition of the log needs to be provable. A server in memory proves nothing.
+/// Returns the proof settings for a log's partitions, if it has proofs. A memory-only server has none.
 pub(crate) fn proofs(
     config: &LogConfig,
     cluster: u64,
@@ -360,14 +359,14 @@ pub(crate) fn proofs(
     Some(Proofs { cluster, interval, key })
 }
 
-/// The folder of a log's partitions.
+/// Returns the directory that holds a log's partitions.
 pub(crate) fn log_folder(data: &Path, log: LogId) -> PathBuf {
     data.join("logs").join(log.to_string())
 }
 
 impl Shard {
-    /// Opens what this core owns of these logs and is not open yet, some at a time. Returns one line for each partition that needed more
-    /// than a clean open.
+    /// Opens this core's partitions of these logs that are not open yet, a few at a time. Returns one line for each
+    /// partition that did not open cleanly.
     pub(crate) async fn open_logs(self: &Rc<Self>, logs: &[LogEntry]) -> Vec<String> {
         let _turn = self.partitions.opening.take().await;
         let left_over = self.left_over(logs).await;
@@ -393,7 +392,7 @@ impl Shard {
         lines.into_iter().flatten().collect()
     }
 
-    /// The tail cache of one of `partitions` partitions.
+    /// Returns the tail cache size of each partition if the core has `partitions` partitions.
     fn tail_bytes(&self, partitions: usize) -> usize {
         let share = self.config.memory.tail_bytes / (partitions.max(1) as u64);
         usize::try_from(share.clamp(TAIL_BYTES_MIN, TAIL_BYTES_MAX)).unwrap_or(usize::MAX)
@@ -426,7 +425,7 @@ impl Shard {
         line
     }
 
-    /// Opens a partition, and says so if it needed more than a clean open.
+    /// Opens a partition. Also logs and returns a message if it did not open cleanly.
     async fn open_files(
         self: &Rc<Self>,
         entry: &LogEntry,
@@ -465,7 +464,7 @@ impl Shard {
         (state, line)
     }
 
-    /// Whether this node has a replica of a partition, or all of it.
+    /// Returns whether this node stores a partition, as a replica or as the only copy.
     fn keeps(&self, log: LogId, partition: PartitionId) -> bool {
         self.directory.as_ref().is_none_or(|directory| directory.keeps(log, partition))
     }
@@ -483,7 +482,7 @@ impl Shard {
         }
     }
 
-    /// Counts what recovery had to do.
+    /// Adds the results of a recovery to the metrics.
     fn count_recovery(&self, report: &RecoveryReport) {
         if report.cut.is_some() {
             self.metrics.add(Counter::TornTails, 1);
@@ -491,8 +490,8 @@ impl Shard {
         self.metrics.add(Counter::DamagedRanges, report.damaged.len() as u64);
     }
 
-    /// Gives the partitions of a log its new configuration; returns what did not go as it should. One that could not be
-    /// opened is tried again.
+    /// Applies a log's new configuration to its partitions, and retries those that failed to open. Returns any
+    /// problems.
     pub(crate) async fn alter_log(self: &Rc<Self>, entry: &LogEntry) -> Vec<String> {
         let mut problems = Vec::new();
         let memory = match entry.config.storage {
@@ -507,7 +506,7 @@ impl Shard {
             if let State::Open(partition) = &state {
                 let before = owned.config.replace(entry.config).compaction;
                 if before != entry.config.compaction {
-                    // A run may take hours. If it is still wanted, the next one goes by what was altered.
+                    // A compaction run may take hours. If one is still needed, the next run uses the new settings.
                     partition.stop_compaction();
                 }
                 partition.index_keys(entry.config.key_index);
@@ -525,7 +524,7 @@ impl Shard {
         problems
     }
 
-    /// Removes what this core owns of a log; returns what did not go as it should.
+    /// Deletes this core's partitions of a log. Returns any problems.
     pub(crate) async fn delete_log(&self, entry: &LogEntry) -> Vec<String> {
         let mut problems = Vec::new();
         for owned in self.partitions.remove_log(entry.id) {
@@ -544,7 +543,7 @@ impl Shard {
         problems
     }
 
-    /// Brings everything to stable storage and closes all files, whatever the logs' levels are.
+    /// Syncs and closes all partitions, regardless of their logs' durability levels.
     pub(crate) async fn close_partitions(&self) {
         let all = self.partitions.all();
         let closing = stream::iter(all).map(|owned| async move {
@@ -557,7 +556,7 @@ impl Shard {
                         log = owned.name,
                         partition = owned.partition.get(),
                         %fault,
-                        "a partition did not close cleanly; recovery will look at it"
+                        "a partition did not close cleanly; recovery will check it"
                     );
                 }
             }
@@ -566,7 +565,7 @@ impl Shard {
     }
 }
 
-/// What of a log goes to the object store.
+/// Returns the tiering settings of a log.
 const fn tiering(config: &LogConfig) -> Tiering {
     Tiering {
         is_on: config.is_tiered,

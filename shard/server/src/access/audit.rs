@@ -1,8 +1,9 @@
-//! The audit log: who did what from where, as JSON records in a signed log that only the server writes to.
+//! The audit log: a signed log of JSON records that show who did what from which address. Only the server writes to it.
 //!
-//! A change is answered after its record is in the log, or after [`AUDIT_WAIT`]: a full disk must not keep an admin from making room.
-//! Logins and refusals wait for nothing. Anybody can cause them, so equal ones are counted and written once a minute, and a core writes
-//! at most [`AUDIT_NOTES_MAX`] different ones in that time. What cannot be written goes into the server's own log.
+//! A change is acknowledged once its record is in the log, or after [`AUDIT_WAIT`], because a full disk must not stop
+//! an admin from freeing space. Logins and denials do not wait for their records. Any client can cause these events, so
+//! identical ones are counted and written once a minute, and a core writes at most [`AUDIT_NOTES_MAX`] distinct ones in
+//! that time. Records that cannot be written go to the server's diagnostic log.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -26,27 +27,28 @@ use crate::metrics::Counter;
 use crate::service::asking::ask;
 use crate::shard::{Phase, Shard};
 
-/// The records of a core on their way into the log.
+/// A core's queue of records for the audit log.
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
     waiting: RefCell<Vec<(Timestamp, String)>>,
     is_writing: Cell<bool>,
-    /// Records that have left `waiting`.
+    /// The number of records that have left `waiting`.
     written: Cell<usize>,
     wrote: Event,
-    /// Logins and refusals since `noted_since`, and how often each came again.
+    /// The logins and denials since `noted_since`, each with its number of repetitions.
     noted: RefCell<BTreeMap<String, u64>>,
     noted_since: Cell<Monotonic>,
-    /// Those beyond [`AUDIT_NOTES_MAX`].
+    /// The number of events that were dropped because `noted` had [`AUDIT_NOTES_MAX`] entries.
     untold: Cell<u64>,
 }
 
-/// A change that a client has asked for.
+/// The audit record of a change that a client has requested.
 #[derive(Debug)]
 pub(crate) struct Change(Value);
 
 impl Change {
-    /// What a request changes, if it changes more than records and numbers, and there are accounts or will be.
+    /// Returns the audit record for an administrative request. Returns `None` for requests that change only records or
+    /// numbers, and if the server has no accounts and the request creates none.
     pub(super) fn of(shard: &Shard, visitor: &Visitor, request: &Request) -> Option<Box<Self>> {
         let catalog = shard.catalog.borrow();
         let what = match request {
@@ -80,7 +82,7 @@ impl Change {
         Some(Box::new(Self(record)))
     }
 
-    /// Writes it down with what came of it. Resolves when that is in the log, or has taken too long.
+    /// Writes the change and its outcome to the audit log. Resolves when the record is in the log, or after a timeout.
     pub(crate) async fn record(self, shard: &Rc<Shard>, error: Option<&ErrorReply>) {
         let (audit, Self(mut record)) = (&shard.access.audit, self);
         let has_log = shard.catalog.borrow().by_name(AUDIT_LOG).is_some();
@@ -106,12 +108,12 @@ pub(super) fn logged_in(shard: &Rc<Shard>, visitor: &Visitor) {
 
 pub(super) fn login_failed(shard: &Rc<Shard>, visitor: &Visitor, name: &str) {
     let mut record = event(shard, visitor, "login_failed");
-    // A name without an account may be a password in the wrong field.
+    // An unknown name is not recorded, because it may be a password typed into the wrong field.
     record["account"] = shard.catalog.borrow().accounts().get(name).map(|_| name).into();
     note(shard, &record, 1);
 }
 
-/// Notes a refusal, if it is one for lack of a permission.
+/// Audits a rejected request if the cause is a missing permission.
 pub(super) fn refused(shard: &Rc<Shard>, visitor: &Visitor, kind: Kind, error: &ErrorReply) {
     if error.is(ErrorCode::Denied) && !shard.catalog.borrow().accounts().are_open() {
         shard.metrics.add(Counter::Denied, 1);
@@ -122,7 +124,7 @@ pub(super) fn refused(shard: &Rc<Shard>, visitor: &Visitor, kind: Kind, error: &
     }
 }
 
-/// Writes down how often logins and refusals came again, once it is time.
+/// Writes the repetition counts of logins and denials when their interval has ended.
 pub(super) fn tick(shard: &Rc<Shard>) {
     let audit = &shard.access.audit;
     if time::now().since(audit.noted_since.get()) < AUDIT_NOTES_TIME {
@@ -148,7 +150,8 @@ fn event(shard: &Shard, visitor: &Visitor, event: &str) -> Value {
     })
 }
 
-/// Writes a record unless an equal one was just written; then it counts for `weight`.
+/// Writes a record, unless an identical one was written in this interval. In that case adds `weight` to its repetition
+/// count.
 fn note(shard: &Rc<Shard>, record: &Value, weight: u64) {
     let (audit, record) = (&shard.access.audit, record.to_string());
     let mut noted = audit.noted.borrow_mut();
@@ -173,13 +176,13 @@ fn write(shard: &Rc<Shard>, record: String) {
     }
     audit.waiting.borrow_mut().push((shard.wall(), record));
     if !audit.is_writing.replace(true) {
-        spawn(write_all(Rc::clone(shard))).detach(); // ends when nothing waits, or the core stops
+        spawn(write_all(Rc::clone(shard))).detach(); // Ends when the queue is empty or the core stops.
     }
 }
 
 fn lost(shard: &Shard, record: &str) {
     shard.metrics.add(Counter::AuditRecordsLost, 1);
-    tracing::warn!("could not write this to the audit log: {record}");
+    tracing::warn!("could not write this record to the audit log: {record}");
 }
 
 async fn write_all(shard: Rc<Shard>) {
@@ -190,8 +193,8 @@ async fn write_all(shard: Rc<Shard>) {
         if let Err(error) = &appended
             && shard.phase() < Phase::Quiet
         {
-            tracing::debug!(%error, "the audit log takes no records; will retry");
-            time::timeout(AUDIT_RETRY, shard.phase_changed()).await.ok(); // either way, the loop goes on
+            tracing::debug!(%error, "cannot append to the audit log; will retry");
+            time::timeout(AUDIT_RETRY, shard.phase_changed()).await.ok(); // Retry after the backoff or a phase change.
             continue;
         }
         for (_, record) in audit.waiting.borrow_mut().drain(..count) {
@@ -205,20 +208,21 @@ async fn write_all(shard: Rc<Shard>) {
     audit.is_writing.set(false);
 }
 
-/// A batch of the first of these records, and how many they are.
+/// Builds a batch from as many leading records as fit. Returns their number and the batch.
 fn first_batch(records: &[(Timestamp, String)]) -> (usize, Vec<u8>) {
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     let taken = records.iter().take_while(|(create_time, record)| {
         let value = Some(record.as_bytes());
         builder.push(&Record { value, create_time: *create_time, ..Record::default() }).is_ok()
     });
-    (taken.count(), builder.finish(None).expect("a record of the audit log fits a batch"))
+    (taken.count(), builder.finish(None).expect("an audit record fits in a batch"))
 }
 
 async fn append(shard: &Rc<Shard>, batch: Vec<u8>) -> Result<(), ErrorReply> {
     let find = || shard.catalog.borrow().by_name(AUDIT_LOG).map(|entry| entry.id);
     if find().is_none() {
-        // The server knows its configuration. Err: another core was faster, or it is tried again.
+        // The server replaces this configuration with its own. An error is ignored: either another core created the log
+        // first, or the caller retries.
         let create = CreateLog { name: AUDIT_LOG.to_owned(), config: LogConfig::default() };
         ask(shard, create.into(), Vec::new()).await.await.ok();
     }

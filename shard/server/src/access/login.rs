@@ -1,10 +1,12 @@
-//! Checking passwords, by SCRAM or as they are, and making wrong ones slow.
+//! Password verification with SCRAM or PLAIN, and throttling of failed logins.
 //!
-//! After a wrong password the same name from the same address is not checked for [`LOGIN_PAUSE`], on whatever connection to this core.
-//! The right password waits too, or a fast answer would tell it. A name without an account takes the same way and the same time.
+//! After a wrong password, logins with the same name from the same address are delayed for [`LOGIN_PAUSE`] on all
+//! connections to this core. The correct password is delayed too, because a fast response would reveal it. An unknown
+//! name follows the same code path and takes the same time.
 //!
-//! SCRAM costs the server a few hashes. A plain password costs milliseconds, so a thread of the pool checks it, one at a time, and the
-//! core remembers a keyed hash of the right ones: HTTP sends its password with every request.
+//! SCRAM costs the server a few hashes. A plain password costs milliseconds, so the blocking pool verifies these one at
+//! a time. The core caches a keyed hash of correct passwords, because HTTP clients send their password with every
+//! request.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -26,18 +28,19 @@ use crate::metrics::Counter;
 use crate::service::busy;
 use crate::shard::Shard;
 
-/// What a core remembers of logins.
+/// A core's login state: throttling and the cache of verified passwords.
 #[derive(Debug, Default)]
 pub(super) struct Logins {
-    /// Until when a slot is paused. Addresses and names share [`LOGIN_SLOTS`], so that no client can fill the memory.
+    /// The time until which each slot is throttled. Pairs of address and name share [`LOGIN_SLOTS`] slots, so that
+    /// clients cannot exhaust memory.
     paused: RefCell<BTreeMap<u16, Monotonic>>,
-    /// Of each account, the fingerprint of its salt and right password.
+    /// The fingerprint of the salt and the correct password, by account.
     right: RefCell<BTreeMap<String, Fingerprint>>,
     hashing: Turns,
     key: OnceCell<Secret>,
 }
 
-/// Compares in constant time.
+/// A keyed hash, which is compared in constant time.
 type Fingerprint = blake3::Hash;
 
 struct Secret([u8; 32]);
@@ -48,7 +51,7 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// One try of one name.
+/// One login attempt for one account name.
 struct Attempt<'a> {
     shard: &'a Rc<Shard>,
     visitor: &'a Visitor,
@@ -57,7 +60,7 @@ struct Attempt<'a> {
     deadline: Monotonic,
 }
 
-/// Takes the next step of a visitor's login.
+/// Executes the next step of a login exchange.
 pub(super) async fn step(
     shard: &Rc<Shard>,
     visitor: &Visitor,
@@ -67,7 +70,7 @@ pub(super) async fn step(
         return Err(ErrorCode::NoAccounts.into());
     }
     let malformed = || {
-        let text = format!("this is no message of {}", login.mechanism.name());
+        let text = format!("the login message is not valid for {}", login.mechanism.name());
         ErrorReply::new(ErrorCode::LoginFailed, text)
     };
     let hash = match (login.mechanism, visitor.exchange.take()) {
@@ -115,7 +118,8 @@ impl<'a> Attempt<'a> {
         verifier.ok_or_else(|| ErrorCode::NoAccounts.into())
     }
 
-    /// What `pyralog user recover` has just put into the data directory, if this is that command.
+    /// Returns the temporary credentials that `pyralog user recover` has written to the data directory, if this is that
+    /// command's login.
     async fn machine(&self) -> Option<MachineLogin> {
         let DataConfig::Dir(data) = &self.shard.config.data else { return None };
         if self.name != MACHINE_ACCOUNT || !self.visitor.is_local() {
@@ -123,7 +127,7 @@ impl<'a> Attempt<'a> {
         }
         let path = data.join(MACHINE_FILE);
         let read = spawn_blocking(move || file::blocking::read_start(&path, 1024)).await;
-        // Err: there is no such file, so the name is wrong like any other.
+        // If the file does not exist, the name is treated like any other unknown name.
         let login = MachineLogin::decode(&read.ok()?.ok()?)?;
         (self.shard.wall() < login.expires).then_some(login)
     }
@@ -133,18 +137,18 @@ impl<'a> Attempt<'a> {
         paused.get(&self.slot).copied().filter(|until| *until > time::now())
     }
 
-    /// Waits until the slot is not paused.
+    /// Waits until the attempt's slot is no longer throttled.
     async fn turn(&self) -> Result<(), ErrorReply> {
         while let Some(until) = self.paused_until() {
             if until > self.deadline {
-                return Err(busy("there were many wrong passwords for this name"));
+                return Err(busy("too many failed logins for this name"));
             }
             time::sleep_until(until).await;
         }
         Ok(())
     }
 
-    /// Whether a plain password is right.
+    /// Returns whether a plain password is correct.
     async fn fits(&self, verifier: &Verifier, password: &[u8]) -> Result<bool, ErrorReply> {
         let logins = &self.shard.access.logins;
         let fingerprint = logins.fingerprint(&verifier.salt, password);
@@ -152,12 +156,12 @@ impl<'a> Attempt<'a> {
         self.turn().await?;
         match known() {
             Some(right) if right == fingerprint => return Ok(true),
-            // At once, or many tries could ask the memory while this one is checked.
+            // Throttle immediately. Otherwise many guesses could be tested against the cache while this one is hashed.
             Some(_) => self.pause(),
             None => {}
         }
         let hashing = time::timeout_at(self.deadline, logins.hashing.take()).await;
-        let _hashing = hashing.map_err(|_elapsed| busy("many passwords wait to be checked"))?;
+        let _hashing = hashing.map_err(|_elapsed| busy("too many logins are waiting for password verification"))?;
         if known() == Some(fingerprint) {
             return Ok(true);
         }
@@ -180,7 +184,7 @@ impl<'a> Attempt<'a> {
         self.shard.access.logins.paused.borrow_mut().insert(self.slot, time::now() + LOGIN_PAUSE);
     }
 
-    /// Ends the login: with the server's last message if the password was right.
+    /// Completes the login. `reply` is the server's final message if the password was correct, and `None` otherwise.
     async fn end(&self, proof: Proof, reply: Option<Vec<u8>>) -> Result<LoginStep, ErrorReply> {
         let Self { shard, visitor, name, .. } = *self;
         if let Some(message) = reply {
@@ -211,7 +215,8 @@ impl Logins {
     }
 }
 
-/// The name and the password in a message of PLAIN that acts for no other account.
+/// Parses the name and the password from a SASL PLAIN message. Returns `None` if the message is malformed or
+/// impersonates another account.
 fn read_plain(message: &[u8]) -> Option<(&str, &[u8])> {
     let mut parts = message.splitn(3, |byte| *byte == 0);
     let (acts_for, name, password) = (parts.next()?, parts.next()?, parts.next()?);

@@ -1,7 +1,7 @@
-//! Which permission each request takes. A new kind of request does not compile before it stands here.
+//! The permission that each request requires. A new kind of request does not compile until it is listed here.
 //!
-//! A refusal does not depend on what exists: a name is judged before it is looked up, and the id of a log that the account has no
-//! permission on is answered like one that was never issued.
+//! A denial does not reveal what exists. A name is authorized before it is looked up, and the id of a log on which the
+//! account has no permission gets the same error as an id that was never allocated.
 
 use pyralog_kafka::{COORDINATOR_SESSIONS, producer_id};
 use pyralog_log::batch::{Decoder, Items};
@@ -26,7 +26,7 @@ use crate::shard::Shard;
 
 type Allowed = Result<(), ErrorReply>;
 
-/// Whether an account with these rights may ask for this.
+/// Checks that an account with these rights may send this request.
 pub(super) fn check(
     shard: &Shard,
     visitor: &Visitor,
@@ -43,17 +43,17 @@ pub(super) fn check(
         {
             Limited { shard, rights }.by_id(*log, |name| {
                 let text =
-                    format!("{name} is a key-value space, whose log only the server changes");
+                    format!("{name} is a key-value space: only the server can change its log");
                 Err(ErrorReply::new(ErrorCode::Denied, text))
             })
         }
         Request::ChangeAccount(_) if rights.account.is_empty() && !visitor.is_local() => {
             let text =
-                "the first account is made on the server's own machine: run the command there";
+                "the first account must be created on the server's own host: run the command there";
             Err(ErrorReply::new(ErrorCode::Denied, text))
         }
         _ if rights.are_unlimited() => Ok(()),
-        // The Kafka listener derives the session from the account.
+        // The Kafka listener is exempt, because it derives the producer session from the account.
         Request::Append(_)
             if visitor.protocol != "kafka"
                 && Items::new(payload)
@@ -67,7 +67,7 @@ pub(super) fn check(
     }
 }
 
-/// Whether records that were fetched may still be handed over.
+/// Checks that the account may still read the log from which records were fetched.
 pub(super) fn still_reads(shard: &Shard, rights: &Rights, log: LogId) -> Allowed {
     if rights.are_unlimited() {
         return Ok(());
@@ -82,7 +82,7 @@ fn is_audit_log(shard: &Shard, log: LogId) -> bool {
     shard.catalog.borrow().get(log).is_some_and(|entry| entry.name == AUDIT_LOG)
 }
 
-/// An account that may not do everything.
+/// The permission checks for an account with limited rights.
 struct Limited<'a> {
     shard: &'a Shard,
     rights: &'a Rights,
@@ -95,7 +95,7 @@ impl Limited<'_> {
         let on_log = |permission| move |name: &str| rights.require(permission, Scope::Log, name);
         let on_server = |permission| rights.require(permission, Scope::Server, "");
         match request {
-            // Listings show only what the account has a permission on.
+            // Listings need no permission, because they show only the entries on which the account has one.
             Request::Hello(_)
             | Request::Ping(_)
             | Request::Login(_)
@@ -138,7 +138,7 @@ impl Limited<'_> {
             | Request::FetchBatch(FetchBatch { log, .. })
             | Request::FindFile(FindFile { log, .. })
             | Request::ReadTree(ReadTree { log, .. }) => self.by_id(*log, on_log(Read)),
-            // A command that writes tells what it finds.
+            // A write command also requires read permission, because its reply reveals stored data.
             Request::AskSpace(asked) => self.by_id(asked.log, |name| {
                 on_log(Read)(name)?;
                 if asked.may_write { on_log(Write)(name) } else { Ok(()) }
@@ -148,7 +148,7 @@ impl Limited<'_> {
                 on_log(Read)(&heartbeat.name)
             }
 
-            // The first consumer of a group makes it.
+            // The first consumer of a consumer group creates the log of committed offsets.
             Request::CreateLog(CreateLog { name, .. }) if name == POSITIONS_LOG => Ok(()),
             Request::CreateLog(CreateLog { name, .. })
             | Request::CreateLogWith(CreateLogWith { name, .. })
@@ -179,9 +179,11 @@ impl Limited<'_> {
                 CatalogSection::Counters => rights.require(Read, Scope::Counter, "*"),
                 CatalogSection::Accounts => on_server(Admin),
             },
-            // Who chooses the master key decides whether destroying one destroys the log.
+            // The choice of master key decides which key's destruction makes the log unreadable, so this requires admin
+            // rights.
             Request::RewrapKey(rewrap) => on_log(Admin)(&rewrap.name),
-            // The coordinator answers for any group and any transaction, and who has the token can become a node.
+            // The coordinator serves every consumer group and transaction, and the token allows a node to join the
+            // cluster.
             Request::AskCoordinator(_) | Request::RenewToken(_) => on_server(Admin),
 
             Request::Consensus(_)
@@ -200,24 +202,24 @@ impl Limited<'_> {
         }
     }
 
-    /// Whether the account may know of a log. All may know where groups keep their positions.
+    /// Checks that the account may know that a log exists. The log of committed offsets is visible to all accounts.
     fn sees(&self, name: &str) -> Allowed {
         if name == POSITIONS_LOG { Ok(()) } else { self.rights.require_any(Scope::Log, name) }
     }
 
-    /// Judges a request that names a log by its id.
+    /// Authorizes a request that identifies a log by its id.
     fn by_id(&self, log: LogId, judge: impl FnOnce(&str) -> Allowed) -> Allowed {
         let catalog = self.shard.catalog.borrow();
         match catalog.get(log) {
             Some(entry) if self.sees(&entry.name).is_ok() => judge(&entry.name),
             None if self.shard.links.is_some() && !catalog.has_dealt(log) => {
-                Err(busy("the node has not heard of the log yet"))
+                Err(busy("the node does not know this log yet"))
             }
             _ => Err(unknown_id(log)),
         }
     }
 
-    /// Judges each record for the log of positions by its group.
+    /// Authorizes each record of an append to the log of committed offsets against the record's consumer group.
     fn commits(&self, payload: &[u8]) -> Allowed {
         let invalid = |error: pyralog_log::batch::BatchError| {
             ErrorReply::new(ErrorCode::InvalidBatch, error.to_string())
@@ -225,7 +227,8 @@ impl Limited<'_> {
         let mut decoder = Decoder::new();
         for batch in Items::new(payload).batches() {
             let batch = batch.map_err(invalid)?;
-            // An open transaction would hold all readers of the log back, and a coordinator's session would fence it.
+            // An open transaction would block all readers of the log, and a coordinator's producer session would fence
+            // the coordinator.
             let header = batch.header();
             if header.flags != pyralog_log::batch::Flags::default()
                 || header.session.is_some_and(|it| COORDINATOR_SESSIONS.contains(&it.id))
@@ -240,8 +243,9 @@ impl Limited<'_> {
         Ok(())
     }
 
-    /// Users look after their own password and tokens, and pass on what they are admins of. A token makes no password or token: it would
-    /// outlive itself.
+    /// Authorizes an account change. Users manage their own password and tokens, and grant or revoke permissions on
+    /// objects that they administer. A token cannot set a password or create a token, because that would extend its
+    /// access beyond its own lifetime.
     fn changes(&self, change: &ChangeAccount) -> Allowed {
         let rights = self.rights;
         let is_own = user_of(change.name()) == rights.account;
@@ -259,9 +263,9 @@ impl Limited<'_> {
     }
 }
 
-/// The group that a key of the log of positions belongs to.
+/// Returns the consumer group of a key in the log of committed offsets.
 fn group_of(key: Option<&[u8]>) -> Result<String, ErrorReply> {
-    let text = "only positions of groups may be read and written in this log";
+    let text = "only the committed offsets of consumer groups can be read and written in this log";
     let key = key.and_then(PositionKey::decode);
     key.map(|key| key.group).ok_or_else(|| ErrorReply::new(ErrorCode::Denied, text))
 }

@@ -1,10 +1,11 @@
-//! How much a user has used of the node, and holding back who has used too much.
+//! Quotas: measures each user's usage of the node, and throttles users who exceed their limits.
 //!
-//! A rate is a debt in time: a byte or a request moves the moment until which the user has paid. While that is more than [`QUOTA_BURST`]
-//! ahead, the user's connections are not read; if it is far ahead, their requests are refused with the time to wait. Nobody else waits.
+//! Rates are tracked as debt in time: each byte or request advances the time until which the user has paid. While that
+//! time is more than [`QUOTA_BURST`] ahead, the user's connections are not read. If it is far ahead, the user's
+//! requests are rejected with a retry delay. Other users are not affected.
 //!
-//! Every core has a meter for each user with a quota, and once a second tells the others what was used there. So a limit holds for the
-//! node, a second late, and a request costs no message.
+//! Every core has a meter for each user with a quota, and reports its usage to the other cores once a second. So a
+//! limit applies to the whole node with a delay of one second, and a request costs no message.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,23 +25,23 @@ use crate::metrics::Counter;
 use crate::shard::Shard;
 use crate::shard::message::Message;
 
-/// The meters of a core, by user.
+/// A core's usage meters, by user.
 #[derive(Debug, Default)]
 pub(crate) struct Meters(RefCell<BTreeMap<String, Rc<Meter>>>);
 
-/// What one user has used.
+/// The quota and the usage of one user.
 #[derive(Debug, Default)]
 pub(super) struct Meter {
     quota: Cell<Quota>,
-    /// For bytes, and for requests.
+    /// The times until which the user has paid: first for bytes, then for requests.
     paid_until: Cell<[Monotonic; 2]>,
-    /// On this core. Bytes and requests are those that the others have not heard of.
+    /// The usage on this core. It includes only the bytes and requests that were not yet reported to the other cores.
     here: Cell<Usage>,
-    /// What the other cores have said last.
+    /// The last usage that each other core reported.
     others: RefCell<BTreeMap<usize, Usage>>,
 }
 
-/// What a user has used on one core.
+/// The usage of one user on one core.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     bytes: u64,
@@ -49,21 +50,21 @@ pub(crate) struct Usage {
     stored_bytes: u64,
 }
 
-/// Which rates hold a request back.
+/// The rate limits that apply to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cost {
-    /// That of requests.
+    /// Only the request rate.
     Request,
-    /// That of bytes too.
+    /// The request rate and the byte rate.
     Records,
 }
 
-/// Counts a connection for as long as it lives.
+/// A guard that counts one connection against the quota until it is dropped.
 #[derive(Debug)]
 pub(super) struct Seat(Rc<Meter>);
 
 impl Meters {
-    /// The meter of an account's user, if that has a quota.
+    /// Returns the meter of an account's user, if the user has a quota.
     pub(super) fn of(&self, accounts: &Accounts, account: &str) -> Option<Rc<Meter>> {
         let user = accounts.get(user_of(account)).filter(|it| it.quota != Quota::default())?;
         let meter = Rc::clone(self.0.borrow_mut().entry(user.name.clone()).or_default());
@@ -73,7 +74,7 @@ impl Meters {
         Some(meter)
     }
 
-    /// Another core says what was used there.
+    /// Applies the usage report of another core.
     pub(crate) fn heard(&self, core: usize, used: Vec<(String, Usage)>) {
         for (user, usage) in used {
             if let Some(meter) = self.0.borrow().get(&user) {
@@ -85,7 +86,7 @@ impl Meters {
 }
 
 impl Meter {
-    /// Lets a request with a payload of so many bytes in, after a wait if the user is a little in debt.
+    /// Admits a request with a payload of `bytes`. Waits first if the user is slightly over the rate limit.
     pub(super) async fn admit(
         &self,
         shard: &Shard,
@@ -99,8 +100,8 @@ impl Meter {
                 || shard.catalog.borrow().get(append.log).is_none_or(|it| !is_internal(&it.name));
             if most > 0 && stored >= most && counts() {
                 let text = format!(
-                    "the logs that the user may write to hold {stored} bytes, and its quota is {most}: truncate them, or \
-                     have an admin run `pyralog user limit`"
+                    "the logs that the user may write to hold {stored} bytes, and the storage \
+                     quota is {most}: truncate them, or have an admin run `pyralog user limit`"
                 );
                 return Err(ErrorReply::new(ErrorCode::OverQuota, text));
             }
@@ -114,7 +115,7 @@ impl Meter {
             shard.metrics.add(Counter::QuotaWaits, 1);
             if time::now() >= deadline {
                 let ms = u64::try_from(debt.as_millis()).unwrap_or(u64::MAX).max(1);
-                let text = format!("the user is over the rate of its quota: try again in {ms} ms");
+                let text = format!("the user has exceeded the rate limit of its quota: try again in {ms} ms");
                 let busy = ErrorReply::new(ErrorCode::Busy, text);
                 return Err(busy.with_detail(ErrorDetail::RetryAfter { ms }));
             }
@@ -124,7 +125,7 @@ impl Meter {
         Ok(())
     }
 
-    /// The user has used this here.
+    /// Charges usage on this core to the user.
     pub(super) fn charge(&self, bytes: u64, requests: u64) {
         self.pay(bytes, requests);
         self.here.update(|it| Usage {
@@ -134,12 +135,13 @@ impl Meter {
         });
     }
 
-    /// Counts another connection.
+    /// Counts a new connection, or rejects it if the user has reached the connection limit.
     pub(super) fn seat(self: &Rc<Self>) -> Result<Seat, ErrorReply> {
         let most = self.quota.get().connections;
         if most > 0 && self.sum(|it| it.connections) >= most {
             let text = format!(
-                "the user has {most} connections, as many as its quota allows: close some, or have an admin run `pyralog user limit`"
+                "the user has reached its quota of {most} connections: close some, or have an \
+                 admin run `pyralog user limit`"
             );
             return Err(ErrorReply::new(ErrorCode::OverQuota, text));
         }
@@ -160,7 +162,7 @@ impl Meter {
         ]);
     }
 
-    /// How long the user has to wait.
+    /// Returns how long the user must wait, or `None` if the user is within the rate limits.
     fn debt(&self, cost: Cost) -> Option<Duration> {
         let [for_bytes, for_requests] = self.paid_until.get();
         let until = if cost == Cost::Records { for_bytes.max(for_requests) } else { for_requests };
@@ -185,8 +187,8 @@ impl Drop for Seat {
     }
 }
 
-/// For protocols whose requests become several at the door: counts one, or tells how long it has to wait first. From then on the door
-/// holds nothing of this visitor back.
+/// Counts one request, or returns how long it must wait first. Used by protocols that translate one request into
+/// several `Service` calls. After the first call, the `Service` no longer throttles this principal.
 pub(crate) fn pace(shard: &Shard, visitor: &Visitor, cost: Cost) -> Option<Duration> {
     visitor.is_paced.set(true);
     let standing = visitor.standing(shard).ok()?;
@@ -199,7 +201,7 @@ pub(crate) fn pace(shard: &Shard, visitor: &Visitor, cost: Cost) -> Option<Durat
     debt
 }
 
-/// Measures what users store here, and tells the other cores what they have used.
+/// Measures the bytes that each user stores on this core, and reports the usage to the other cores.
 pub(super) fn tick(shard: &Shard) {
     let catalog = shard.catalog.borrow();
     let (accounts, meters) = (catalog.accounts(), &shard.access.meters);
@@ -224,7 +226,7 @@ pub(super) fn tick(shard: &Shard) {
     }
 }
 
-/// The bytes that this core has of each log, those in the object store included.
+/// Returns the bytes that this core stores for each log, including those in the object store.
 fn sizes_of_logs(shard: &Shard) -> BTreeMap<String, u64> {
     let mut sizes = BTreeMap::new();
     for owned in shard.partitions.all().iter().filter(|owned| !is_internal(owned.name())) {

@@ -1,7 +1,7 @@
-//! Who is at the other end of a connection, and what the account may do now.
+//! The principal of a connection: the authenticated account and its current rights.
 //!
-//! A visitor keeps the name that it has proven, and looks the rights up again whenever the catalog has changed. So a grant, a
-//! revocation, a new password and an expiry hold from the next request on, also for connections that are open.
+//! A principal stores its authenticated name and looks up its rights again after every catalog change. So a grant, a
+//! revocation, a password change or an expiry applies from the next request, even on open connections.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -16,33 +16,33 @@ use super::quota::{Meter, Seat};
 use crate::service::busy;
 use crate::shard::Shard;
 
-/// The client of one connection, or of one request over HTTP.
+/// The authentication state of one connection, or of one HTTP request.
 #[derive(Debug)]
 pub(crate) struct Visitor {
     pub(super) protocol: &'static str,
     pub(super) peer: Option<SocketAddr>,
-    /// A login between its two steps, and what it is checked against.
+    /// A SCRAM exchange between its two steps, with the verifier that it is checked against.
     pub(super) exchange: RefCell<Option<Box<(ServerExchange, Verifier)>>>,
-    /// Whether its connection [waits for the quota](super::quota::pace), so that the door only counts bytes.
+    /// Whether the connection [throttles itself](super::quota::pace), so that the `Service` only counts bytes.
     pub(super) is_paced: Cell<bool>,
     proof: RefCell<Option<Proof>>,
-    /// As of this version of the catalog.
+    /// The cached rights, with the catalog version at which they were looked up.
     standing: RefCell<Option<(u64, Rc<Standing>)>>,
     seat: RefCell<Option<Seat>>,
 }
 
-/// What a visitor has proven.
+/// The credential with which a principal has authenticated.
 #[derive(Debug)]
 pub(super) enum Proof {
-    /// The password of this name, which had this salt.
+    /// A password: the account name, and the salt that the password had at login.
     Password(String, Random),
-    /// A certificate for this name.
+    /// A client certificate for this account name.
     Certificate(String),
-    /// That it can write to the data directory, until then.
+    /// Write access to the data directory, valid until this time.
     Machine(Timestamp),
 }
 
-/// What an account may do, and how much.
+/// The current rights, quota meter and expiry time of an account.
 #[derive(Debug)]
 pub(super) struct Standing {
     pub(super) rights: Rc<Rights>,
@@ -51,13 +51,14 @@ pub(super) struct Standing {
 }
 
 impl Visitor {
-    /// One that has proven nothing. `protocol` is for the audit log.
+    /// Creates an unauthenticated principal. `protocol` is recorded in the audit log.
     pub(crate) fn new(protocol: &'static str, peer: Option<SocketAddr>) -> Rc<Self> {
         let (exchange, is_paced, proof, standing, seat) = Default::default();
         Rc::new(Self { protocol, peer, exchange, is_paced, proof, standing, seat })
     }
 
-    /// It has shown a certificate for this name, signed by an authority that the server trusts.
+    /// Authenticates the principal as `name`. The client has presented a certificate for this name from a trusted
+    /// authority.
     pub(crate) fn prove(&self, name: String) {
         self.set_proof(Some(Proof::Certificate(name)));
     }
@@ -72,7 +73,7 @@ impl Visitor {
         self.seat.take();
     }
 
-    /// The name that it has proven.
+    /// Returns the authenticated account name, if any.
     pub(super) fn name(&self) -> Option<String> {
         self.proof.borrow().as_ref().map(|proof| match proof {
             Proof::Password(name, _) | Proof::Certificate(name) => name.clone(),
@@ -80,15 +81,16 @@ impl Visitor {
         })
     }
 
-    /// Whether it is on this machine.
+    /// Returns whether the client is connected over the loopback interface.
     pub(crate) fn is_local(&self) -> bool {
         self.peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback())
     }
 
-    /// What it may do now.
+    /// Returns the principal's current rights.
     ///
     /// # Errors
-    /// [`ErrorCode::LoginRequired`]; [`ErrorCode::OverQuota`] if its user has too many connections.
+    /// Returns [`ErrorCode::LoginRequired`] without a valid login, or [`ErrorCode::OverQuota`] if the user has too many
+    /// connections.
     pub(crate) fn rights(&self, shard: &Shard) -> Result<Rc<Rights>, ErrorReply> {
         self.standing(shard).map(|standing| Rc::clone(&standing.rights))
     }
@@ -123,11 +125,11 @@ impl Visitor {
             }
             Some(Proof::Certificate(name)) => accounts
                 .rights(name)
-                .ok_or_else(|| ended(format!("the certificate is for {name:?}, who is no user")))?,
+                .ok_or_else(|| ended(format!("the certificate is for {name:?}, but no such user exists")))?,
             Some(Proof::Password(name, salt)) => accounts
                 .rights(name)
                 .filter(|_| accounts.verifier(name).is_some_and(|now| now.salt == *salt))
-                .ok_or_else(|| ended(format!("{name} was removed, or has another password")))?,
+                .ok_or_else(|| ended(format!("the account {name} was removed, or its password was changed")))?,
         };
         let meter = shard.access.meters.of(accounts, &rights.account);
         let mut seat = self.seat.borrow_mut();

@@ -1,7 +1,7 @@
-//! The users, roles and tokens of a catalog: a state machine, the same on every core.
+//! The users, roles and tokens of a catalog: a state machine that is identical on every core.
 //!
-//! Invariant: the user of every token and the roles of every user exist; and if there are users, one who never expires is an admin. So
-//! no change locks everybody out.
+//! Invariant: the user of every token exists, and so does every role of a user. If any user exists, at least one admin
+//! never expires. So no change can lock all users out.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -27,28 +27,28 @@ struct Entry {
 }
 
 impl Accounts {
-    /// Whether there is no user, so that everybody may do everything.
+    /// Returns whether no user exists, in which case every client has all rights.
     #[must_use]
     pub fn are_open(&self) -> bool {
         self.users == 0
     }
 
-    /// The account of this name.
+    /// Returns the account with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Account> {
         self.all.get(name).map(|entry| &entry.account)
     }
 
-    /// The accounts whose names come after this one, in order.
+    /// Returns the accounts whose names sort after `name`, in order.
     pub fn after(&self, name: &str) -> impl Iterator<Item = &Account> + use<'_> {
         let after = self.all.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
         after.map(|(_, entry)| &entry.account)
     }
 
-    /// What the password of a name is checked against: for a name without one, a decoy. `None` if there are no users.
+    /// Returns the password verifier for a name, or a decoy if the name has none. Returns `None` if no user exists.
     pub(crate) fn verifier(&self, name: &str) -> Option<Verifier> {
         let any = self.all.values().find_map(|entry| entry.verifier.as_deref())?;
-        // Made in any case, so that the time does not tell.
+        // The decoy is always computed, so that the timing does not reveal whether the name exists.
         let decoy = any.decoy(name);
         Some(
             self.all
@@ -58,7 +58,7 @@ impl Accounts {
         )
     }
 
-    /// What a user or token may do, and until when.
+    /// Returns the rights of a user or token, and the time at which they expire.
     pub(crate) fn rights(&self, name: &str) -> Option<(Rights, Option<Timestamp>)> {
         let (account, user) = (self.get(name)?, self.get(user_of(name))?);
         let roles = user.roles.iter().filter_map(|role| self.get(role));
@@ -69,14 +69,14 @@ impl Accounts {
         (user.kind == AccountKind::User).then_some((rights, expires))
     }
 
-    /// Whether a change would be applied now.
+    /// Checks whether a change would be accepted now.
     pub(super) fn check(&self, change: &ChangeAccount) -> Result<(), String> {
         let after = self.after_change(change)?;
         let name = change.name();
         let adds_user = after.as_ref().is_some_and(|it| it.account.kind == AccountKind::User);
         let is_user = self.get(name).is_some_and(|it| it.kind == AccountKind::User);
         if self.users + usize::from(adds_user) == usize::from(is_user) {
-            return Ok(()); // no user is left
+            return Ok(()); // No user is left.
         }
         if matches!(change, ChangeAccount::Add(..)) && !self.are_open() {
             return Ok(());
@@ -93,10 +93,10 @@ impl Accounts {
         if self.all.keys().filter_map(|other| get(other)).chain(after).any(is_admin) {
             return Ok(());
         }
-        Err("no admin would be left: one user who never expires must have admin:server".to_owned())
+        Err("no admin would be left: at least one user without an expiry must have admin:server".to_owned())
     }
 
-    /// Applies a change that was checked.
+    /// Applies a change that has passed `check`.
     pub(super) fn apply(&mut self, change: &ChangeAccount) {
         let name = change.name();
         let before = match self.after_change(change).expect("the change was checked") {
@@ -111,12 +111,12 @@ impl Accounts {
         }
     }
 
-    /// Each account as the change that would add it.
+    /// Returns each account as the change that would add it.
     pub(super) fn save(&self) -> impl Iterator<Item = ChangeAccount> {
         self.export("")
     }
 
-    /// As [`Accounts::save`], for the accounts whose names come after this one.
+    /// Returns the same changes as [`Accounts::save`], but only for the accounts whose names sort after `name`.
     pub(crate) fn export(&self, name: &str) -> impl Iterator<Item = ChangeAccount> + use<'_> {
         let after = self.all.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
         after.map(|(_, it)| ChangeAccount::Add(it.account.clone(), it.verifier.clone()))
@@ -125,7 +125,7 @@ impl Accounts {
     /// Orders exported accounts so that an empty catalog accepts them: roles, an admin, the other users, tokens.
     ///
     /// # Errors
-    /// If there is no such order, with the reason why an account is refused.
+    /// Fails if no such order exists. The error is the reason why an account is rejected.
     pub fn order_for_import(mut left: Vec<ChangeAccount>) -> Result<Vec<ChangeAccount>, String> {
         let (mut accounts, mut ordered) = (Self::default(), Vec::new());
         while let Some(first) = left.first() {
@@ -141,21 +141,21 @@ impl Accounts {
         Ok(ordered)
     }
 
-    /// Takes an account of [`Accounts::save`]. The invariant holds when all are there.
+    /// Inserts an account from [`Accounts::save`]. The invariant holds again once all accounts are restored.
     pub(super) fn restore(&mut self, account: Account, verifier: Option<Box<Verifier>>) {
         self.users += usize::from(account.kind == AccountKind::User);
         self.all.insert(account.name.clone(), Entry { account, verifier });
     }
 
-    /// The account that a change is about, after it.
+    /// Returns the affected account as it would be after the change, or `None` if the change removes it.
     fn after_change(&self, change: &ChangeAccount) -> Result<Option<Entry>, String> {
         let name = change.name();
         let mut entry = match (change, self.all.get(name)) {
             (ChangeAccount::Add(..), Some(_)) => {
-                return Err(format!("there is an account called {name} already"));
+                return Err(format!("an account called {name} already exists"));
             }
             (ChangeAccount::Add(..), None) if self.all.len() >= ACCOUNTS_MAX => {
-                return Err(format!("there are {ACCOUNTS_MAX} accounts already: remove some"));
+                return Err(format!("the limit of {ACCOUNTS_MAX} accounts is reached: remove some"));
             }
             (ChangeAccount::Add(account, verifier), None) => {
                 Entry { account: account.clone(), verifier: verifier.clone() }
@@ -175,7 +175,7 @@ impl Accounts {
             ChangeAccount::Password(_, verifier) if account.kind == AccountKind::User => {
                 entry.verifier = Some(verifier.clone());
             }
-            ChangeAccount::Password(..) => return Err(format!("{name} is no user")),
+            ChangeAccount::Password(..) => return Err(format!("{name} is not a user")),
             ChangeAccount::Grant(_, grants, roles) => {
                 account.grants.extend_from_slice(grants);
                 account.roles.extend_from_slice(roles);
@@ -185,7 +185,8 @@ impl Accounts {
                 let role = take_away(&mut account.roles, roles).map(|role| format!("role:{role}"));
                 if let Some(missing) = missing.or(role) {
                     return Err(format!(
-                        "{name} was not granted {missing}: write it as `pyralog user list` has it"
+                        "{name} was not granted {missing}: spell it exactly as `pyralog user \
+                         list` shows it"
                     ));
                 }
             }
@@ -197,41 +198,43 @@ impl Accounts {
         self.check_account(&entry.account).map(|()| Some(entry))
     }
 
-    /// Whether an account has only what its kind may have, and what it refers to exists.
+    /// Checks that an account has only the attributes that its kind allows, and that the roles and the user it refers
+    /// to exist.
     fn check_account(&self, account: &Account) -> Result<(), String> {
         let Account { name, kind, grants, roles, quota, expires } = account;
         let is = |name: &str, kind| self.get(name).is_some_and(|it| it.kind == kind);
         if let Some(role) = roles.iter().find(|role| !is(role, AccountKind::Role)) {
-            return Err(format!("there is no role called {role}: `pyralog role add` makes it"));
+            return Err(format!("there is no role called {role}: create it with `pyralog role add`"));
         }
         let (user, is_plain) = (user_of(name), roles.is_empty() && *quota == Quota::default());
         match kind {
             _ if grants.len() > ACCOUNT_GRANTS_MAX || roles.len() > ACCOUNT_ROLES_MAX => {
                 Err(format!(
-                    "{name} may have {ACCOUNT_GRANTS_MAX} grants and {ACCOUNT_ROLES_MAX} roles: use prefixes and roles"
+                    "{name} can have at most {ACCOUNT_GRANTS_MAX} grants and {ACCOUNT_ROLES_MAX} \
+                     roles: use prefixes and roles"
                 ))
             }
             AccountKind::Role if !is_plain || expires.is_some() => {
-                Err(format!("{name} is a role, and a role has only grants"))
+                Err(format!("{name} is a role, and a role can have only grants"))
             }
             AccountKind::Token if !is(user, AccountKind::User) => {
                 Err(format!("there is no user called {user}"))
             }
             AccountKind::Token if !is_plain || !grants.is_empty() => {
-                Err(format!("{name} is a token, and has the rights and the quota of {user}"))
+                Err(format!("{name} is a token, and always has the rights and the quota of {user}"))
             }
             _ => Ok(()),
         }
     }
 }
 
-/// Sorts, and leaves one of each.
+/// Sorts a list and removes duplicates.
 fn tidy<T: Ord>(list: &mut Vec<T>) {
     list.sort();
     list.dedup();
 }
 
-/// Removes `unwanted` from a list. Returns the first that it did not have.
+/// Removes `unwanted` from a list. Returns the first unwanted item that was not in the list.
 fn take_away<'u, T: PartialEq>(list: &mut Vec<T>, unwanted: &'u [T]) -> Option<&'u T> {
     let missing = unwanted.iter().find(|it| !list.contains(it));
     list.retain(|it| !unwanted.contains(it));

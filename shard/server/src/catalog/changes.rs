@@ -1,16 +1,16 @@
-//! Changes of the catalog, one after another, on shard 0.
+//! Executes catalog changes one at a time on shard 0.
 //!
-//! | step | what | where |
+//! | step | action | code |
 //! |---|---|---|
-//! | propose | a request becomes a command, if the catalog and the node allow it | [`propose`] |
-//! | persist | the command is on stable storage | [`CatalogLog::persist`] |
-//! | apply | all cores apply it | [`apply`] |
-//! | answer | the client hears what came of it | here |
+//! | propose | turns a request into a command, if the catalog and the node allow it | [`propose`] |
+//! | persist | writes the command to stable storage | [`CatalogLog::persist`] |
+//! | apply | applies the command on all cores | [`apply`] |
+//! | respond | sends the result to the client | this module |
 //!
-//! In a cluster the last two are the work of group 0 ([`crate::cluster`]).
+//! In a cluster, the global Raft group persists and applies the command ([`crate::cluster`]).
 //!
-//! So the order of the command log is the order in which commands are applied everywhere. A change is acknowledged when every
-//! core has applied it: from then on no core takes an append for a log that is gone.
+//! So every core applies commands in the order of the command log. A change is acknowledged once every core has applied
+//! it. From then on no core accepts an append to a deleted log.
 
 pub(crate) mod apply;
 pub(crate) mod part;
@@ -32,26 +32,26 @@ use crate::shard::{Phase, Shard};
 use apply::Replicas;
 use part::Part;
 
-/// A change that waits for its turn, and who waits for it.
+/// A queued catalog change, with the channel for its result.
 #[derive(Debug)]
 pub(crate) struct Change {
     request: Request,
     sender: OnceSender<Result<Response, ErrorReply>>,
 }
 
-/// Puts a change in line, and waits until it is made or refused.
+/// Queues a change, and waits until it is applied or rejected.
 pub(crate) async fn submit(shard: &Shard, request: Request) -> Result<Response, ErrorReply> {
     let (sender, receiver) = oneshot();
     match &*shard.changes.borrow() {
         Some(line) if line.try_send(Change { request, sender }).is_ok() => {}
-        Some(_) => return Err(busy("many changes of logs are waiting")),
+        Some(_) => return Err(busy("too many catalog changes are waiting")),
         None => return Err(ErrorCode::ShuttingDown.into()),
     }
-    // Err: the core has ended.
+    // An error means that the core has stopped.
     receiver.await.unwrap_or_else(|_dropped| Err(ErrorCode::ShuttingDown.into()))
 }
 
-/// Starts the task that makes changes; it ends when the core drains, after what was in line.
+/// Starts the task that executes changes. When the core drains, the task responds to the queued changes and then ends.
 pub(crate) fn serve(shard: &Rc<Shard>, log: CatalogLog) -> Task<()> {
     let (sender, receiver) = bounded(ADMIN_WAITING_MAX);
     *shard.changes.borrow_mut() = Some(sender);
@@ -59,20 +59,20 @@ pub(crate) fn serve(shard: &Rc<Shard>, log: CatalogLog) -> Task<()> {
 }
 
 async fn run(mut changes: Changes, mut line: Receiver<Change>) {
-    // The sender is dropped when the core drains: then the line ends.
+    // The sender is dropped when the core drains, which ends this loop.
     while let Some(Change { request, sender }) = line.recv().await {
         let outcome = if changes.shard.phase() >= Phase::Draining {
             Err(ErrorCode::ShuttingDown.into())
         } else {
             changes.make(&request).await
         };
-        // Err: nobody waits any more.
+        // An error means that the caller is no longer waiting.
         sender.send(outcome).ok();
     }
     changes.log.close().await;
 }
 
-/// What makes changes.
+/// The state of the task that executes catalog changes.
 struct Changes {
     shard: Rc<Shard>,
     log: CatalogLog,
@@ -92,7 +92,7 @@ impl Changes {
         answer(&self.shard, request.kind(), applied).await
     }
 
-    /// Makes a change of a node that belongs to no cluster.
+    /// Executes a change on a standalone node.
     async fn change_alone(&mut self, request: &Request) -> Result<Applied, ErrorReply> {
         self.replicas.require_equal().await?;
         let command = propose::command(&self.shard, request).await?;
@@ -102,14 +102,14 @@ impl Changes {
     }
 }
 
-/// What a client is told of the change that it has asked for by a request of this kind.
+/// Builds the response to an applied change. `kind` is the kind of the client's request.
 async fn answer(shard: &Rc<Shard>, kind: Kind, applied: Applied) -> Result<Response, ErrorReply> {
     let entry = match applied {
         Applied::Created(entry) | Applied::Altered(entry) | Applied::Extended(entry) => entry,
         Applied::Deleted(entry) => return Ok(Response::DeleteLog(Deleted { id: entry.id })),
         Applied::Account => return Ok(Response::ChangeAccount(AccountChanged {})),
     };
-    // The change is made, so an unavailable partition must not make the request fail.
+    // The change is already applied, so an unavailable partition must not fail the request.
     let description = available_description(shard, &entry, false).await?;
     Ok(match kind {
         Kind::CreateLog => Response::CreateLog(description),

@@ -1,6 +1,6 @@
-//! The command log of the catalog, on shard 0: written by [changes](crate::catalog::changes), replayed at the start.
+//! The catalog's command log on shard 0. It is written by [changes](crate::catalog::changes) and replayed at startup.
 //!
-//! A command is a record of its own in a control batch of the catalog's partition (log 0).
+//! Each command is one record in a control batch of the catalog's partition (log 0).
 
 use std::path::Path;
 use std::rc::Rc;
@@ -26,21 +26,21 @@ use crate::request::errors::append_error;
 use crate::shard::Shard;
 use crate::shard::in_flight::{Landing, PendingOperation};
 
-/// Bytes of commands read at once at boot.
+/// The bytes per read when the command log is replayed at startup.
 const REPLAY_BYTES: usize = 1 << 20;
-/// Segments of the catalog: a command takes some 300 bytes, so one holds two hundred thousand of them.
+/// The segment size of the catalog, in bytes. A command has about 300 bytes, so a segment holds about 200,000 commands.
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// The catalog's partition; none on a node that keeps nothing.
+/// The catalog's partition. A memory-only node has none.
 #[derive(Debug)]
 pub(crate) struct CatalogLog {
     partition: Option<Partition>,
 }
 
-/// What commands have led to, one after another.
+/// The state of a replay of the command log.
 #[derive(Default)]
 pub(crate) struct Replayed {
-    /// The state after all commands.
+    /// The catalog after all commands so far.
     pub(crate) catalog: Catalog,
     decoder: Decoder,
 }
@@ -49,14 +49,14 @@ impl Replayed {
     /// Applies the commands of the next batch.
     ///
     /// # Errors
-    /// What is wrong with it, in words; the commands before it have been applied.
+    /// Returns a description of the problem if the batch is invalid. The preceding commands remain applied.
     pub(crate) fn take(&mut self, batch: &Batch<'_>) -> Result<(), String> {
         let batch = batch.verify().map_err(|error| error.to_string())?;
         let rows = self.decoder.rows(&batch).map_err(|error| error.to_string())?;
         for record in rows.iter() {
             let value = record.value.unwrap_or_default();
             let command = decode(value).map_err(|error| error.to_string())?;
-            // A refused command was refused when it was new as well: see `Catalog::apply`.
+            // A command that is rejected here was also rejected when it was first applied. See `Catalog::apply`.
             self.catalog.apply(&command).ok();
         }
         Ok(())
@@ -64,7 +64,7 @@ impl Replayed {
 }
 
 impl CatalogLog {
-    /// Of a node that keeps nothing.
+    /// Creates the command log of a memory-only node, which stores nothing.
     pub(crate) const fn in_memory() -> Self {
         Self { partition: None }
     }
@@ -72,7 +72,8 @@ impl CatalogLog {
     /// Opens the command log and replays it.
     ///
     /// # Errors
-    /// One sentence, if it cannot be read to its end: serving with half a catalog would deal ids twice.
+    /// Returns a one-sentence message if the log cannot be read to its end. Serving with a partial catalog would
+    /// allocate ids twice.
     pub(crate) async fn open(shard: &Rc<Shard>) -> Result<(Self, Replayed), String> {
         let DataConfig::Dir(data) = &shard.config.data else {
             return Ok((Self::in_memory(), Replayed::default()));
@@ -92,8 +93,8 @@ impl CatalogLog {
         Ok((Self { partition: Some(partition) }, replayed))
     }
 
-    /// Appends a command; resolves when it is on stable storage. On a full disk the reserve is there for it, unless it makes
-    /// partitions: others are how space comes back.
+    /// Appends a command, and resolves when it is on stable storage. On a full disk the command may use the disk space
+    /// reserve, because commands are the way to free space. Commands that create partitions may not.
     pub(crate) async fn persist(&self, shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
         let persisted = self.append(shard, command).await;
         let is_full = |error: &ErrorReply| error.number == ErrorCode::NoSpace.number();
@@ -132,7 +133,7 @@ impl CatalogLog {
         }
     }
 
-    /// Closes it: everything is on stable storage.
+    /// Syncs and closes the command log.
     pub(crate) async fn close(&self) {
         if let Some(partition) = &self.partition {
             partition.close().await;
@@ -143,33 +144,36 @@ impl CatalogLog {
 fn refuse_damage(report: &RecoveryReport) -> Result<(), String> {
     let line = recovery_line(report);
     if let Some(line) = &line {
-        tracing::warn!("the catalog: {line}");
+        tracing::warn!("recovery of the catalog: {line}");
     }
     if report.damaged.is_empty() {
         return Ok(());
     }
     Err(format!(
-        "the catalog is damaged on disk ({}): restore the folder `catalog` of the data directory from a copy",
+        "the catalog is corrupt on disk ({}): restore the directory `catalog` in the data directory from a copy",
         line.unwrap_or_default()
     ))
 }
 
-/// Refuses folders of logs that the catalog has not dealt yet. A log gets its folder when its creation is on stable
-/// storage, so the catalog has lost its end, which may look like a torn write, or it is an older copy. The next log to be
-/// created would get the id, and with it the records of another.
+/// Fails if a log directory exists whose id the catalog has not allocated. A log gets its directory only after its
+/// creation is on stable storage. So the catalog is an older copy, or has lost its last commands, which may look like a
+/// torn write. The next new log would get the same id, and with it the records of another log.
 async fn refuse_later_logs(data: &Path, catalog: &Catalog) -> Result<(), String> {
     let ids = logs_with_folders(data).await?.into_iter();
     let Some(log) = ids.filter(|id| !catalog.has_dealt(*id)).min() else { return Ok(()) };
     Err(format!(
-        "the catalog ends before log {log}, but {} is there: the catalog has lost its end, or is an older copy. Restore the folder `catalog` of the data directory from a copy that knows log {log}; or move the folders of logs from {log} on away, whose records are not served then",
+        "the catalog ends before log {log}, but {} exists: the catalog has lost its last \
+         commands, or is an older copy. Restore the directory `catalog` in the data directory \
+         from a copy that includes log {log}; or move away the directories of log {log} and all \
+         later logs, whose records are then no longer served",
         log_folder(data, log).display()
     ))
 }
 
-/// A batch with the command.
+/// Builds a control batch that contains the command.
 ///
 /// # Errors
-/// If it cannot be encoded, for which there is no reason.
+/// Fails if the command cannot be encoded, which is not expected to happen.
 pub(crate) fn command_batch(command: &Command, now: Timestamp) -> Result<Vec<u8>, ErrorReply> {
     let internal = |text: String| ErrorReply::new(ErrorCode::Internal, text);
     let value = encode(command).map_err(|error| internal(error.to_string()))?;
@@ -187,9 +191,9 @@ async fn replay(partition: &Partition) -> Result<Replayed, String> {
         let read = partition
             .read(next, REPLAY_BYTES)
             .await
-            .map_err(|error| format!("the catalog cannot be read at {next}: {error}"))?;
+            .map_err(|error| format!("the catalog cannot be read at offset {next}: {error}"))?;
         for slice in &read.slices {
-            let problem = |error| format!("the catalog cannot be replayed after {next}: {error}");
+            let problem = |error| format!("the catalog cannot be replayed after offset {next}: {error}");
             for item in Items::new(slice) {
                 if let Item::Batch(batch) = item.map_err(|error| problem(error.to_string()))? {
                     replayed.take(&batch).map_err(problem)?;
@@ -197,15 +201,16 @@ async fn replay(partition: &Partition) -> Result<Replayed, String> {
             }
         }
         if read.next_offset <= next {
-            return Err(format!("the catalog ends at {next}, before its high watermark"));
+            return Err(format!("the catalog ends at offset {next}, before its high watermark"));
         }
         next = read.next_offset;
     }
     Ok(replayed)
 }
 
-/// Removes the folders of deleted logs: a crash has interrupted the deletion, or the node was away from its cluster. A folder that
-/// the catalog has never heard of is a mistake of the operator, or of a log that the node has yet to hear of, and stays.
+/// Removes the directories of deleted logs. They remain if a crash interrupted the deletion, or if the node was
+/// disconnected from its cluster. A directory whose id the catalog has not allocated is kept: it is an operator's
+/// mistake, or belongs to a log that the node does not know yet.
 pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
     let DataConfig::Dir(data) = &shard.config.data else { return };
     let logs = logs_with_folders(data).await;
@@ -214,8 +219,8 @@ pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
         |log: &LogId| *log != CATALOG_LOG && catalog.has_dealt(*log) && catalog.get(*log).is_none();
     for log in logs.into_iter().filter(is_deleted) {
         match deleted_logs::remove_folder(shard, log, &log_folder(data, log)).await {
-            Ok(()) => tracing::info!(log = log.get(), "removed what a deletion had left"),
-            Err(error) => tracing::warn!(log = log.get(), %error, "a deleted log is left over"),
+            Ok(()) => tracing::info!(log = log.get(), "removed the leftover files of a deleted log"),
+            Err(error) => tracing::warn!(log = log.get(), %error, "cannot remove the leftover files of a deleted log"),
         }
     }
 }

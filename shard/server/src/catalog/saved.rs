@@ -1,7 +1,7 @@
-//! The whole catalog as bytes: what nodes of a cluster hand each other instead of all commands since the beginning.
+//! Serializes the whole catalog. The nodes of a cluster exchange this snapshot instead of the full command history.
 //!
-//! Each log is stored as the command that would create it as it is now, so this knows no configuration of its own. Each account is
-//! stored as the command that would add it, in the place of a log with id 0.
+//! Each log is stored as the command that would create it in its current state, so this module needs no configuration
+//! format of its own. Each account is stored as the command that would add it, in a log entry with id 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,10 +26,10 @@ struct SavedLog {
 }
 
 impl Catalog {
-    /// The whole state.
+    /// Serializes the whole catalog.
     ///
     /// # Errors
-    /// If it cannot be encoded, for which there is no reason.
+    /// Fails if serialization fails, which is not expected to happen.
     pub fn save(&self) -> Result<Vec<u8>, MalformedCommand> {
         let saved = |entry: &LogEntry| {
             let LogEntry { id, name, config, created } = entry.clone();
@@ -48,10 +48,10 @@ impl Catalog {
             .map_err(MalformedCommand::Archive)
     }
 
-    /// The state that [`Catalog::save`] wrote.
+    /// Deserializes a catalog that [`Catalog::save`] wrote.
     ///
     /// # Errors
-    /// If these bytes are no catalog.
+    /// Fails if the bytes are not a valid catalog.
     pub fn restore(bytes: &[u8]) -> Result<Self, MalformedCommand> {
         let saved = rkyv::from_bytes::<SavedCatalog, rancor::Error>(bytes)
             .map_err(MalformedCommand::Archive)?;

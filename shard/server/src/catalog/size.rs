@@ -1,8 +1,8 @@
-//! Limits the size of a saved catalog, so that the snapshot of group 0 always fits its file.
+//! Limits the size of a saved catalog, so that the snapshot of the global Raft group always fits in its file.
 //!
-//! The limits on logs, accounts and grants together allow ten times as many bytes as a snapshot may have, so the catalog also has a
-//! limit in bytes. It applies to proposed commands only. Stored commands are applied whatever their size, and a catalog that is
-//! over the limit takes every command that does not make it larger.
+//! The limits on logs, accounts and grants together allow ten times the maximum size of a snapshot, so the catalog also
+//! has a limit in bytes. It applies only to proposed commands. Stored commands are applied regardless of their size,
+//! and a catalog that is over the limit accepts every command that does not make it larger.
 
 use pyralog_wire::message::{Account, ChangeAccount, WrappedKey};
 use pyralog_wire::rights::Grant;
@@ -10,7 +10,8 @@ use pyralog_wire::rights::Grant;
 use super::{Catalog, Command, Refusal};
 use crate::limits::CATALOG_BYTES_MAX;
 
-/// Upper bounds of what [`Catalog::save`] writes for each item, without its strings. A test compares them with the encoding.
+/// Upper bounds on the bytes that [`Catalog::save`] writes for each item, excluding its strings. A test compares them
+/// with the encoding.
 const LOG_BYTES: usize = 160;
 const KEY_BYTES: usize = 160;
 const SPACE_BYTES: usize = 224;
@@ -21,7 +22,7 @@ impl Catalog {
     /// Checks that the catalog has room for what a command adds.
     ///
     /// # Errors
-    /// [`Refusal::TooLarge`] if it would exceed [`CATALOG_BYTES_MAX`].
+    /// Returns [`Refusal::TooLarge`] if the catalog would exceed [`CATALOG_BYTES_MAX`].
     pub(crate) fn check_size(&self, command: &Command) -> Result<(), Refusal> {
         match self.added_bytes(command) {
             added @ 1.. if self.saved_bytes_max() + added > CATALOG_BYTES_MAX => {

@@ -1,15 +1,15 @@
-//! The logs that are key-value spaces.
+//! The catalog's key-value spaces, each of which is backed by a log.
 
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{SpaceConfig, SpaceInfo};
 
 use super::{Catalog, Command, LogEntry, Refusal};
 
-/// Spaces that there may be: one answer lists all.
+/// The maximum number of key-value spaces, so that one response can list all of them.
 const SPACES_MAX: usize = 1024;
 
 impl Command {
-    /// This creation of a log, as that of a space if there is a configuration.
+    /// Turns this log creation into the creation of a key-value space if `config` is set.
     #[must_use]
     pub fn of_space(self, config: Option<SpaceConfig>) -> Self {
         match config {
@@ -20,13 +20,13 @@ impl Command {
 }
 
 impl Catalog {
-    /// The configuration of a log as a space, if it is one.
+    /// Returns the configuration of a log's key-value space, or `None` for an ordinary log.
     #[must_use]
     pub fn space(&self, id: LogId) -> Option<&SpaceConfig> {
         self.spaces.get(&id)
     }
 
-    /// All spaces, oldest first.
+    /// Returns all key-value spaces, oldest first.
     pub fn spaces(&self) -> impl Iterator<Item = SpaceInfo> {
         self.spaces.iter().map(|(log, config)| {
             let LogEntry { name, config: of_log, .. } = &self.logs[log];
@@ -45,7 +45,7 @@ impl Catalog {
             .creation(LogId::new(self.next_id))
             .filter(|_| is_log && self.spaces.len() < SPACES_MAX);
         let (entry, _) = entry.ok_or_else(|| {
-            Refusal::Space(format!("there are {SPACES_MAX} spaces already: delete some first"))
+            Refusal::Space(format!("the limit of {SPACES_MAX} key-value spaces is reached: delete some first"))
         })?;
         self.check(creation)?;
         self.check_space(&entry, config, true)
@@ -58,7 +58,7 @@ impl Catalog {
         is_new: bool,
     ) -> Result<(), Refusal> {
         if !is_new && self.space(entry.id).is_none() {
-            return Err(Refusal::Space(format!("{} is a log, and no space", entry.name)));
+            return Err(Refusal::Space(format!("{} is a log, not a key-value space", entry.name)));
         }
         config.check(entry.config.partitions).map_err(Refusal::Config)?;
         let has_number = |other: &SpaceInfo| {
@@ -66,7 +66,7 @@ impl Catalog {
         };
         match self.spaces().find(|other| other.log != entry.id && has_number(other)) {
             Some(other) => Err(Refusal::Space(format!(
-                "the space {} has this database: give it another",
+                "the space {} already has this database number: choose another",
                 other.name
             ))),
             None => Ok(()),

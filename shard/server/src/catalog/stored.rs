@@ -1,17 +1,17 @@
-//! How a command lies in the catalog's partition: the value of a record in a control batch.
+//! The storage format of a catalog command: the value of a record in a control batch of the catalog's partition.
 //!
 //! ```text
 //! 0 version u8 = 3 to 7 | 1.. rkyv archive of the command, unaligned, little-endian
 //! ```
 //!
-//! Versions 4 and 5 are for the commands that earlier releases would refuse: they would then go on without them and deal
-//! other ids. Each command has the lowest version that is safe, so earlier releases can still open a data directory that has
-//! none of these. Version 6 is a change of an account, in the layout of the wire: a release that knows no accounts does not start on
-//! it, and so does not serve the logs to everybody. Version 7 has the key of a log, for the same reason, and version 8
-//! key-value spaces.
+//! Versions 4 and 5 mark commands that earlier releases would reject. Those releases would otherwise continue without
+//! the commands and allocate different ids. Each command is written with the lowest safe version, so earlier releases
+//! can still open a data directory that has no newer command. Version 6 is an account change in the wire layout: a
+//! release without accounts refuses to start on it, instead of serving the logs to every client. Version 7 carries the
+//! key of a log, for the same reason, and version 8 adds key-value spaces.
 //!
-//! Enums are numbers of their own here, not those of a library or of the wire, so that neither can change what an old
-//! catalog means. Golden bytes are in the tests and stay for good.
+//! Enums are stored with numbers defined here, not those of a library or the wire protocol, so that neither can change
+//! the meaning of an old catalog. The tests keep golden bytes permanently.
 
 use std::fmt;
 
@@ -28,21 +28,22 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::Command;
 
-/// The version of commands about spaces.
+/// The version of commands for key-value spaces.
 const VERSION: u8 = 8;
-/// The version of commands with the key of a log.
+/// The version of commands that carry the key of a log.
 const VERSION_WITH_KEY: u8 = 7;
-/// The version of changes of accounts.
+/// The version of account changes.
 const VERSION_WITH_ACCOUNTS: u8 = 6;
-/// The version of logs whose names begin with `_` and that came after version 4.
+/// The version of commands that create the internal logs (names that begin with `_`) introduced after version 4.
 const VERSION_WITH_NAMES: u8 = 5;
-/// The version of what came after version 3: more partitions, and the first internal logs. The archive is the same.
+/// The version of commands that add partitions or create the first internal logs. The archive layout is that of
+/// version 3.
 const VERSION_WITH_GROWTH: u8 = 4;
-/// The version of all other commands. The archive is the same.
+/// The version of all other commands. The archive layout is that of version 4.
 const VERSION_WITHOUT_GROWTH: u8 = 3;
-/// The version before logs had a life: retention, compaction, tiers and proofs. It is still read.
+/// The version without the lifecycle settings of logs: retention, compaction, tiering and proofs. It can still be read.
 const VERSION_WITHOUT_LIFE: u8 = 2;
-/// The version before logs had an index of keys. It is still read: such logs have none.
+/// The version without the key index setting. It can still be read, and its logs have no key index.
 const VERSION_WITHOUT_KEYS: u8 = 1;
 
 const DURABLE: u8 = 0;
@@ -52,14 +53,14 @@ const NO_PROOFS: u8 = 0;
 const HASHED: u8 = 1;
 const SIGNED: u8 = 2;
 
-/// A command with the configuration `C` of its version.
+/// A stored command. `C` is the log configuration format of its version.
 #[derive(Archive, Serialize, Deserialize)]
 enum StoredCommand<C> {
     Create { name: String, created_us: i64, config: C },
     Alter { id: u64, config: C },
     Delete { id: u64 },
     AddPartitions { id: u64, partitions: u32 },
-    // Behind a pointer, because a larger variant would change the layout of all.
+    // These variants are boxed, because a larger variant would change the layout of all variants.
     CreateEncrypted(Box<(String, i64, C, WrappedKey)>),
     Rewrap(Box<(u64, WrappedKey)>),
     CreateSpace(Box<(Vec<u8>, SpaceConfig)>),
@@ -97,25 +98,26 @@ struct ConfigWithoutKeys {
     ttl_ms: u64,
 }
 
-/// Bytes that are no command of this build. The record's checksums were right, so another version wrote it.
+/// The error for bytes that this build cannot decode as a command. The record's checksums were valid, so another
+/// release wrote it.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum MalformedCommand {
-    /// The first byte names no version that this build knows.
+    /// The first byte is not a version that this build supports.
     UnknownVersion {
-        /// It, if there is one.
+        /// The first byte, or `None` if the command is empty.
         found: Option<u8>,
     },
-    /// A field holds a number that stands for nothing.
+    /// An enum field has an unknown value.
     UnknownNumber {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
         /// The number.
         found: u8,
     },
-    /// The rest is no archive of a command.
+    /// The bytes after the version are not a valid command archive.
     Archive(rancor::Error),
-    /// A log of a saved catalog is no command that creates one.
+    /// An entry of a saved catalog is not a command that creates a log.
     NotACreation,
 }
 
@@ -130,11 +132,11 @@ impl fmt::Display for MalformedCommand {
                 formatter.write_str("the catalog has an empty command")
             }
             Self::UnknownNumber { field, found } => {
-                write!(formatter, "catalog command with {field} {found}, which stands for nothing")
+                write!(formatter, "a catalog command has the unknown value {found} for {field}")
             }
             Self::Archive(cause) => write!(formatter, "malformed catalog command: {cause}"),
             Self::NotACreation => {
-                formatter.write_str("a saved catalog with something else than logs")
+                formatter.write_str("an entry of the saved catalog does not create a log")
             }
         }
     }
@@ -149,10 +151,10 @@ impl std::error::Error for MalformedCommand {
     }
 }
 
-/// The stored form of a command.
+/// Encodes a command for storage.
 ///
 /// # Errors
-/// [`MalformedCommand::Archive`] if rkyv cannot write it, for which there is no reason.
+/// Returns [`MalformedCommand::Archive`] if rkyv cannot serialize the command, which is not expected to happen.
 pub fn encode(command: &Command) -> Result<Vec<u8>, MalformedCommand> {
     let stored: StoredCommand<StoredConfig> = match command {
         Command::Create { name, config, created } => StoredCommand::Create {
@@ -187,12 +189,12 @@ pub fn encode(command: &Command) -> Result<Vec<u8>, MalformedCommand> {
         .map_err(MalformedCommand::Archive)
 }
 
-/// Whether releases before version 5 refuse a log of this name.
+/// Returns whether releases before version 5 reject a log with this name.
 pub(crate) fn is_new_name(name: &str) -> bool {
     name.starts_with('_') && !matches!(name, POSITIONS_LOG | VIEWS_LOG)
 }
 
-/// The oldest version whose readers carry the command out.
+/// Returns the oldest format version whose readers can execute the command.
 fn version_of(command: &Command) -> u8 {
     match command {
         Command::CreateEncrypted { .. } | Command::Rewrap { .. } => VERSION_WITH_KEY,
@@ -204,10 +206,10 @@ fn version_of(command: &Command) -> u8 {
     }
 }
 
-/// The command that these bytes store. Never panics, whatever the bytes are.
+/// Decodes a stored command. Never panics, for any input.
 ///
 /// # Errors
-/// [`MalformedCommand`] if they store none.
+/// Returns [`MalformedCommand`] if the bytes are not a valid command.
 pub fn decode(bytes: &[u8]) -> Result<Command, MalformedCommand> {
     let Some((version, archive)) = bytes.split_first() else {
         return Err(MalformedCommand::UnknownVersion { found: None });
@@ -227,7 +229,7 @@ pub fn decode(bytes: &[u8]) -> Result<Command, MalformedCommand> {
     }
 }
 
-/// The command in an archive of the version whose configuration is `C`.
+/// Decodes a command from an archive whose version uses the configuration format `C`.
 fn read<C>(archive: &[u8]) -> Result<Command, MalformedCommand>
 where
     C: Archive + TryInto<LogConfig, Error = MalformedCommand>,

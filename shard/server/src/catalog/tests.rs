@@ -1,4 +1,4 @@
-//! The catalog against a model, and the bytes of its commands.
+//! Tests of the catalog against a model, and of the encoding of its commands.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ fn a_saved_catalog_is_the_same_again_and_goes_on_in_the_same_way() {
     let saved = catalog.save().unwrap();
     let mut restored = Catalog::restore(&saved).unwrap();
     assert_eq!(restored, catalog);
-    assert_eq!(created_log(&mut restored, "a"), LogId::new(3), "ids are dealt once");
+    assert_eq!(created_log(&mut restored, "a"), LogId::new(3), "ids are never reused");
     for len in 0..saved.len() {
         assert!(Catalog::restore(&saved[..len]).is_err(), "{len} bytes of it");
     }
@@ -87,7 +87,7 @@ fn all_records_of_a_key_stay_in_one_partition_where_that_matters() {
         let add = |id, partitions| Command::AddPartitions { id, partitions };
         let keyed = LogId::new(1);
         assert!(matches!(catalog.apply(&add(keyed, 2)), Err(Refusal::KeysWouldPart { .. })));
-        // And the other way round: what was spread stays without.
+        // Conversely, a log to which partitions were added cannot enable a key-based feature.
         let plain = created_log(&mut catalog, "plain");
         catalog.apply(&add(plain, 2)).unwrap();
         let config = LogConfig { partitions: 2, ..config };
@@ -142,7 +142,7 @@ fn pages_join_to_the_whole_listing() {
     assert_eq!(names("", "", 100).0.len(), 6);
 }
 
-/// A command over a handful of names and ids, most of them sensible.
+/// A random command over a few names and ids. Most such commands are valid.
 #[derive(Debug, Clone)]
 struct AnyCommand(Command);
 
@@ -195,7 +195,7 @@ fn replicas_fed_with_stored_commands_agree_with_a_model() {
             assert_eq!(applied, there.apply(&stored));
             match applied {
                 Ok(Applied::Created(entry)) => {
-                    assert!(ids.insert(entry.id), "id {} was dealt twice", entry.id);
+                    assert!(ids.insert(entry.id), "id {} was allocated twice", entry.id);
                     let before = model.insert(entry.name, (entry.id, entry.config));
                     assert!(before.is_none());
                 }
@@ -229,7 +229,7 @@ fn rubbish_is_never_a_command_and_never_a_panic() {
         let of_rubbish = decode(&bytes).is_err();
         bytes.insert(0, 1);
         let behind_version = decode(&bytes).is_err() || bytes.len() > 8;
-        // A flipped bit gives another command or an error; both are fine, a panic is not.
+        // A flipped bit may decode to another command or to an error, but must not cause a panic.
         let mut mutated = encode(&command).unwrap();
         let at = flip % mutated.len();
         mutated[at] ^= 1 << (flip % 8);
@@ -263,7 +263,7 @@ fn golden_commands() -> [Command; 5] {
     ]
 }
 
-/// Rewritten by hand only, together with a new version: old catalogs must stay readable.
+/// The golden bytes are changed only by hand, together with a new version, because old catalogs must stay readable.
 #[test]
 fn stored_commands_keep_their_bytes() {
     let hex = |command: &Command| {
@@ -276,7 +276,7 @@ fn stored_commands_keep_their_bytes() {
     let golden = include_str!("golden.txt").lines().collect::<Vec<_>>();
     let found = golden_commands().iter().map(hex).collect::<Vec<_>>();
     assert_eq!(found, golden);
-    // An earlier release must not go on without these.
+    // These commands need a newer version, because an earlier release must not skip them and continue.
     let internal = create(pyralog_wire::name::POSITIONS_LOG);
     let growth = [Command::AddPartitions { id: LogId::new(3), partitions: 8 }, internal];
     let golden = include_str!("golden-4.txt").lines().collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! Requests about the cluster, on core 0.
+//! Handles cluster requests on core 0.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -29,7 +29,7 @@ use crate::service::{CoreReply, Outcome, Payload, busy};
 use crate::shard::Shard;
 use crate::shard::message::{Answer, Question};
 
-/// Carries out a request about the cluster.
+/// Executes a cluster request.
 pub(crate) async fn answer(
     shard: &Rc<Shard>,
     request: Request,
@@ -41,7 +41,8 @@ pub(crate) async fn answer(
     };
     let answer = match request {
         Request::Consensus(consensus) => {
-            // A group that waits for a stalled disk never responds, and its messages would use up the credit of the link.
+            // A Raft group that waits for a stalled disk never responds, and its messages would use up the link's
+            // credit.
             let receiving = Box::pin(cluster.receive(GroupId::new(consensus.group), payload));
             let received = time::timeout(CALL_WAIT, receiving).await;
             return received.unwrap_or_else(|_elapsed| Err(ErrorCode::DeadlineExceeded.into()));
@@ -78,7 +79,7 @@ pub(crate) async fn answer(
 }
 
 impl Cluster {
-    /// Hands a message of Raft to its group.
+    /// Delivers a Raft message to its Raft group.
     async fn receive(&self, group: GroupId, message: &[u8]) -> Outcome {
         self.shard.require_confirmed()?;
         let answer = if group == GroupId::GLOBAL {
@@ -138,7 +139,8 @@ impl Cluster {
         entry.ok_or_else(|| unknown_log(name))
     }
 
-    /// Where the replicas of a log are. How far they are is known where their partition is led.
+    /// Returns the replicas of a log and their progress. The progress of a partition's replicas is known only to its
+    /// leader.
     async fn replicas(&self, name: &str, is_from_node: bool) -> Result<LogReplicas, ErrorReply> {
         let (entry, shard) = (self.log(name)?, &self.shard);
         let progress = shard.ask_all(Question::Progress(entry.id), |answer| match answer {
@@ -148,7 +150,7 @@ impl Cluster {
         let mut progress: BTreeMap<_, _> = progress.await?.into_iter().flatten().collect();
         if !is_from_node {
             let list = ListReplicas { name: name.to_owned() };
-            // Err: it is not known how far they are.
+            // If a leader does not respond, the progress of its replicas stays unknown.
             let others = shard.ask_leaders(std::slice::from_ref(&entry), list.into()).await;
             for answer in others.into_iter().flatten() {
                 let Response::ListReplicas(theirs) = answer else { continue };
@@ -204,7 +206,8 @@ impl Cluster {
         }
     }
 
-    /// A partition in full. Another node is told what this one has of it, and asks the others itself.
+    /// Describes a partition and all its replicas. A request from another node gets only this node's replica, because
+    /// that node queries the others itself.
     async fn describe_partition(
         &self,
         describe: DescribePartition,
@@ -230,7 +233,7 @@ impl Cluster {
             let calls = others.map(|node| {
                 self.links.call(NodeId::new(*node), describe.clone().into(), Vec::new())
             });
-            // Err: the node is among `nodes` only.
+            // A node that does not respond is listed in `nodes` but not in `replicas`.
             for answer in join_all(calls).await.into_iter().flatten() {
                 if let Response::DescribePartition(theirs) = answer.response {
                     found.extend(theirs.replicas);
@@ -295,7 +298,7 @@ impl Cluster {
                 ErrorReply::new(ErrorCode::InvalidConfig, text)
             })?;
             if to.is_some_and(|to| !place.order.contains(&to)) {
-                let text = "the node has no replica of the partition: `pyralog partition list` shows those that have";
+                let text = "the node has no replica of the partition: `pyralog partition list` shows the nodes that have one";
                 return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
             }
             place.group
@@ -311,7 +314,7 @@ impl Cluster {
             Some(leader) if !is_from_node => {
                 self.links.call(leader, moving.clone().into(), Vec::new()).await?;
             }
-            _ => return Err(busy("no node coordinates the partition now")),
+            _ => return Err(busy("the partition has no coordinator at the moment")),
         }
         let directory = self.shard.directory();
         self.until(|| directory.leadership(key).map(|it| it.epoch) != before).await;
@@ -325,7 +328,7 @@ impl Cluster {
     ) -> Result<ClusterJoined, ErrorReply> {
         self.until(|| !self.machine.is_new()).await;
         if self.machine.is_new() {
-            return Err(busy("the node has yet to learn about its cluster"));
+            return Err(busy("the node has not received the state of its cluster yet"));
         }
         let node = NodeId::new(join.node.node);
         if self.shard.directory().members().removed().contains(&node) {
@@ -335,10 +338,10 @@ impl Cluster {
         let is_known = self.shard.directory().members().get(node).is_some();
         let has_token = join.knows(self.shard.directory().members().token());
         if !has_token && !is_known && join.proof == [0; 32] {
-            return Err(busy("this node has yet to hear of that member"));
+            return Err(busy("this node does not know that member yet"));
         }
         if !(has_token || is_from_node && is_known) {
-            let text = "the token is not that of this cluster: use what `pyralog cluster token` shows on a member";
+            let text = "the token is not valid for this cluster: use the one that `pyralog cluster token` shows on a member";
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
         self.take_node(join.node, join.abilities).await?;
@@ -356,9 +359,11 @@ impl Cluster {
         Ok(joined.with_token(members.token()))
     }
 
-    /// A time, in milliseconds since 1970, before which the first node has issued all ids that it issued alone, when it had all slots.
+    /// Returns an upper bound, in milliseconds since 1970, on the timestamps of the ids that the first node issued
+    /// while it was standalone and had all slots.
     ///
-    /// Each member begins after what it is told when it joins, so what this node knows is enough.
+    /// Each member starts its ids after the bound that it received when it joined, so this node's own state is
+    /// sufficient.
     async fn ids_until(&self) -> Result<u64, ErrorReply> {
         let snapshots = self.shard.ask_all(Question::Snapshot, |answer| match answer {
             Answer::Snapshot(snapshot) => Some(snapshot.ids),
@@ -367,21 +372,21 @@ impl Cluster {
         let (mut until, snapshots) = (self.shard.config.ids.not_before_unix_ms, snapshots.await?);
         for ids in snapshots {
             if !ids.problem.is_empty() {
-                return Err(busy("a core of this node issues no ids, so it cannot take members"));
+                return Err(busy("a core of this node cannot issue ids, so the node cannot admit new members"));
             }
             until = until.max(ids.high_water_unix_ms);
         }
         Ok(until)
     }
 
-    /// Has the nodes agree on another token.
+    /// Commits a new join token.
     async fn renew_token(&self) -> Result<TokenRenewed, ErrorReply> {
         let command = Command::Token { token: membership::draw_token() };
         self.administer(&[Part::Members(command.encode())]).await?;
         Ok(TokenRenewed {})
     }
 
-    /// A log without replicas whose files only this node has.
+    /// Returns the name of an unreplicated log whose files exist only on `node`.
     fn only_log_of(&self, node: NodeId) -> Option<String> {
         let (members, catalog) = (self.shard.directory().members(), self.shard.catalog.borrow());
         let is_here = |entry: &&LogEntry| {
@@ -399,7 +404,7 @@ impl Cluster {
             return Ok(self.describe());
         }
         if self.shard.directory().members().get(node).is_none() {
-            let text = format!("node {node} is no member: `pyralog cluster status` shows them");
+            let text = format!("node {node} is not a member: `pyralog cluster status` lists the members");
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
         let refused = |text: String| ErrorReply::new(ErrorCode::InvalidConfig, text);
@@ -408,7 +413,7 @@ impl Cluster {
             MemberChange::Drain => vec![Command::Drain { node, is_drained: true }],
             MemberChange::Undrain => vec![Command::Drain { node, is_drained: false }],
             MemberChange::Remove if matches!(self.health(node), Health::Alive { .. }) => {
-                return Err(refused(format!("node {node} is running: stop it for good first")));
+                return Err(refused(format!("node {node} is running: stop it permanently first")));
             }
             MemberChange::Remove if self.health(node) == Health::Unknown => {
                 return Err(busy("it is not known yet whether the node is running"));

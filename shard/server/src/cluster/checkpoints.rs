@@ -1,6 +1,8 @@
-//! Checkpoints of partitions with replicas, on the core that leads them: clients hear of one once most replicas keep it.
+//! Replicates signed checkpoints from the core that leads a partition. Clients see a checkpoint only after a majority
+//! of replicas has stored it.
 //!
-//! So a new leader that asks most replicas learns of every checkpoint that a client can have seen. See [`Partition::lead_checkpoints`].
+//! So a new leader that queries a majority of replicas finds every checkpoint that a client may have seen. See
+//! [`Partition::lead_checkpoints`].
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -25,24 +27,24 @@ use super::Cluster;
 use crate::links::LinkError;
 use crate::shard::Shard;
 
-/// Pause after the first call that failed. It doubles with each further one.
+/// The backoff after the first failed call. It doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The pause from which on failures are in the log: an election causes some.
+/// Failures are logged once the backoff reaches this value, because a few failures are normal during an election.
 const PAUSE_TOLD: Duration = Duration::from_secs(1);
 
-/// Replicas that answered, with the newest checkpoint that each keeps.
+/// The replicas that responded, each with its newest signed checkpoint.
 type Kept = BTreeMap<NodeId, Option<Stated>>;
 type Asked = FuturesUnordered<LocalBoxFuture<'static, (NodeId, Option<Stated>)>>;
 
-/// The replicas of a partition that this core leads in an epoch.
+/// The replicas of a partition that this core leads in one epoch.
 pub(super) struct Replicas {
     pub(super) shard: Rc<Shard>,
     pub(super) key: PartitionKey,
     pub(super) epoch: Epoch,
 }
 
-/// Makes the checkpoints of an epoch, until it is dropped.
+/// Creates and replicates the signed checkpoints of an epoch until the future is dropped.
 pub(super) async fn lead(replicas: Replicas, partition: Partition, leading: Rc<Leading>) {
     loop {
         let changed = leading.changed();
@@ -56,7 +58,7 @@ pub(super) async fn lead(replicas: Replicas, partition: Partition, leading: Rc<L
     let mut asked = Asked::new();
     loop {
         let made = {
-            // Meanwhile the slower replicas get the one before.
+            // While waiting for the next checkpoint, keep sending the previous one to the slower replicas.
             let slower = async {
                 while asked.next().await.is_some() {}
                 pending().await
@@ -74,16 +76,16 @@ impl Replicas {
         self.shard.directory().me
     }
 
-    /// Has the partition go on behind the newest checkpoint that a client can have seen.
+    /// Makes the partition continue after the newest signed checkpoint that a client may have seen.
     async fn go_on(&self, partition: &Partition) {
         let own = partition.kept_checkpoint(self.epoch).await;
-        // Err: its file is damaged, so it does not count.
+        // If the local checkpoint file is corrupt, this replica does not count toward the majority.
         let own = own.map(|kept| (self.me(), kept)).into_iter().collect();
         let kept = self.most(&mut self.ask(None), own).await;
         let known = kept.values().flatten().map(|kept| *kept.checkpoint());
         let before = known.max_by_key(|checkpoint| checkpoint.time);
         if let Err(error) = partition.lead_checkpoints(self.epoch, before) {
-            tracing::debug!(partition = %self.key, %error, "makes no checkpoints");
+            tracing::debug!(partition = %self.key, %error, "cannot create signed checkpoints");
         }
         let mut pause = PAUSE_MIN;
         for from in self.others().iter().cycle() {
@@ -96,7 +98,7 @@ impl Replicas {
         }
     }
 
-    /// The nodes that have the other replicas.
+    /// Returns the nodes that have the other replicas.
     fn others(&self) -> Vec<NodeId> {
         let leadership = self.shard.directory().leadership(self.key);
         let quorums = leadership.into_iter().flat_map(|it| it.quorums);
@@ -107,7 +109,8 @@ impl Replicas {
         nodes
     }
 
-    /// Has all other replicas keep a checkpoint, or say which one they keep. Each is asked until it answers.
+    /// Sends a signed checkpoint to all other replicas or, with `None`, queries their newest one. Each call is retried
+    /// until it succeeds.
     fn ask(&self, stated: Option<&Stated>) -> Asked {
         self.others().into_iter().map(|node| self.ask_one(node, stated)).collect()
     }
@@ -130,11 +133,11 @@ impl Replicas {
                         Err(problem) => Some(problem),
                     },
                     Err(LinkError::Refused(error)) => Some(error.to_string()),
-                    // The log says elsewhere that the node is away.
+                    // An unreachable node is logged elsewhere.
                     Err(LinkError::Unreachable(_) | LinkError::Lost(_)) => None,
                 };
                 if let Some(problem) = problem.filter(|_| pause >= PAUSE_TOLD) {
-                    tracing::warn!(%log, %partition, %node, problem, "a replica keeps no checkpoint; will retry");
+                    tracing::warn!(%log, %partition, %node, problem, "a replica did not store a signed checkpoint; will retry");
                 }
                 time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
@@ -142,12 +145,12 @@ impl Replicas {
         })
     }
 
-    /// Waits until most replicas of every quorum set have answered.
+    /// Waits until a majority of every quorum set has responded.
     async fn most(&self, asked: &mut Asked, mut kept: Kept) -> Kept {
         while !self.are_most(&kept) {
             match asked.next().await {
                 Some((node, stated)) => drop(kept.insert(node, stated)),
-                // Another epoch has other replicas. This one is about to end.
+                // The replicas have changed with a new epoch, so this task is about to be dropped.
                 None => pending().await,
             }
         }
@@ -165,18 +168,18 @@ impl Replicas {
     }
 }
 
-/// The checkpoint in an answer, if there is one.
+/// Decodes the signed checkpoint in a response, if it has one.
 fn decode(response: &Response) -> Result<Option<Stated>, String> {
     let checkpoint = match response {
         Response::KeepCheckpoint(kept) => &kept.checkpoint,
         Response::CopyTree(copied) => &copied.checkpoint,
-        _ => return Err("it answers another question".into()),
+        _ => return Err("the response does not match the request".into()),
     };
     let stated = (!checkpoint.is_empty()).then(|| Stated::decode(checkpoint));
     stated.transpose().map_err(|error| error.to_string())
 }
 
-/// Has a replica take over what its tree lacks from another node.
+/// Copies the missing nodes of a replica's Merkle tree from another cluster node.
 pub(crate) async fn copy_tree(shard: &Shard, replica: &Partition, key: PartitionKey, from: NodeId) {
     let Some(links) = &shard.links else { return };
     let read = async |from_node: u64| {
@@ -184,27 +187,28 @@ pub(crate) async fn copy_tree(shard: &Shard, replica: &Partition, key: Partition
         let PartitionKey { log, partition } = key;
         let copy = CopyTree { log, partition, from_node, count };
         let reply = links.call(from, copy.into(), Vec::new()).await;
-        let reply = reply.inspect_err(|error| tracing::debug!(%key, %from, %error, "no nodes"));
-        let reply = reply.ok()?; // it is in the log, and tried again
+        let reply = reply.inspect_err(|error| tracing::debug!(%key, %from, %error, "cannot fetch Merkle tree nodes"));
+        let reply = reply.ok()?; // The error is logged above, and the copy is retried.
         let nodes = reply.payload.as_chunks::<NODE_BYTES>().0.iter().map(Node::decode).collect();
-        Some((decode(&reply.response).ok()??, nodes)) // Err: as above
+        Some((decode(&reply.response).ok()??, nodes)) // The copy is also retried after a decoding error.
     };
     if let Err(error) = replica.copy_tree(read).await {
-        tracing::warn!(partition = %key, %from, %error, "cannot take over the nodes of a tree; will retry");
+        tracing::warn!(partition = %key, %from, %error, "cannot copy the nodes of a Merkle tree; will retry");
     }
 }
 
-/// As [`copy_tree`], beside whatever else happens.
+/// Runs [`copy_tree`] in the background, with the leader as the source.
 pub(crate) fn begin_to_copy(shard: &Rc<Shard>, replica: &Partition, key: PartitionKey) {
     let leader = shard.directory().leadership(key).map(|leadership| leadership.leader);
     let Some(from) = leader.filter(|leader| *leader != shard.directory().me) else { return };
     let (shard, replica) = (Rc::clone(shard), replica.clone());
     let copying = async move { copy_tree(&shard, &replica, key, from).await };
-    spawn_into(Class::Background, copying).detach(); // ends with the partition
+    spawn_into(Class::Background, copying).detach(); // Ends with the partition.
 }
 
 impl Cluster {
-    /// The key that the cluster signs with, from any other member. This node has just joined, and takes part once it has the key.
+    /// Fetches the cluster's signing key from any other member. A node that has just joined needs the key before it can
+    /// take part.
     pub(crate) async fn ask_for_key(&self) -> NodeKey {
         self.meet();
         let mut pause = PAUSE_MIN;
@@ -219,12 +223,12 @@ impl Cluster {
                             Ok(key) => return key,
                             Err(error) => error.to_string(),
                         },
-                        _ => "it answers another question".into(),
+                        _ => "the response does not match the request".into(),
                     },
                     Err(error) => error.to_string(),
                 };
                 if pause >= PAUSE_TOLD {
-                    tracing::warn!(node = %to, problem, "no key to sign with yet; will retry");
+                    tracing::warn!(node = %to, problem, "cannot fetch the cluster's signing key yet; will retry");
                 }
             }
             time::sleep(pause).await;

@@ -1,5 +1,5 @@
-//! The coordinator of a copyset, its Raft leader: has every partition get a leader. What it decides is in
-//! [`pyralog_replication::failover`]; this carries it out.
+//! The coordinator of a copyset, which is its Raft leader and ensures that every partition has a leader.
+//! [`pyralog_replication::failover`] makes the decisions, and this module executes them.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ use crate::request::replicas;
 use crate::shard::Shard;
 use crate::shard::message::{Answer, Question};
 
-/// The coordinator looks at its partitions at least so often.
+/// The maximum interval between two checks of the coordinator's partitions.
 const LOOK_AGAIN: Duration = Duration::from_secs(10);
 
 impl Cluster {
@@ -45,10 +45,10 @@ impl Cluster {
                 let next = self.plan(&copyset, &mut commands);
                 for command in commands {
                     let work = Rc::clone(&self).carry_out(Rc::clone(&copyset), command);
-                    spawn_into(Class::Replication, work).detach(); // it ends with an answer
+                    spawn_into(Class::Replication, work).detach(); // Ends when the command completes.
                 }
                 let deadline = next.min(time::now() + LOOK_AGAIN);
-                time::timeout_at(deadline, select_all(wakes)).await.ok(); // Elapsed: it is time
+                time::timeout_at(deadline, select_all(wakes)).await.ok(); // On timeout, the next check is due.
             }
         }
     }
@@ -56,7 +56,7 @@ impl Cluster {
     fn plan(&self, copyset: &Copyset, commands: &mut Vec<Command>) -> Monotonic {
         let directory = self.shard.directory();
         if directory.view().muted.contains(&copyset.id) {
-            return Monotonic::MAX; // Another node is about to coordinate, or does already.
+            return Monotonic::MAX; // Another node is the coordinator, or is about to become it.
         }
         let (members, catalog) = (directory.members(), self.shard.catalog.borrow());
         let health = members.by_slot().into_iter().map(|(node, _)| (node, self.health(node)));
@@ -84,7 +84,7 @@ impl Cluster {
         copyset.failover.borrow_mut().plan(time::now(), &view, commands)
     }
 
-    /// What is known about the process of a node.
+    /// Returns the known health of a node's process.
     pub(super) fn health(&self, node: NodeId) -> Health {
         let directory = self.shard.directory();
         if node == directory.me {
@@ -101,7 +101,7 @@ impl Cluster {
         self.changed.notify_all();
     }
 
-    /// Proposes a change to a copyset. One that fails comes again.
+    /// Proposes a change to a copyset's Raft group. If it fails, a later plan proposes it again.
     async fn propose(&self, copyset: &Copyset, command: &EpochCommand) {
         match (copyset.group.propose(command.encode()).await, command) {
             (Ok(()), EpochCommand::Begin { leaders }) => {
@@ -110,12 +110,12 @@ impl Cluster {
             }
             (Ok(()), _) => {}
             (Err(error), _) => {
-                tracing::debug!(group = %copyset.id, %error, "a change of leaders was not agreed on");
+                tracing::debug!(group = %copyset.id, %error, "a change of partition leaders was not committed");
             }
         }
     }
 
-    /// Has a node seal epochs, and notes what it says.
+    /// Requests that a node seal epochs, and records its results.
     async fn seal(&self, copyset: &Copyset, node: NodeId, partitions: &[(PartitionKey, Epoch)]) {
         let mut rest = partitions;
         while !rest.is_empty() {
@@ -132,7 +132,7 @@ impl Cluster {
                 match answer {
                     Ok(replica) => failover.sealed(node, &[(*key, *epoch, sealed(replica))]),
                     Err(error) => {
-                        tracing::debug!(%node, partition = %key, %error, "did not seal");
+                        tracing::debug!(%node, partition = %key, %error, "a replica did not seal its epoch");
                         failover.refused(time::now(), node, &[(*key, *epoch)]);
                     }
                 }
@@ -144,7 +144,7 @@ impl Cluster {
         }
     }
 
-    /// `None` if the node does not answer.
+    /// Sends one seal request to a node. Returns `None` if the node does not respond.
     async fn ask_to_seal(
         &self,
         node: NodeId,
@@ -171,7 +171,7 @@ fn sealed(replica: SealedReplica) -> Sealed {
 }
 
 impl Shard {
-    /// Has replicas of this node seal epochs, whichever cores own them. In order.
+    /// Seals epochs on this node's replicas, on whichever cores own them. Returns the results in request order.
     pub(crate) async fn seal(
         self: &Rc<Self>,
         partitions: Vec<PartitionEpoch>,

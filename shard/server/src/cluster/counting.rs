@@ -1,4 +1,5 @@
-//! What group 0 does for sequences: who issues the numbers of counters, which are reserved, and how far ids are.
+//! The global Raft group's support for sequences: the node that issues counter numbers, the reserved numbers, and the
+//! high-water marks of ids.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -25,16 +26,17 @@ use crate::request::{self, IDS_MARK};
 use crate::sequencers::counters::superseded;
 use crate::shard::message::{Answer, Question};
 
-/// Counters that one command brings into the cluster: with the longest names they take half of what a command may.
+/// The maximum number of counters that one command imports into the cluster. With the longest names they use half of
+/// the command size limit.
 const ADOPTED_AT_ONCE: usize = 8192;
-/// How often the leader looks how far the ids of the members are.
+/// The interval at which the leader checks the members' id high-water marks.
 const IDS_LOOK_AGAIN: Duration = Duration::from_mins(1);
-/// How far ahead of them the noted times are: so many looks may fail, and so much may the ids of a node be ahead of its clock at
-/// first if it gets the slots of one that has just died.
+/// The margin by which the committed marks are ahead of the members' own, in milliseconds. Checks may fail for this
+/// long. A node that inherits the slots of a node that has just died may start with ids this far ahead of its clock.
 const IDS_AHEAD_MS: u64 = 10 * 60_000;
 
 impl Cluster {
-    /// Tells all cores which node leads group 0, and so issues the numbers of counters.
+    /// Notifies all cores of the leader of the global Raft group, which issues counter numbers.
     pub(super) async fn tell_leader(self: Rc<Self>) {
         let mut told = None;
         loop {
@@ -44,22 +46,23 @@ impl Cluster {
                 told = leader;
                 drop(self.tell_issuer(leader));
                 let shard = Rc::clone(&self.shard);
-                // Ends when the counters of before are closed; the next leader must be known sooner.
+                // This runs as a task because it waits for the previous counters to close, and the next leader change
+                // must not wait for that.
                 spawn(async move { shard.set_issuer(leader).await }).detach();
             }
             changed.await;
         }
     }
 
-    /// Tells the other cores which node issues the numbers of counters.
+    /// Notifies the other cores of the node that issues counter numbers.
     fn tell_issuer(&self, node: Option<NodeId>) -> Vec<OnceReceiver<Answer>> {
         let shard = &self.shard;
         let others = (0..shard.shards).filter(|to| *to != shard.index);
         others.map(|to| shard.tell(to, Question::Issuer(node))).collect()
     }
 
-    /// Has another node lead group 0, if this one does, because it is about to stop. The next leader goes on with the very next
-    /// numbers, and requests meet it without an election.
+    /// Transfers the leadership of the global Raft group, if this node has it, before the node stops. The next leader
+    /// continues the counters without a gap, and requests do not wait for an election.
     pub(crate) async fn resign(&self) {
         let status = self.global.status();
         if !status.is_leader {
@@ -77,12 +80,12 @@ impl Cluster {
                 }
             }
         };
-        // Elapsed: the others elect one.
+        // On timeout, the other nodes elect a leader.
         time::timeout(self.shard.config.cluster.silence, resigning).await.ok();
     }
 
-    /// Has the cluster note how far the ids of its members are. When a node is gone for good, its disk often is too, and the next
-    /// one with its slots must not begin earlier, whatever the clocks of the two show.
+    /// Periodically commits the members' id high-water marks. A node that is lost permanently often loses its disk too,
+    /// and the next owner of its slots must not issue earlier ids, whatever the two clocks show.
     pub(super) async fn note_ids(self: Rc<Self>) {
         loop {
             let changed = self.global.changed();
@@ -103,14 +106,15 @@ impl Cluster {
             let until: BTreeMap<_, _> = join_all(marks).await.into_iter().flatten().collect();
             if !until.is_empty() {
                 let change = MembersChange::Ids { until };
-                // Err: it is noted the next time.
+                // A failure is retried in the next round.
                 self.agree(&[Part::Members(change.encode())]).await.ok();
             }
             time::sleep(IDS_LOOK_AGAIN).await;
         }
     }
 
-    /// No id of a node has this time or a later one, in milliseconds since 1970; `None` if it does not say.
+    /// Returns a node's id high-water mark in milliseconds since 1970: all its ids have an earlier time. Returns `None`
+    /// if the node does not report it.
     async fn ids_mark(&self, node: NodeId) -> Option<u64> {
         let response = if node == self.host.node {
             request::of_node(&self.shard, message::Health {}.into(), false).await.ok()?
@@ -121,10 +125,11 @@ impl Cluster {
         health.gauges.into_iter().find(|gauge| gauge.name == IDS_MARK).map(|gauge| gauge.value)
     }
 
-    /// Confirms that this node issues the numbers of counters. Returns their names if it has done so in another term than `known`.
+    /// Confirms that this node is the leader that issues counter numbers. Also returns the counter names if the term
+    /// differs from `known`.
     ///
     /// # Errors
-    /// If it does not.
+    /// Fails if this node is not the leader.
     pub(crate) async fn lead(&self, known: u64) -> Result<(Lead, Vec<String>), ErrorReply> {
         let lead = self.global.lead().await.map_err(|_| superseded())?;
         let counters = self.machine.counters.borrow();
@@ -132,28 +137,29 @@ impl Cluster {
         Ok((lead, names.collect()))
     }
 
-    /// What is agreed on about a counter.
+    /// Returns the committed reservation of a counter.
     pub(crate) fn reserved(&self, name: &str) -> Option<Reserved> {
         self.machine.counters.borrow().get(name)
     }
 
-    /// Has the nodes agree on a change of counters.
+    /// Commits a change to the counters.
     ///
     /// # Errors
-    /// If they do not; whether it may still be made is in the error.
+    /// Fails if the change was not committed. The error indicates whether it may still take effect.
     pub(crate) async fn change_counters(&self, change: &Command) -> Result<(), ErrorReply> {
         let agreed = self.agree(&[Part::Counters(change.encode())]).await;
-        // Busy: another node leads, which is to be asked instead.
+        // `Busy` means that another node is the leader, and the request must go there.
         agreed
             .map(drop)
             .map_err(|error| if error.is(ErrorCode::Busy) { superseded() } else { error })
     }
 
-    /// Brings the counters of the first node into the cluster, from the files that it had alone. These are not read again.
+    /// Imports the first node's counters into the cluster from its standalone files. The files are not read again
+    /// afterwards.
     ///
     /// # Errors
-    /// If they cannot be read, or the group does not agree. To be called again then: counters that the group has stay as they are,
-    /// and none is used before the cluster has begun.
+    /// Fails if the files cannot be read or the change is not committed. The caller should then retry. That is safe,
+    /// because counters that were already imported stay unchanged, and none is used before the cluster is bootstrapped.
     pub(super) async fn adopt_counters(&self) -> Result<(), ErrorReply> {
         let DataConfig::Dir(data) = &self.shard.config.data else { return Ok(()) };
         let folder = &data.join(OBELISK_FOLDER);

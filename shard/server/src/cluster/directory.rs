@@ -1,4 +1,4 @@
-//! What every core of a member knows of its cluster: the members, where partitions are, and who leads them.
+//! Each core's view of the cluster: the members, the placement of partitions, and their leaders.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ use crate::ownership;
 use crate::partitions::Owned;
 use crate::shard::{Shard, shard_number};
 
-/// Partitions and who leads them now; `None` if their log was deleted.
+/// Partitions with their current leadership, which is `None` if the log was deleted.
 pub(crate) type Led = Vec<(PartitionKey, Option<Leadership>)>;
 
 /// A core's view of the cluster.
@@ -35,23 +35,23 @@ pub(crate) struct Directory {
     pub(crate) endpoints: RefCell<Endpoints>,
     members: RefCell<Members>,
     leaders: RefCell<HashMap<PartitionKey, Leadership>>,
-    /// What the partitions of this core have in the object store.
+    /// The objects that this core's partitions have in the object store.
     objects: RefCell<HashMap<PartitionKey, Rc<AgreedObjects>>>,
     view: RefCell<HealthView>,
-    /// Which replica is asked next of a partition whose leader this node does not know.
+    /// The round-robin index of the replica to contact for a partition whose leader this node does not know.
     turn: Cell<usize>,
 }
 
-/// Which node carries out what concerns a partition.
+/// The node that executes the requests for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Home {
-    /// This one.
+    /// This node.
     Here,
-    /// That one.
+    /// Another node.
     Node(NodeId),
-    /// None at the moment: a leader is being chosen.
+    /// No node at the moment, because a leader is being chosen.
     Nobody,
-    /// This node cannot know: it is cut off from the others, or on standby.
+    /// Unknown, because this node is cut off from the quorum or is on standby.
     Unknown,
 }
 
@@ -77,38 +77,39 @@ impl Directory {
         self.members.replace(members);
     }
 
-    /// Applies a change that group 0 has agreed on.
+    /// Applies a membership change that the global Raft group has committed.
     ///
     /// # Panics
-    /// If this release does not know it. The node must not go on, because the others have applied it.
+    /// Panics if this release does not support the change. The node must not continue, because the other nodes have
+    /// applied it.
     pub(crate) fn change_members(&self, command: &[u8]) {
         let applied = self.members.borrow_mut().apply(command);
         applied
-            .expect("a member knows all changes of members: start the release of the other nodes");
+            .expect("cannot apply a membership change: run the same release as the other nodes");
     }
 
-    /// Notes where the partitions of a new log are.
+    /// Records the placement of a new log's partitions.
     ///
     /// # Panics
-    /// As [`Directory::change_members`].
+    /// Panics if this release cannot decode the placement, for the same reason as [`Directory::change_members`].
     pub(crate) fn place(&self, log: LogId, place: &[u8]) {
         self.members
             .borrow_mut()
             .put(log, place)
-            .expect("a member knows all places: start the release of the other nodes");
+            .expect("cannot decode the placement of a log: run the same release as the other nodes");
     }
 
-    /// Whether this node has a replica of the partition, or all of it.
+    /// Returns whether this node stores the partition, as a replica or as the only copy.
     pub(crate) fn keeps(&self, log: LogId, partition: PartitionId) -> bool {
         self.members.borrow().keeps(self.me, PartitionKey { log, partition })
     }
 
-    /// Whether the log has replicas.
+    /// Returns whether the log is replicated.
     pub(crate) fn is_replicated(&self, log: LogId) -> bool {
         self.members.borrow().place(log).is_some()
     }
 
-    /// Who leads a partition, if a node does.
+    /// Returns the current leadership of a partition, if it has a leader.
     pub(crate) fn leadership(&self, key: PartitionKey) -> Option<Leadership> {
         self.leaders.borrow().get(&key).cloned()
     }
@@ -122,12 +123,13 @@ impl Directory {
         }
     }
 
-    /// What the replicas of a partition have agreed to be in the object store, if they ever did.
+    /// Returns the committed list of a partition's objects in the object store, if its replicas have ever committed
+    /// one.
     pub(crate) fn objects(&self, key: PartitionKey) -> Option<Rc<AgreedObjects>> {
         self.objects.borrow().get(&key).cloned()
     }
 
-    /// Returns what it was before.
+    /// Replaces the committed list of a partition's objects, and returns the previous list.
     pub(crate) fn set_objects(
         &self,
         key: PartitionKey,
@@ -141,22 +143,22 @@ impl Directory {
         self.view.borrow()
     }
 
-    /// Returns the previous view.
+    /// Replaces the health view, and returns the previous one.
     pub(super) fn replace_view(&self, view: HealthView) -> HealthView {
         self.view.replace(view)
     }
 
-    /// Whether the heartbeats to another node fail.
+    /// Returns whether the heartbeats to another node are failing.
     pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
         self.view().unreachable.contains(&node)
     }
 
-    /// Whether this node is not fit to lead, and leaves that to others.
+    /// Returns whether this node is on standby: it is unfit to lead, and leaves leadership to other nodes.
     pub(crate) fn is_standby(&self) -> bool {
         self.view().standby.contains(&self.me)
     }
 
-    /// Whether a node on standby leaves this partition to others.
+    /// Returns whether `node` is on standby and has handed over the leadership of this partition.
     pub(super) fn has_handed_over(&self, key: PartitionKey, node: NodeId) -> bool {
         self.view().has_handed_over(&self.members(), key, node)
     }
@@ -167,7 +169,7 @@ impl Directory {
         !cut_off.is_empty() && group().is_some_and(|group| cut_off.contains(&group))
     }
 
-    /// Which node carries out what concerns a partition.
+    /// Returns the node that executes the requests for a partition.
     pub(crate) fn home(&self, log: LogId, partition: PartitionId) -> Home {
         let key = PartitionKey { log, partition };
         if self.is_cut_off(key) || self.has_handed_over(key, self.me) {
@@ -183,7 +185,8 @@ impl Directory {
         }
         let members = self.members.borrow();
         let node = match members.partition(key) {
-            // Another copyset's: its replicas know the leader. In turn, because one of them may be dead.
+            // The partition belongs to another copyset, whose replicas know the leader. They are tried round-robin,
+            // because one may be down.
             Some(place) if !place.order.contains(&self.me) => {
                 let turn = self.turn.get();
                 self.turn.set(turn.wrapping_add(1));
@@ -195,7 +198,7 @@ impl Directory {
         node.filter(|node| *node != self.me).map_or(Home::Here, Home::Node)
     }
 
-    /// Where the cores of all members listen for clients.
+    /// Returns the client addresses of all cores of all members.
     pub(crate) fn shards(&self) -> Vec<ShardAddress> {
         let members = self.members.borrow();
         let shards = members.by_slot().into_iter().flat_map(|(_, member)| {
@@ -208,7 +211,7 @@ impl Directory {
         shards.collect()
     }
 
-    /// Which core of which node clients should ask about each partition of a log.
+    /// Returns the core, on whichever node, to which clients should send requests for each partition of a log.
     pub(crate) fn route(&self, entry: &LogEntry) -> LogRoute {
         let shard = |partition: PartitionId| {
             let key = PartitionKey { log: entry.id, partition };
@@ -227,7 +230,7 @@ impl Directory {
         }
     }
 
-    /// One core of each node that has a replica of the partition: the one that owns it there.
+    /// Returns the owning core on each node that has a replica of the partition.
     pub(crate) fn replicas(&self, log: LogId, partition: PartitionId) -> Vec<u16> {
         let (key, members) = (PartitionKey { log, partition }, self.members());
         let nodes = match members.partition(key) {
@@ -237,7 +240,7 @@ impl Directory {
         nodes.into_iter().map(|node| self.core_of(node, key)).collect()
     }
 
-    /// The number of the core of a node that owns the partition there.
+    /// Returns the cluster-wide number of the core that owns the partition on `node`.
     fn core_of(&self, node: NodeId, key: PartitionKey) -> u16 {
         let members = self.members();
         let member = members.get(node);
@@ -246,7 +249,8 @@ impl Directory {
         number(member.map_or(0, |member| member.slot), core)
     }
 
-    /// Another replica, which the client may reach: asked in turn, one of them knows the leader.
+    /// Returns another replica, which the client may be able to reach. By following these in turn, the client finds one
+    /// that knows the leader.
     fn next_replica(&self, key: PartitionKey) -> NodeId {
         let members = self.members();
         let replicas = members.partition(key).map_or(&[][..], |place| &place.order);
@@ -256,28 +260,28 @@ impl Directory {
         healthy.filter(|_| self.is_standby()).or_else(|| others.next()).unwrap_or(self.me)
     }
 
-    /// The number of a core of this node within the cluster.
+    /// Returns the cluster-wide number of a core of this node.
     pub(crate) fn shard_number(&self, core: usize) -> u16 {
         let members = self.members.borrow();
         number(members.get(self.me).map_or(0, |member| member.slot), core)
     }
 }
 
-/// The number of a core within the cluster. Those of the first node are what they are without one.
+/// Returns the cluster-wide number of a core. The cores of the first node keep their standalone numbers.
 fn number(slot: u16, core: usize) -> u16 {
     let first = usize::from(slot) * SHARDS_MAX;
     u16::try_from(first + core).unwrap_or(u16::MAX)
 }
 
 impl Shard {
-    /// Whether this node carries out what concerns a partition of this core.
+    /// Returns whether this node executes the requests for one of this core's partitions.
     pub(crate) fn is_home(&self, owned: &Owned) -> bool {
         let home = |directory: &Directory| directory.home(owned.log(), owned.number());
         self.directory.as_ref().is_none_or(|directory| home(directory) == Home::Here)
     }
 
-    /// Whether this node answers clients about a partition of this core now: a new leader does once all that was final before is so
-    /// again, or a high watermark would go back.
+    /// Returns whether this node serves clients for one of this core's partitions now. A new leader serves only once
+    /// all previously committed records are committed again. Otherwise the high watermark could move backwards.
     pub(crate) fn serves(&self, owned: &Owned) -> bool {
         let is_ready = |directory: &Directory| {
             !directory.is_replicated(owned.log())
@@ -286,13 +290,13 @@ impl Shard {
         self.is_home(owned) && self.directory.as_ref().is_none_or(is_ready)
     }
 
-    /// The number of this core, as clients know it.
+    /// Returns the number by which clients identify this core.
     pub(crate) fn number(&self) -> u16 {
         let directory = self.directory.as_ref();
         directory.map_or_else(|| shard_number(self.index), |it| it.shard_number(self.index))
     }
 
-    /// Where clients find all cores, those of other nodes included.
+    /// Returns the advertised client addresses of all cores, including those of other nodes.
     pub(crate) fn told_to_clients(&self) -> Vec<ShardAddress> {
         let told = self.directory.as_ref().map(Directory::shards);
         let told = told.filter(|shards| !shards.is_empty());

@@ -1,4 +1,4 @@
-//! Finds out whether the disk of this node is stalled, slow, full or failing.
+//! Detects whether this node's disk is stalled, slow, full or failing.
 //!
 //! A task overwrites and syncs the small file of [disk clocks](super::rollback) twice per `cluster.silence`. The node's own writes would not do as a probe: an idle
 //! node has none, and the first write after a stall would wait for the whole detection.
@@ -17,27 +17,28 @@ use crate::data_dir::membership;
 use crate::partitions::disk_space;
 use crate::shard::Phase;
 
-/// Silences after which an unfinished probe is a stall: a sync of a loaded disk can take a second or two.
+/// The number of `cluster.silence` periods after which an unfinished probe counts as a stall. A sync on a loaded disk
+/// can take a second or two.
 const STALL_SILENCES: u32 = 3;
-/// The disk is slow or failing if [`BAD_PROBES`] of this many recent probes were.
+/// The disk counts as slow or failing if [`BAD_PROBES`] of this many recent probes were slow or failed.
 const RECENT_PROBES: usize = 5;
 const BAD_PROBES: usize = 3;
-/// Good probes in a row after which a problem is over, so that leaders do not return to a disk that comes and goes.
+/// The number of consecutive good probes that clears a problem, so that leadership does not return to a flapping disk.
 const RECOVERY_PROBES: usize = 10;
 
-/// Why a node is not fit to lead.
+/// The reason why a node is unfit to lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Problem {
     DiskStalled,
     DiskSlow,
     DiskFull,
     DiskFailing,
-    /// It reaches the other nodes, but most of them cannot connect to it.
+    /// The node can reach the other nodes, but most of them cannot connect to it.
     Unreachable,
 }
 
 impl Problem {
-    /// Returns the words for `cluster status`.
+    /// Returns the label that `cluster status` shows.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::DiskStalled => "disk stalled",
@@ -59,14 +60,14 @@ impl Problem {
     }
 }
 
-/// The condition of a disk, by the results of its probes.
+/// The health of a disk, derived from the results of its probes.
 #[derive(Debug)]
 pub(super) struct DiskHealth {
     silence: Duration,
-    /// For how long the current probe has run, and how long the last one took.
+    /// The elapsed time of the current probe. `last` is the duration of the previous probe.
     running: Duration,
     last: Duration,
-    /// The results of the newest probes.
+    /// The results of the most recent probes.
     recent: VecDeque<Option<Problem>>,
     problem: Option<Problem>,
 }
@@ -85,7 +86,7 @@ impl DiskHealth {
         self.running.max(self.last)
     }
 
-    /// The current probe has run for this much longer.
+    /// Adds `time` to the elapsed time of the current probe.
     fn wait(&mut self, time: Duration) {
         self.running += time;
         if self.running >= self.silence * STALL_SILENCES {
@@ -93,7 +94,7 @@ impl DiskHealth {
         }
     }
 
-    /// The current probe has ended, maybe with an error.
+    /// Records the end of the current probe, with its error if it failed.
     fn finish(&mut self, error: Option<Problem>) {
         self.last = std::mem::take(&mut self.running);
         let found = error.or((self.last >= self.silence / 2).then_some(Problem::DiskSlow));

@@ -1,8 +1,9 @@
-//! The addresses at which Kafka and Redis clients reach each node, and whether the node is alive, on every core.
+//! Each core's copy of the Kafka and Redis client addresses of all nodes, and of their liveness.
 //!
-//! Core 0 requests the addresses of each peer once per process of that peer. They do not go through Raft: they matter only while the
-//! process runs, and a node can publish them without a quorum. A node of an earlier release rejects the request and so has no
-//! addresses; clients reach its partitions through another node. Racks are in [`Members`](pyralog_replication::members::Members).
+//! Core 0 requests the addresses of each peer once per incarnation of that peer. They are not replicated by Raft,
+//! because they matter only while the process runs, and a node can then publish them without a quorum. A node of an
+//! earlier release rejects the request and so has no addresses. Clients reach its partitions through another node.
+//! Racks are stored in [`Members`](pyralog_replication::members::Members).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -21,33 +22,33 @@ use crate::node::server::Addresses;
 use crate::shard::message::{Listening, Question};
 use crate::shard::{Shard, shard_number};
 
-/// The timeout of a request for addresses. Changes of health are published at most this late.
+/// The timeout of a request for addresses. It is also the maximum delay before a health change is published.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The backoff before a failed request is repeated.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// The members of the cluster as this node sees them, itself included.
+/// The members of the cluster as this node sees them, including this node.
 pub(crate) type Endpoints = BTreeMap<NodeId, MemberEndpoints>;
 
 /// The client addresses and the health of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberEndpoints {
-    /// The last addresses that it published. They stay while it is down.
+    /// The last addresses that the member published. They are kept while it is down.
     pub(crate) addresses: NodeEndpoints,
-    /// Its health, which [`Links::health`](crate::links::Links::health) reports on core 0 only.
+    /// The member's health, which [`Links::health`](crate::links::Links::health) reports only on core 0.
     pub(crate) health: Health,
-    /// When it stopped responding, unless it is alive.
+    /// The time at which the member stopped responding, or `None` while it is alive.
     pub(crate) lost_at: Option<Monotonic>,
 }
 
 impl MemberEndpoints {
-    /// Whether the member responds to this node.
+    /// Returns whether the member responds to this node.
     pub(crate) fn is_alive(&self) -> bool {
         matches!(self.health, Health::Alive { .. })
     }
 }
 
-/// Whether most members do not respond to this node.
+/// Returns whether a majority of the members does not respond to this node.
 pub(crate) fn is_isolated(endpoints: &Endpoints) -> bool {
     let is_lost = |it: &&MemberEndpoints| matches!(it.health, Health::Silent | Health::Gone);
     endpoints.values().filter(is_lost).count() * 2 > endpoints.len()
@@ -79,8 +80,8 @@ pub(crate) fn of_this_node(shard: &Shard, bound: &Addresses, ports: &Listening) 
     NodeEndpoints { kafka, redis: published(bound.redis, &ports.for_redis) }
 }
 
-/// Whether a client has reached a wildcard listener over another network than the one whose address this node publishes by default.
-/// It may have no route to the published addresses, so metadata lists only this node.
+/// Returns whether a client reached a wildcard listener over a different network than that of the node's default
+/// published address. Such a client may have no route to the published addresses, so its metadata lists only this node.
 pub(crate) fn is_on_other_network(
     shard: &Shard,
     published: &[ShardAddress],
@@ -93,7 +94,7 @@ pub(crate) fn is_on_other_network(
         && host.is_some_and(|it| it != reached)
 }
 
-/// Returns the host at which clients of other nodes reach a listener, or `None` if they cannot.
+/// Returns the host at which clients connected to other nodes can reach a listener, or `None` if they cannot.
 fn reachable_host(listener: IpAddr, advertised: Option<&str>, node_host: &str) -> Option<String> {
     let is_local_cluster =
         node_host == "localhost" || node_host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
@@ -114,10 +115,10 @@ fn on_host(host: &str, ports: impl IntoIterator<Item = u16>) -> Vec<ShardAddress
 }
 
 impl Cluster {
-    /// Keeps the [`Endpoints`] of all cores current.
+    /// Keeps the [`Endpoints`] of all cores up to date.
     pub(super) async fn track_endpoints(self: Rc<Self>) {
         let own = self.shard.listening.borrow().endpoints.clone();
-        // By node: the process that published the addresses, and the addresses.
+        // Maps each node to the incarnation that published its addresses, and to those addresses.
         let mut known = BTreeMap::from([(self.host.node, (self.shard.directory().life, own))]);
         loop {
             let changed = select(self.changed.listen(), self.links.health_changed());
@@ -149,7 +150,7 @@ impl Cluster {
             let retry_at = time::now() + RETRY;
             let responses = join_all(outdated.iter().map(|it| self.request_endpoints(it.0))).await;
             if responses.iter().all(Option::is_none) {
-                time::timeout_at(retry_at, changed).await.ok(); // Elapsed: retry
+                time::timeout_at(retry_at, changed).await.ok(); // On timeout, retry the failed requests.
             }
             for ((node, life), addresses) in outdated.into_iter().zip(responses) {
                 known.extend(addresses.map(|addresses| (node, (life, addresses))));

@@ -1,4 +1,4 @@
-//! The state of group 0 as one value, and its form in a snapshot.
+//! The state of the global Raft group as one value, and its snapshot format.
 
 use pyralog_replication::counters::Counters;
 use pyralog_replication::members::Members;
@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 use crate::catalog::changes::part::{self, Part};
 use crate::catalog::{Applied, Catalog};
 
-/// Everything that group 0 agrees on. A running node keeps these parts on its cores instead.
+/// The complete replicated state of the global Raft group. A running node keeps these parts on its cores instead.
 #[derive(Debug, Default)]
 pub(crate) struct GlobalState {
     pub(crate) catalog: Catalog,
@@ -23,7 +23,7 @@ struct Saved {
 }
 
 impl GlobalState {
-    /// Returns the bytes of a snapshot.
+    /// Encodes the state as a snapshot.
     pub(crate) fn save(&self) -> Vec<u8> {
         let catalog = self.catalog.save().expect("a catalog can be encoded");
         let saved = Saved { catalog, members: self.members.save(), counters: self.counters.save() };
@@ -44,7 +44,7 @@ impl GlobalState {
     /// Applies a command without a running node, as [`record`](crate::catalog::changes::apply::record) does on a core.
     ///
     /// # Errors
-    /// If this release does not know the command.
+    /// Fails if this release does not support the command.
     pub(crate) fn apply(&mut self, command: &[u8]) -> Result<(), String> {
         for part in part::decode(command).map_err(|error| error.to_string())? {
             let applied = match part {
@@ -58,7 +58,7 @@ impl GlobalState {
                 {
                     self.members.put(log.id, &place)
                 }
-                // The catalog has rejected this part, which cancels the rest.
+                // The catalog has rejected this part, which cancels the remaining parts.
                 Part::Log(_) | Part::Placed { .. } => break,
                 Part::Members(command) => self.members.apply(&command),
                 Part::Counters(command) => self.counters.apply(&command).map(drop),

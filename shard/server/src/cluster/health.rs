@@ -1,11 +1,12 @@
-//! Assesses the health of this node and of its cluster, and puts the node on standby when it is not fit to lead.
+//! Assesses the health of this node and its cluster, and puts the node on standby when it is unfit to lead.
 //!
-//! A node on standby needs no disk to hand over. It stops sending Raft messages, so the others elect leaders as after a crash, and
-//! the lease of group 0 runs out first. It gives up its epochs, which the coordinators learn from its heartbeats. It still votes
-//! and takes records as well as it can, and a healthy node routes the requests of its clients.
+//! A node on standby hands over its leadership without using its disk. It stops sending Raft messages, so the other
+//! nodes elect leaders as after a crash, and its lease in the global Raft group expires first. It gives up its
+//! epochs, which the coordinators learn from its heartbeats. It still votes and stores records as far as it can, and a
+//! healthy node routes the requests of its clients.
 //!
-//! A node goes on standby only while most voters are healthy. So nothing moves when all disks are slow, and the node returns to duty
-//! when the quorum depends on it.
+//! A node enters standby only while a majority of voters is healthy. So no leadership moves when all disks are slow,
+//! and the node leaves standby when the quorum depends on it.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -23,20 +24,20 @@ use crate::service::busy;
 use crate::shard::Shard;
 use crate::shard::message::Question;
 
-/// Silences for which the others must fail to reach this node, or group 0 must lack a leader, before that is a problem: longer than
-/// a reconnection or an election takes.
+/// The number of `cluster.silence` periods for which this node may be unreachable, or the global Raft group may have no
+/// leader, before that counts as a problem. It is longer than a reconnection or an election takes.
 const GRACE_SILENCES: u32 = 3;
-/// A slow disk is a reason to hand over only if those of the others are this many times faster. Otherwise they share the cause, and
-/// are about to report it too.
+/// A node with a slow disk hands over only if the other nodes' disks are this many times faster. Otherwise they
+/// probably share the cause, and are about to report it too.
 const SLOWER_TIMES: u32 = 4;
 
-/// The state that one assessment leaves for the next.
+/// The state that is carried from one health assessment to the next.
 #[derive(Debug, Default)]
 pub(super) struct Assessment {
     problem: Option<Problem>,
-    /// Since when most voters report that they cannot reach this node.
+    /// The time since which a majority of voters reports that it cannot reach this node.
     unreachable_since: Option<Monotonic>,
-    /// When group 0 last had a leader.
+    /// The last time at which the global Raft group had a leader.
     led: Option<Monotonic>,
 }
 
@@ -45,7 +46,7 @@ fn is_majority(voters: &BTreeSet<NodeId>, has: impl Fn(NodeId) -> bool) -> bool 
 }
 
 impl Cluster {
-    /// Keeps the [`HealthView`] of all cores up to date. It never waits for the disk.
+    /// Keeps the [`HealthView`] of all cores up to date. Never waits for the disk.
     pub(super) async fn watch_health(self: Rc<Self>) {
         loop {
             let changed = self.links.health_changed();
@@ -54,7 +55,7 @@ impl Cluster {
                 self.publish(view);
             }
             let next = time::now().next(self.shard.config.cluster.beat);
-            time::timeout_at(next, changed).await.ok(); // Elapsed: it is time to assess again
+            time::timeout_at(next, changed).await.ok(); // On timeout, the next assessment is due.
         }
     }
 
@@ -168,8 +169,8 @@ impl Cluster {
         })
     }
 
-    /// Returns a member that can route requests for this node. A node on standby may miss changes of accounts, and must not pass
-    /// on what it has authorized by outdated ones.
+    /// Returns a member that can route requests for this node. A node on standby may miss account changes, and must not
+    /// forward requests that it authorized with outdated accounts.
     fn choose_proxy(&self, view: &HealthView) -> Option<NodeId> {
         let version = self.shard.catalog.borrow().version();
         let is_fit = |node: &NodeId| {
@@ -184,7 +185,7 @@ impl Cluster {
     fn publish(&self, view: HealthView) {
         match (self.shard.directory().is_standby(), view.standby.contains(&self.host.node)) {
             (false, true) => {
-                tracing::warn!("the node goes on standby, and hands over what it leads");
+                tracing::warn!("the node is entering standby and handing over its leadership");
             }
             (true, false) => tracing::info!("the node is no longer on standby"),
             _ => {}
@@ -202,7 +203,7 @@ impl Cluster {
         members.by_slot().iter().map(|it| it.0).filter(|node| *node != self.host.node).collect()
     }
 
-    /// Returns the members that should get no new replica now.
+    /// Returns the members that should not receive new replicas now.
     pub(super) fn unavailable(&self) -> BTreeSet<NodeId> {
         let (members, view) = (self.shard.directory().members(), self.shard.directory().view());
         let is_available = |node: &NodeId| {
@@ -243,12 +244,12 @@ impl Cluster {
         }
     }
 
-    /// Returns why this node cannot serve as it should. These problems make it unready.
+    /// Returns the problems that prevent this node from serving normally. Each of them makes the node unready.
     pub(crate) fn problems(&self) -> Vec<String> {
         let (directory, state) = (self.shard.directory(), self.assessment.borrow());
         let mut problems = Vec::new();
         if let Some(problem) = state.problem {
-            let standby = "; the node is on standby, and has handed over what it leads";
+            let standby = "; the node is on standby, and has handed over its leadership";
             let standby = if directory.is_standby() { standby } else { "" };
             problems.push(format!("{}{standby}", problem.explanation()));
         }
@@ -266,7 +267,7 @@ impl Cluster {
         problems
     }
 
-    /// Returns what is wrong elsewhere in the cluster. This node is ready all the same.
+    /// Returns the problems elsewhere in the cluster. They do not make this node unready.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for node in self.peers() {

@@ -1,7 +1,8 @@
 //! Keeps the number of replicas of the internal logs in step with the size of the cluster.
 //!
-//! An internal log is created when a client first needs it, often before the server has become a cluster, and operators cannot alter
-//! it. So the leader of group 0 adds replicas when nodes join, and the removal of a node takes surplus replicas away.
+//! An internal log is created when a client first needs it, often before the server is part of a cluster, and operators
+//! cannot alter it. So the leader of the global Raft group adds replicas when nodes join, and removing a node drops the
+//! surplus replicas.
 
 use std::rc::Rc;
 
@@ -18,7 +19,7 @@ use crate::catalog::LogEntry;
 use crate::catalog::changes::part::Part;
 
 impl Cluster {
-    /// Gives internal logs the replicas that they lack, whenever this node leads group 0.
+    /// Adds the missing replicas of internal logs whenever this node leads the global Raft group.
     pub(super) async fn grow_internal_logs(self: Rc<Self>) {
         loop {
             let wakes = [self.changed.listen(), self.global.changed(), self.links.health_changed()];
@@ -27,28 +28,29 @@ impl Cluster {
                 continue;
             }
             let turn = self.placing.take().await;
-            // Again: a change that had its turn before may have removed a node.
+            // Compute this again, because a change that held the lock before may have removed a node.
             let parts = self.missing_replicas();
             if !parts.is_empty() {
                 let is_agreed = self.agree(&parts).await.is_ok();
-                tracing::info!(logs = parts.len(), is_agreed, "internal logs get more replicas");
+                tracing::info!(logs = parts.len(), is_agreed, "adding replicas to internal logs");
             }
             drop(turn);
             time::sleep(TRY_AGAIN).await;
         }
     }
 
-    /// Returns the new places of the internal logs that have fewer replicas than the available nodes allow.
+    /// Returns new placements for the internal logs that have fewer replicas than the available nodes allow.
     fn missing_replicas(&self) -> Vec<Part> {
         let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
-        // With two replicas, the loss of either node would stop all groups and transactions. Of three, one may be unavailable.
+        // With two replicas, the loss of either node would stop all consumer groups and transactions. With three, one
+        // may be unavailable.
         let (nodes, available) =
             (members.by_slot().len(), members.by_slot().len() - unavailable.len());
         if nodes < 3 || available < 2 {
             return Vec::new();
         }
         let replicas = internal_replicas(available.max(3));
-        // A log without a place is on the first node.
+        // A log without a placement is stored only on the first node.
         let can_be_copied = members.first().is_some_and(|first| !unavailable.contains(&first));
         let grow = |entry: LogEntry| {
             let present = members.place(entry.id).map_or(1, Place::replicas);
@@ -61,15 +63,15 @@ impl Cluster {
         self.internal_logs().into_iter().filter_map(grow).collect()
     }
 
-    /// Returns the commands that remove a node. Internal logs lose a replica if the remaining cluster wants fewer; all other replicas
-    /// of the node move to other nodes.
+    /// Returns the commands that remove a node. Internal logs lose a replica if the remaining cluster needs fewer. All
+    /// other replicas of the node move to other nodes.
     pub(super) fn removal(&self, node: NodeId) -> Result<Vec<Command>, Irreplaceable> {
         let mut members = self.shard.directory().members().clone();
         let mut commands = Vec::new();
         for LogEntry { id: log, .. } in self.internal_logs() {
             if let Some(place) = shrink_internal(&members, log, node) {
                 let command = Command::Place { log, place };
-                members.apply(&command.encode()).expect("a release knows its own commands");
+                members.apply(&command.encode()).expect("a release can apply its own commands");
                 commands.push(command);
             }
         }
@@ -77,7 +79,7 @@ impl Cluster {
         Ok(commands)
     }
 
-    /// Returns an internal log that has got more replicas, but whose records are still complete only on `node`.
+    /// Returns an internal log that was given more replicas, but whose records are still complete only on `node`.
     pub(super) fn uncopied_internal_log(&self, node: NodeId) -> Option<String> {
         let directory = self.shard.directory();
         let is_first = directory.members().first() == Some(node);

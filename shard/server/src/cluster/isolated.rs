@@ -1,4 +1,4 @@
-//! The knowledge of a node that has lost its quorum, from which it can still be backed up.
+//! Queries of a node's local state after it has lost its quorum, so that it can still be backed up.
 
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_replication::counters::Reserved;
@@ -14,7 +14,7 @@ impl Cluster {
         matches!(self.health(node), Health::Alive { .. })
     }
 
-    /// Returns whether at most half of the voters of group 0 respond to this node.
+    /// Returns whether at most half of the global Raft group's voters respond to this node.
     pub(crate) fn is_isolated(&self) -> bool {
         let voters = self.global.status().voters;
         2 * voters.iter().filter(|node| self.responds(**node)).count() <= voters.len()
@@ -32,7 +32,7 @@ impl Cluster {
         (0..entry.config.partitions).filter(|number| !is_live(number)).collect()
     }
 
-    /// Returns up to `count` counters whose names come after `after`, as this node has applied them.
+    /// Returns up to `count` counters whose names sort after `after`, from this node's applied state.
     pub(crate) fn counters_after(&self, after: &str, count: usize) -> Vec<(String, Reserved)> {
         let counters = self.machine.counters.borrow();
         let names = counters.names().skip_while(|name| *name <= after).take(count);

@@ -1,4 +1,5 @@
-//! The epochs that this node leads, each on the core that owns the partition, and what their leaders report to the coordinator.
+//! The epochs that this node leads, each on the core that owns the partition, and the leaders' reports to the
+//! coordinator.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -34,7 +35,8 @@ use crate::request::replicas;
 use crate::shard::Shard;
 use crate::shard::message::Question;
 
-/// How long until a coordinator is told again of what it has not acted on: it may be another one.
+/// The interval at which a report is sent again until the coordinator acts on it. The coordinator may have changed in
+/// the meantime.
 const REPORT_AGAIN: Duration = Duration::from_millis(500);
 
 /// An epoch that this core leads.
@@ -43,7 +45,7 @@ pub(crate) struct Reign {
     epoch: Epoch,
     leading: Rc<Leading>,
     _watch: Task<()>,
-    /// Of a log with proofs.
+    /// The task that replicates signed checkpoints, for a log with proofs.
     _checkpoints: Option<Task<()>>,
 }
 
@@ -62,7 +64,7 @@ impl Reign {
 }
 
 impl Shard {
-    /// Other nodes lead these partitions now, or this one.
+    /// Applies leadership changes to this core's directory and partitions.
     pub(crate) fn take_leaders(self: &Rc<Self>, led: Led) {
         for (key, leadership) in led {
             self.directory().set_leader(key, leadership);
@@ -72,11 +74,11 @@ impl Shard {
                 self.leave_what_moved([owned]);
             }
         }
-        // Requests that waited for a leader look again.
+        // Wake the requests that are waiting for a leader.
         self.relieve();
     }
 
-    /// Leads a partition of this core if that is this node's part, and only then.
+    /// Starts or stops leading one of this core's partitions, according to its current leadership.
     pub(crate) fn reign(self: &Rc<Self>, owned: &Rc<Owned>) {
         let (Some(directory), Some(links)) = (&self.directory, &self.links) else { return };
         self.give_objects(owned);
@@ -116,7 +118,7 @@ impl Shard {
         }
     }
 
-    /// Requests that waited for the leader of a partition look again.
+    /// Wakes the requests that are waiting for the leader of a partition.
     fn serves_now(&self, key: PartitionKey) {
         if let Some(owned) = self.partitions.get(key.log, key.partition) {
             owned.waiting.look();
@@ -130,21 +132,21 @@ impl Shard {
 }
 
 impl Shard {
-    /// An epoch that a core of this node leads is established, or over. For shard 0.
+    /// Queues a core's report that its epoch is established or has ended. Called on shard 0.
     pub(crate) fn take_report(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
         if let Some(cluster) = self.cluster() {
             cluster.reports.add(key, epoch, is_led);
         }
     }
 
-    /// Has the partitions that this core leads look for replicas that did not answer: a node may be back.
+    /// Makes the partitions that this core leads retry their unresponsive replicas, because a node may have come back.
     pub(crate) fn call_replicas_again(&self) {
         for owned in self.partitions.all() {
             owned.reign().iter().for_each(|reign| reign.leading.call_again());
         }
     }
 
-    /// How far the replicas are of the partitions of a log that this core leads.
+    /// Returns the progress of the replicas for each partition of a log that this core leads.
     pub(crate) fn progress_of(&self, log: LogId) -> Vec<(PartitionId, Vec<ReplicaStatus>)> {
         let owned = self.partitions.of_log(log).into_iter().filter(|owned| self.is_home(owned));
         let progress = owned.filter_map(|owned| {
@@ -166,7 +168,7 @@ impl Shard {
 }
 
 impl Shard {
-    /// What this node has of a partition, if this core owns it.
+    /// Describes this node's replica of a partition, if this core owns it.
     pub(crate) fn describe_replica(&self, key: PartitionKey) -> Option<ReplicaDescription> {
         let owned = self.partitions.get(key.log, key.partition)?;
         let (node, problem) = (self.identity.node_id, owned.failure().unwrap_or_default());
@@ -187,7 +189,7 @@ impl Shard {
         })
     }
 
-    /// What this core does for the partitions of the cluster, if the node belongs to one.
+    /// Returns this core's replication metrics, or `None` on a standalone node.
     pub(crate) fn cluster_snapshot(&self) -> Option<ClusterSnapshot> {
         let directory = self.directory.as_ref()?;
         let mut found = ClusterSnapshot::default();
@@ -220,7 +222,7 @@ impl Shard {
     }
 }
 
-/// Tells who has to know what becomes of an epoch.
+/// Watches the state of an epoch, and notifies waiting requests and the coordinator of changes.
 async fn watch(
     shard: Rc<Shard>,
     key: PartitionKey,
@@ -234,9 +236,10 @@ async fn watch(
             EpochState::Beginning => {}
             EpochState::Serving => {
                 shard.serves_now(key);
-                spawn(tiering::introduce_objects(Rc::clone(&shard), key)).detach(); // ends when it has, or with the epoch
+                spawn(tiering::introduce_objects(Rc::clone(&shard), key)).detach(); // Ends when the replicas know the objects, or with the epoch.
             }
-            // It was chosen although it is on standby, because only it had all records. Now others have them.
+            // This node was chosen despite being on standby, because only it had all records. Other replicas have them
+            // now.
             EpochState::Established
                 if shard.directory().has_handed_over(key, shard.directory().me) =>
             {
@@ -244,7 +247,8 @@ async fn watch(
             }
             EpochState::Established => {
                 shard.serves_now(key);
-                // The earlier replicas may be the only ones that know the newest checkpoint.
+                // Delay the report, because the previous replicas may be the only ones that have the newest signed
+                // checkpoint.
                 match select(pin!(partition.until_told()), changed).await {
                     Either::Left(((), changed)) => {
                         shard.report(key, epoch, true);
@@ -260,7 +264,7 @@ async fn watch(
     }
 }
 
-/// What leaders of this node have said of their epochs, until their groups know it.
+/// The epoch reports of this node's leaders that their Raft groups have not yet committed.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     waiting: RefCell<BTreeMap<PartitionKey, (Epoch, bool)>>,
@@ -268,7 +272,7 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    /// The leader of an epoch says that it is established, or over.
+    /// Queues a leader's report that its epoch is established (`is_led`) or has ended.
     pub(super) fn add(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
         self.waiting.borrow_mut().insert(key, (epoch, is_led));
         self.added.notify_all();
@@ -276,7 +280,8 @@ impl Reports {
 }
 
 impl Cluster {
-    /// Tells the coordinators what the leaders of this node have reported, until the groups have acted on it.
+    /// Sends the reports of this node's leaders to the coordinators, and repeats them until the Raft groups have acted
+    /// on them.
     pub(super) async fn report(self: Rc<Self>) {
         loop {
             let added = self.reports.added.listen();
@@ -287,12 +292,12 @@ impl Cluster {
             if is_idle {
                 added.await;
             } else {
-                time::timeout(REPORT_AGAIN, added).await.ok(); // Elapsed: tell again
+                time::timeout(REPORT_AGAIN, added).await.ok(); // On timeout, send the reports again.
             }
         }
     }
 
-    /// What the groups do not know yet. The rest is forgotten.
+    /// Returns the reports that the Raft groups have not acted on yet, and discards the others.
     fn open_reports(&self) -> BTreeMap<GroupId, Vec<EpochReport>> {
         let (mut open, directory) = (BTreeMap::<_, Vec<_>>::new(), self.shard.directory());
         self.reports.waiting.borrow_mut().retain(|key, (epoch, is_led)| {
@@ -317,14 +322,14 @@ impl Cluster {
             Some(leader) => {
                 let (node, life) = (self.host.node.get(), self.shard.directory().life);
                 let report = ReportEpochs { group: group.get(), node, life, partitions };
-                // Err: it is told again.
+                // A failed report is sent again later.
                 self.links.call(leader, report.into(), Vec::new()).await.ok();
             }
             None => {}
         }
     }
 
-    /// Leaders have said what became of their epochs. For the coordinator.
+    /// Records the leaders' reports about their epochs. Called on the coordinator.
     pub(super) fn take_reports(&self, copyset: &super::Copyset, partitions: &[EpochReport]) {
         let mut failover = copyset.failover.borrow_mut();
         for EpochReport { log, partition, epoch, is_led } in partitions {

@@ -1,4 +1,4 @@
-//! The state machines of a node's Raft groups: what they agree on takes effect on all cores.
+//! The state machines of a node's Raft groups. Committed changes take effect on all cores.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -22,13 +22,13 @@ use crate::sequencers::counters::superseded;
 use crate::shard::message::Question;
 use crate::shard::{Phase, Shard};
 
-/// Group 0: logs, members, where partitions are, and which numbers of counters are reserved.
+/// The state machine of the global Raft group: logs, members, partition placement and the reserved numbers of counters.
 pub(crate) struct Global {
     shard: Rc<Shard>,
     replicas: RefCell<Option<Replicas>>,
-    /// Other cores ask for them.
+    /// The counter reservations. They exist only here, and other cores query them.
     pub(super) counters: RefCell<Counters>,
-    /// The accounts have not changed since this version of the catalog.
+    /// The catalog version since which the accounts have not changed.
     pub(super) accounts_version: Cell<u64>,
     changed: Event,
 }
@@ -46,7 +46,8 @@ impl Global {
         }
     }
 
-    /// Whether the cluster has not begun, as far as this node knows. The first node begins it with what it has.
+    /// Returns whether the cluster is not bootstrapped yet, as far as this node knows. The first node bootstraps it
+    /// with its own state.
     pub(super) fn is_new(&self) -> bool {
         self.shard.directory().members().is_empty()
     }
@@ -54,7 +55,7 @@ impl Global {
     fn change_counters(&self, command: &[u8]) -> Result<Option<Applied>, ErrorReply> {
         let outcome = self.counters.borrow_mut().apply(command);
         match outcome
-            .expect("a member knows all changes of counters: start the release of the other nodes")
+            .expect("cannot apply a counter change: run the same release as the other nodes")
         {
             Outcome::Done => Ok(None),
             Outcome::TooMany => Err(ErrorCode::TooManyCounters.into()),
@@ -64,14 +65,16 @@ impl Global {
 }
 
 impl StateMachine for Global {
-    /// As a change of the catalog has without a cluster.
+    /// The same result as that of a catalog change on a standalone server.
     type Outcome = Result<Option<Applied>, ErrorReply>;
 
     /// # Panics
-    /// If this release does not know the command. The node must not go on, because the others have applied it.
+    /// Panics if this release does not support the command. The node must not continue, because the other nodes have
+    /// applied it.
     fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, Self::Outcome> {
         let parts = part::decode(command)
-            .expect("a member knows all changes of group 0: start the release of the other nodes");
+            .expect("cannot decode a command of the global Raft group: run the same release as the \
+                 other nodes");
         Box::pin(async move {
             if let [Part::Counters(command)] = &parts[..] {
                 return self.change_counters(command);
@@ -80,11 +83,12 @@ impl StateMachine for Global {
                 self.accounts_version.set(self.shard.catalog.borrow().version() + 1);
             }
             if self.shard.phase() == Phase::Booting {
-                // The other cores get the whole when all that is known was applied, and open partitions then.
+                // During startup the other cores receive the whole state once all known commands are applied, and only
+                // then open their partitions.
                 let recorded = record(&self.shard, &parts).map_err(|error| refusal(&error));
                 return recorded.map(|mut recorded| recorded.applied.pop());
             }
-            let mut replicas = self.replicas.take().expect("one change at a time");
+            let mut replicas = self.replicas.take().expect("changes are applied one at a time");
             let outcome = replicas.apply(parts).await;
             self.replicas.replace(Some(replicas));
             self.changed.notify_all();
@@ -92,8 +96,9 @@ impl StateMachine for Global {
         })
     }
 
-    /// A node authorizes requests by its own catalog, so it must never forget that an account or a log was removed. Reservations of
-    /// counters are frequent, and only a leader reads them, which has all committed entries.
+    /// A node authorizes requests against its own catalog, so it must never forget that an account or a log was
+    /// removed. Counter reservations are exempt: they are frequent, and only the leader reads them, which has all
+    /// committed entries.
     fn must_outlast_restart(&self, command: &[u8]) -> bool {
         !part::decode(command).is_ok_and(|parts| matches!(parts[..], [Part::Counters(_)]))
     }
@@ -117,7 +122,7 @@ impl StateMachine for Global {
                 self.shard.directory().replace_members(members);
                 return Ok(());
             }
-            let mut replicas = self.replicas.take().expect("one change at a time");
+            let mut replicas = self.replicas.take().expect("changes are applied one at a time");
             replicas.adopt(catalog, members).await;
             self.replicas.replace(Some(replicas));
             self.changed.notify_all();
@@ -126,7 +131,7 @@ impl StateMachine for Global {
     }
 }
 
-/// A copyset that this node belongs to, and what its coordinator has under way if this node is it.
+/// A copyset that this node belongs to, with the failover work in progress if this node is its coordinator.
 pub(crate) struct Copyset {
     pub(super) id: GroupId,
     pub(super) group: Group<Leaders>,
@@ -134,7 +139,7 @@ pub(crate) struct Copyset {
     pub(super) failover: RefCell<Failover>,
 }
 
-/// The group of a copyset: who leads its partitions.
+/// The state machine of a copyset's Raft group: the leaders of its partitions.
 pub(crate) struct Leaders {
     shard: Rc<Shard>,
     pub(super) epochs: RefCell<Epochs>,
@@ -147,7 +152,7 @@ impl Leaders {
         Self { shard, epochs: RefCell::default(), changed }
     }
 
-    /// Tells all cores who leads these partitions.
+    /// Notifies all cores of the leaders of these partitions.
     fn tell(&self, led: Led) {
         if !led.is_empty() {
             let shard = &self.shard;
@@ -164,12 +169,13 @@ impl StateMachine for Leaders {
     type Outcome = ();
 
     /// # Panics
-    /// If this release does not know the command. The node must not go on, because the others have applied it.
+    /// Panics if this release does not support the command. The node must not continue, because the other nodes have
+    /// applied it.
     fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, ()> {
         let mut epochs = self.epochs.borrow_mut();
         let changed = epochs
             .apply(command)
-            .expect("a member knows all changes of epochs: start the release of the other nodes");
+            .expect("cannot apply an epoch change: run the same release as the other nodes");
         let led = changed.leaders.into_iter().map(|key| (key, epochs.get(key).cloned())).collect();
         if let Some((key, agreed)) =
             changed.objects.and_then(|key| Some((key, epochs.objects(key)?)))
@@ -188,7 +194,7 @@ impl StateMachine for Leaders {
     fn restore(&self, state: &[u8]) -> LocalBoxFuture<'_, Result<(), String>> {
         let restored = Epochs::restore(state).map_err(|error| error.to_string());
         let restored = restored.map(|epochs| {
-            // A leader has to know them when it begins.
+            // Send the objects first, because a leader needs them when its epoch starts.
             epochs.stored().for_each(|(key, agreed)| self.shard.tell_objects(key, agreed));
             let led = epochs.iter().map(|(key, it)| (key, Some(it.clone()))).collect();
             self.epochs.replace(epochs);

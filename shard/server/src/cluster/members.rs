@@ -1,4 +1,4 @@
-//! Group 0: how nodes join, who votes, and where logs are.
+//! Membership in the global Raft group: joining nodes, the choice of voters, and the placement of logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -32,13 +32,14 @@ use crate::service::busy;
 use crate::shard::Phase;
 use crate::shard::message::Question;
 
-/// Replicas of a log whose creator does not say.
+/// The default number of replicas of a new log.
 const REPLICAS_DEFAULT: u32 = 3;
-/// How long until a node tries again to say where it is, or to change the votes.
+/// The backoff before a node retries announcing its address or changing the voters.
 pub(super) const TRY_AGAIN: Duration = Duration::from_millis(500);
 
 impl Cluster {
-    /// Begins the cluster, or tells it where this node is now, and again whenever another member takes it for a stranger.
+    /// Bootstraps the cluster, or announces this node's current address to it. Announces again whenever another member
+    /// does not recognize this node.
     pub(super) async fn join(self: Rc<Self>, logs: Option<Catalog>) {
         if let Some(logs) = logs {
             self.begin(logs).await;
@@ -55,15 +56,15 @@ impl Cluster {
                 doubted.await;
                 is_doubted = true;
             }
-            time::timeout(TRY_AGAIN, changed).await.ok(); // Elapsed: again
+            time::timeout(TRY_AGAIN, changed).await.ok(); // On timeout, try again.
         }
     }
 
-    /// Makes group 0, whose first command has the logs and this node.
+    /// Bootstraps the global Raft group. Its first command contains the existing logs and this node.
     async fn begin(&self, logs: Catalog) {
         let me = self.host.node;
         if let Err(error) = self.global.found([me].into()).await {
-            tracing::error!(%error, "cannot begin the cluster");
+            tracing::error!(%error, "cannot bootstrap the cluster");
         }
         while self.machine.is_new() {
             let changed = self.global.changed();
@@ -82,13 +83,14 @@ impl Cluster {
             if self.global.status().is_leader
                 && let Err(error) = begin.await
             {
-                tracing::warn!(%error, "the cluster has not begun yet");
+                tracing::warn!(%error, "the cluster is not bootstrapped yet");
             }
-            time::timeout(TRY_AGAIN, changed).await.ok(); // Elapsed: again
+            time::timeout(TRY_AGAIN, changed).await.ok(); // On timeout, try again.
         }
     }
 
-    /// Tells the leader of group 0 where this node is. Whether it knows it now.
+    /// Announces this node's address to the leader of the global Raft group. Returns `false` if the caller should
+    /// retry.
     async fn announce(&self, node: ClusterNode, abilities: NodeAbilities) -> bool {
         if self.global.status().is_leader {
             return self.take_node(node, abilities).await.is_ok();
@@ -108,8 +110,8 @@ impl Cluster {
                     return true;
                 }
                 Err(LinkError::Refused(error)) if error.is(ErrorCode::InvalidConfig) => {
-                    tracing::error!(%error, "the cluster does not take this node");
-                    return true; // nor will it later
+                    tracing::error!(%error, "the cluster rejects this node");
+                    return true; // A retry would be rejected too.
                 }
                 Err(_) => {}
             }
@@ -117,13 +119,15 @@ impl Cluster {
         false
     }
 
-    /// The others have removed this node. It ends, and never starts again: it must not issue ids of slots that another node gets.
+    /// Stops this node after the other members have removed it. It never starts again, because it must not issue ids
+    /// from slots that another node inherits.
     async fn leave(&self) {
         if self.first.borrow().was_removed {
             return;
         }
         tracing::error!(
-            "the others have removed this node from the cluster, so it stops. To use the machine again, join with an empty data directory"
+            "this node was removed from the cluster, so it is stopping. To use the host again, \
+             join with an empty data directory"
         );
         self.first.borrow_mut().was_removed = true;
         self.write_down().await;
@@ -131,8 +135,8 @@ impl Cluster {
         self.changed.notify_all();
     }
 
-    /// Asks members who else is one whenever a stranger calls: it may have joined while this node was away, and lead the cluster now.
-    /// Then nothing else would tell this node.
+    /// Fetches the member list from other members whenever an unknown node connects. That node may have joined while
+    /// this node was down, and may now lead the cluster. This node would have no other way to learn of it.
     pub(super) async fn meet_strangers(self: Rc<Self>) {
         loop {
             self.links.strange().await;
@@ -149,7 +153,7 @@ impl Cluster {
         }
     }
 
-    /// Remembers members that this node did not know. `false` if there is none among these.
+    /// Adds the members that this node did not know. Returns whether there were any.
     fn note_members(&self, members: impl Iterator<Item = ClusterNode>) -> bool {
         let known: BTreeSet<u64> = self.addresses().iter().map(|it| it.node.get()).collect();
         let new = members.filter(|it| it.node != self.host.node.get() && !known.contains(&it.node));
@@ -174,7 +178,7 @@ impl Cluster {
         }
     }
 
-    /// Makes a node a member, or notes where it is now.
+    /// Adds a node as a member, or updates its address.
     pub(super) async fn take_node(
         &self,
         node: ClusterNode,
@@ -193,10 +197,10 @@ impl Cluster {
         Err(ErrorReply::new(ErrorCode::InvalidConfig, text))
     }
 
-    /// What this node says of itself.
+    /// Returns the description that this node announces to the cluster.
     pub(super) fn describe_node(&self) -> ClusterNode {
         let (shard, listening) = (&self.shard, self.shard.listening.borrow());
-        // Clients on other machines know the host only by what this node says.
+        // Clients on other hosts learn this node's host name only from this description.
         let host = listening.node_address.rsplit_once(':').map_or("", |(host, _)| host);
         let reachable = |address: &ShardAddress| ShardAddress {
             host: if address.host.is_empty() { host.to_owned() } else { address.host.clone() },
@@ -222,7 +226,7 @@ impl Cluster {
         }
     }
 
-    /// Tells all cores where the members listen for nodes.
+    /// Sends the members' inter-node addresses to all cores.
     pub(super) fn meet(&self) {
         let nodes = self.addresses();
         for to in (0..self.shard.shards).filter(|to| *to != self.shard.index) {
@@ -231,7 +235,7 @@ impl Cluster {
         self.links.learn(nodes);
     }
 
-    /// Where the members listen for nodes, as far as this one knows.
+    /// Returns the members' inter-node addresses, as far as this node knows them.
     pub(super) fn addresses(&self) -> Vec<NodeAddress> {
         let first = self.first.borrow();
         let remembered: Vec<_> = {
@@ -240,7 +244,7 @@ impl Cluster {
             known.filter(|it| !members.removed().contains(&it.node)).collect()
         };
         let agreed = self.agreed_addresses();
-        // What this node knows to be agreed on may be older than the file until it has heard from a leader.
+        // Until this node has heard from a leader, its committed state may be older than the file.
         let nodes: BTreeMap<_, _> = if self.global.status().leader.is_some() {
             remembered.into_iter().chain(agreed).map(|it| (it.node, it)).collect()
         } else {
@@ -264,7 +268,8 @@ impl Cluster {
         members.by_slot().into_iter().map(address).collect()
     }
 
-    /// Writes down where the members are, for the next start: a restarted node must find one of the others.
+    /// Persists the members' addresses for the next start, because a restarted node must be able to find another
+    /// member.
     pub(super) async fn remember(&self) {
         if self.global.status().leader.is_none() {
             return;
@@ -272,7 +277,7 @@ impl Cluster {
         let members = {
             let (first, directory) = (self.first.borrow(), self.shard.directory());
             let known = first.members.iter().map(|it| (it.node, it.clone()));
-            // What this node knows to be agreed on may lack the latest members. They are not forgotten.
+            // This node's committed state may lack the newest members, so the members that are already known are kept.
             let agreed = self.agreed_addresses();
             let agreed = agreed.iter().map(|it| (it.node.get(), KnownMember::of(it)));
             let mut members: BTreeMap<_, _> = known.chain(agreed).collect();
@@ -295,11 +300,11 @@ impl Cluster {
         if let DataConfig::Dir(data) = &self.shard.config.data
             && let Err(error) = membership::remember(data, &first).await
         {
-            tracing::warn!(%error, "cannot note where the members are");
+            tracing::warn!(%error, "cannot save the addresses of the members");
         }
     }
 
-    /// Has the groups that this node leads give their votes to the members that should have them.
+    /// Keeps the voters of the Raft groups that this node leads in line with the placement rules.
     pub(super) async fn govern(self: Rc<Self>) {
         loop {
             let wakes = [self.changed.listen(), self.global.changed(), self.links.health_changed()];
@@ -318,7 +323,7 @@ impl Cluster {
             if is_settled {
                 select_all(wakes).await;
             } else {
-                time::timeout(TRY_AGAIN, select_all(wakes)).await.ok(); // Elapsed: again
+                time::timeout(TRY_AGAIN, select_all(wakes)).await.ok(); // On timeout, try again.
             }
         }
     }
@@ -328,7 +333,8 @@ impl Cluster {
         members.by_slot().iter().map(|it| it.0).filter(|node| !gone.contains(node)).collect()
     }
 
-    /// Makes `nodes` the members of a group, and `voters` those with a vote, if this node leads it. Whether they are.
+    /// Makes `nodes` the members of a Raft group and `voters` its voters, if this node leads it. Returns `false` if the
+    /// caller should retry.
     async fn give_votes<S: StateMachine>(
         &self,
         group: &Group<S>,
@@ -343,23 +349,24 @@ impl Cluster {
         let is_alive = |node: &&NodeId| matches!(self.health(**node), Health::Alive { .. });
         for node in nodes.difference(&known).filter(is_alive) {
             if let Err(error) = group.add(*node).await {
-                tracing::debug!(%node, %error, "a node is no member of the group yet");
+                tracing::debug!(%node, %error, "cannot add a node to the Raft group yet");
             }
         }
         let is_other = status.voters != voters || status.is_changing;
         let alive = voters.iter().filter(is_alive).count();
-        // A group begins with one voter, which alone knows who leads the partitions. So the leader does not wait for all voters.
+        // A Raft group starts with one voter, which has the only copy of the partition leaders. So the leader does not
+        // wait until all new voters are alive.
         let is_safer = voters.len() > status.voters.len() && 2 * alive > voters.len();
         if is_other && (alive == voters.len() || is_safer) {
             let changed = group.set_voters(voters.clone()).await;
-            tracing::info!(?voters, ok = changed.is_ok(), "votes of a group");
+            tracing::info!(?voters, ok = changed.is_ok(), "change of the voters of a Raft group");
         }
         let status = group.status();
         let known: BTreeSet<_> = status.voters.union(&status.learners).copied().collect();
         status.voters == voters && !status.is_changing && nodes.is_subset(&known)
     }
 
-    /// Has group 0 agree on a change. Returns what came of the last log in it.
+    /// Commits a change in the global Raft group. Returns the effect of the last catalog command in it.
     pub(super) async fn agree(&self, parts: &[Part]) -> Result<Option<Applied>, ErrorReply> {
         let command = part::encode(parts)
             .map_err(|error| ErrorReply::new(ErrorCode::Internal, error.to_string()))?;
@@ -371,15 +378,16 @@ impl Cluster {
         }
     }
 
-    /// As [`Cluster::agree`], for an operator's command. A leader without a quorum would append the change, report a timeout, and
-    /// maybe commit it hours later. So this first confirms the quorum, and otherwise fails without an effect.
+    /// Commits an operator's change like [`Cluster::agree`], but first confirms the quorum and fails without an effect
+    /// if there is none. A leader without a quorum would append the change, report a timeout, and possibly commit it
+    /// hours later.
     pub(super) async fn administer(&self, parts: &[Part]) -> Result<Option<Applied>, ErrorReply> {
         let confirmed = self.global.confirm().await;
         confirmed.map_err(|_| busy("the node has no quorum, and nothing was changed"))?;
         self.agree(parts).await
     }
 
-    /// Makes a change of logs that a client has asked for.
+    /// Executes a client's catalog change through the global Raft group.
     pub(crate) async fn change_logs(&self, request: &Request) -> Result<Applied, ErrorReply> {
         let turn = self.placing.take().await;
         let command = propose::command(&self.shard, request).await?;
@@ -412,14 +420,15 @@ impl Cluster {
         Ok(applied)
     }
 
-    /// Waits until all nodes that lead partitions of a log go by its settings, as without a cluster all cores do when it was altered.
+    /// Waits until all nodes that lead partitions of a log have applied its new configuration, just as a standalone
+    /// server waits for all its cores.
     ///
     /// # Errors
-    /// If they do not in time, or this node stops. They will.
+    /// Fails on timeout, or if this node is stopping. The nodes still apply the change later.
     async fn until_followed(&self, entry: &LogEntry) -> Result<(), ErrorReply> {
         let (failed_over, deadline) = (time::now() + LEADER_WAIT, time::now() + CALL_WAIT);
         while time::now() < deadline && self.shard.phase() < Phase::Quiet {
-            // As they are now: another client may have altered the log meanwhile.
+            // Use the current configuration, because another client may have altered the log in the meantime.
             let config = self.shard.catalog.borrow().get(entry.id).map(|entry| entry.config);
             let Some(config) = config else { return Ok(()) };
             let describe = DescribeLog { name: entry.name.clone() };
@@ -435,11 +444,11 @@ impl Cluster {
             }
             time::sleep(LEADER_LOOK).await;
         }
-        let text = "the change is agreed on, but not all nodes that lead partitions of the log go by it yet";
+        let text = "the change is committed, but not all nodes that lead partitions of the log have applied it yet";
         Err(ErrorReply::new(ErrorCode::DeadlineExceeded, text))
     }
 
-    /// What changes of its place when a log does.
+    /// Returns the placement change that must accompany a change to a log, if any.
     fn follow_log(&self, part: &Part) -> Result<Option<Command>, ErrorReply> {
         let members = self.shard.directory().members();
         Ok(match part {
@@ -462,7 +471,7 @@ impl Cluster {
         self.find_place(None, partitions, (replicas, 0))
     }
 
-    /// A place for a log; `writes` 0 stands for more than half of the replicas.
+    /// Chooses a placement for a log. A `writes` of 0 means a majority of the replicas.
     pub(super) fn find_place(
         &self,
         log: Option<LogId>,
@@ -472,32 +481,35 @@ impl Cluster {
         let writes = if writes == 0 { replicas / 2 + 1 } else { writes };
         let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
         members.find_place(log, partitions, (replicas, writes), &unavailable).map_err(|nodes| {
-            let text = format!("{replicas} replicas are wanted, and {nodes} nodes could have one: add nodes, or ask for fewer");
+            let text = format!("{replicas} replicas were requested, but only {nodes} nodes can hold one: add \
+                 nodes, or use fewer replicas");
             ErrorReply::new(ErrorCode::InvalidConfig, text)
         })
     }
 }
 
-/// Whether the partitions of such a log can have replicas.
+/// Returns whether a log with this configuration can be replicated.
 pub(super) fn can_have_replicas(config: &LogConfig) -> bool {
     config.storage == LogStorage::Durable && (!config.is_tiered || objects::can_be_shared(config))
 }
 
-/// Why a node cannot be a member, if its release is too old for that.
+/// Returns an error message if a node's release is too old for it to become a member.
 fn unfit(members: &Members, info: &NodeInfo) -> Option<String> {
     let (theirs, limits) = (info.limits, members.limits());
     if members.fits(info) {
         return None;
     }
     let problem = if info.level < members.level() {
-        "the others agree on things that it does not know".to_owned()
+        "the other nodes use features that it does not support".to_owned()
     } else {
         format!(
-            "it takes batches of {} bytes and logs of {} partitions at most, and the others {} and {}",
+            "it supports at most batches of {} bytes and logs of {} partitions, while the other \
+             nodes support {} and {}",
             theirs.batch_bytes, theirs.partitions, limits.batch_bytes, limits.partitions
         )
     };
-    Some(format!("the release of the node is too old: {problem}. Install theirs"))
+    Some(format!("the release of the node is too old: {problem}. Install the release that the other nodes \
+         run"))
 }
 
 fn info_of(node: &ClusterNode, abilities: NodeAbilities) -> NodeInfo {

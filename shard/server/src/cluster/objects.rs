@@ -1,4 +1,5 @@
-//! What partitions have in the object store: agreed on by the group of their copyset, and told to the core that owns them.
+//! The objects of partitions in the object store. The copyset's Raft group commits each list, which is then sent to the
+//! core that owns the partition.
 
 use std::rc::Rc;
 
@@ -14,13 +15,14 @@ use crate::partitions::Owned;
 use crate::shard::Shard;
 use crate::shard::message::Question;
 
-/// Names a partition of this core to its group.
+/// Returns the key that identifies one of this core's partitions in its Raft group.
 pub(crate) fn key_of(owned: &Owned) -> PartitionKey {
     PartitionKey { log: owned.log(), partition: owned.number() }
 }
 
-/// Whether the replicas of a tiered log can use the same objects. They compact at different times, so an object of one could bring back what
-/// another has removed; and the tree of a log with proofs needs every record on each of them.
+/// Returns whether the replicas of a tiered log can share the same objects. Replicas compact at different times, so one
+/// replica's object could bring back records that another has removed. The Merkle tree of a log with proofs needs every
+/// record on each replica.
 pub(super) fn can_be_shared(config: &LogConfig) -> bool {
     !config.compaction.is_on && config.integrity == Integrity::None
 }
@@ -31,7 +33,7 @@ pub(super) fn cannot_be_shared() -> ErrorReply {
 }
 
 impl Cluster {
-    /// Has the replicas of a partition agree on objects that its leader, on this node, has uploaded or forgotten.
+    /// Commits the objects that a partition's leader on this node has uploaded or dropped.
     pub(crate) async fn agree_on_objects(&self, partition: PartitionKey, wanted: ObjectsWanted) {
         let group = self.shard.directory().members().partition(partition).map(|place| place.group);
         let copyset = group.and_then(|group| self.copysets.borrow().get(&group).cloned());
@@ -39,13 +41,13 @@ impl Cluster {
         let ObjectsWanted { epoch, low, objects } = wanted;
         let command = epochs::Command::Store { partition, epoch, low, objects };
         if let Err(error) = copyset.group.submit(command.encode()).await {
-            tracing::warn!(%partition, %error, "the replicas did not agree on what is in the object store; will retry");
+            tracing::warn!(%partition, %error, "cannot commit the list of a partition's objects in the object store; will retry");
         }
     }
 }
 
 impl Shard {
-    /// Tells the core that owns a partition what that has in the object store. For shard 0.
+    /// Sends a partition's committed objects to the core that owns the partition. Called on shard 0.
     pub(super) fn tell_objects(self: &Rc<Self>, partition: PartitionKey, agreed: &AgreedObjects) {
         let owner = ownership::owner(partition.log, partition.partition, self.shards);
         if owner == self.index {
@@ -55,19 +57,21 @@ impl Shard {
         }
     }
 
-    /// The replicas of a partition of this core have agreed on what it has in the object store.
+    /// Applies the committed list of objects for one of this core's partitions.
     pub(crate) fn take_objects(&self, key: PartitionKey, agreed: AgreedObjects) {
         let has_objects = !agreed.objects.is_empty();
         let before = self.directory().set_objects(key, Rc::new(agreed));
         let Some(owned) = self.partitions.get(key.log, key.partition) else { return };
         if has_objects && before.is_none() && self.tier.is_none() {
             tracing::error!(log = owned.name(), partition = %key.partition,
-                "records are in an object store that this node does not know, so it leads only if no other node can: start it with the tier.url of the others");
+                "the partition has records in an object store that is not configured on this \
+                 node, so the node leads it only if no other node can: start it with the same \
+                 tier.url as the other nodes");
         }
         self.give_objects(&owned);
     }
 
-    /// Tells a partition what it has in the object store, if that is known.
+    /// Passes the committed list of objects to a partition, if the list is known.
     pub(crate) fn give_objects(&self, owned: &Owned) {
         let agreed = self.directory.as_ref().and_then(|it| it.objects(key_of(owned)));
         if let (Some(agreed), Ok(partition)) = (agreed, owned.partition()) {

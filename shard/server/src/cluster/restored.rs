@@ -1,7 +1,7 @@
 //! Gives restored logs their former number of replicas once the restored server has grown into a cluster.
 //!
-//! A restore leaves the counts in a file of the data directory. They need no agreement: this node has the only copy of those logs until
-//! it has applied them, which it does with the request that an operator would send.
+//! A restore writes the counts to a file in the data directory. They need no consensus, because this node has the only
+//! copy of those logs until it applies the counts. It applies them with the same request that an operator would send.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -20,19 +20,21 @@ use crate::shard::Shard;
 /// The name of the file in the data directory. Each line has the four numbers of a [`ReplicaCount`].
 pub(crate) const FILE: &str = "restored-replicas";
 
-/// The longest line of the file.
+/// The maximum length of a line of the file, in bytes.
 const LINE_BYTES_MAX: usize = 64;
 
-/// A log that wants more replicas gets this many as soon as it can. Two replicas would stop writes when either fails.
+/// The first replica count to apply for a log that needs at least this many. With two replicas, writes would stop when
+/// either fails.
 const FIRST_STEP: u32 = 3;
 
-/// The replicas that a restored log is to get.
+/// The target number of replicas of a restored log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaCount {
     pub(crate) log: LogId,
     pub(crate) replicas: u32,
     pub(crate) quorum: u32,
-    /// The replicas that it has been given so far. Any other number was chosen by an operator, and stays.
+    /// The number of replicas applied so far. If the log has a different number, an operator chose it, and it is left
+    /// unchanged.
     pub(crate) applied: u32,
 }
 
@@ -58,7 +60,7 @@ fn path(shard: &Shard) -> Option<PathBuf> {
     shard.config.data.path().map(|data| data.join(FILE))
 }
 
-/// Returns the counts that have yet to take effect.
+/// Returns the replica counts that are not applied yet.
 pub(crate) async fn pending(shard: &Shard) -> Result<Vec<ReplicaCount>, String> {
     let Some(path) = path(shard) else { return Ok(Vec::new()) };
     if !file::exists(&path).await.map_err(|error| error.to_string())? {
@@ -79,7 +81,7 @@ pub(crate) fn present(shard: &Shard, log: LogId) -> (u32, u32) {
 }
 
 impl Cluster {
-    /// Applies the counts of a restore as nodes join. Ends when none is left.
+    /// Applies the replica counts of a restore as nodes join. Ends when all are applied.
     pub(super) async fn replicate_restored_logs(self: Rc<Self>) {
         let Some(path) = path(&self.shard) else { return };
         let mut counts = pending(&self.shard).await.unwrap_or_else(|problem| {
@@ -99,15 +101,15 @@ impl Cluster {
                     file::write_small_atomic(&path, encode(&left)).await
                 };
                 if let Err(error) = saved {
-                    tracing::warn!(%error, "cannot record which restored logs have their replicas");
+                    tracing::warn!(%error, "cannot save which restored logs have their replicas");
                 }
             }
             counts = left;
-            time::timeout(LEADER_WAIT, changed).await.ok(); // Elapsed: retry what has failed
+            time::timeout(LEADER_WAIT, changed).await.ok(); // On timeout, retry the failed requests.
         }
     }
 
-    /// Gives a log the replicas that the cluster has nodes for. Returns what is left to do.
+    /// Gives a log as many of its replicas as the cluster has nodes for. Returns the count if more remain to be added.
     async fn add_replicas(&self, count: ReplicaCount) -> Option<ReplicaCount> {
         let nodes = self.shard.directory().members().by_slot().len();
         let replicas = count.replicas.min(u32::try_from(nodes).unwrap_or(u32::MAX));
@@ -115,17 +117,17 @@ impl Cluster {
             return Some(count);
         }
         let name = self.shard.catalog.borrow().get(count.log)?.name.clone();
-        // With `replicas` it has them from a request whose response was lost.
+        // The log may already have `replicas` from an earlier request whose response was lost.
         if ![count.applied, replicas].contains(&present(&self.shard, count.log).0) {
             return None;
         }
         let quorum = if replicas == count.replicas { count.quorum } else { 0 };
         let set = SetReplicas { name: name.clone(), replicas, quorum };
         if let Err(error) = Box::pin(ask(&self.shard, set.into(), Vec::new())).await.await {
-            tracing::warn!(log = name, %error, "a restored log has not got its replicas yet");
+            tracing::warn!(log = name, %error, "cannot add the replicas of a restored log yet");
             return Some(count);
         }
-        tracing::info!(log = name, replicas, "a restored log gets its replicas");
+        tracing::info!(log = name, replicas, "adding replicas to a restored log");
         (replicas < count.replicas).then_some(ReplicaCount { applied: replicas, ..count })
     }
 }

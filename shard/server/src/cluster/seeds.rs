@@ -1,4 +1,4 @@
-//! Finds members at new addresses, by trying those of the setting `cluster.seeds`.
+//! Finds members at new addresses by probing the addresses in the setting `cluster.seeds`.
 //!
 //! A node that moves reports its address to the leader. If a majority moves at once there is no leader to report to, so the nodes need
 //! a hint. Seeds need no node names, because a member is recognized by its key.
@@ -13,7 +13,7 @@ use super::Cluster;
 use crate::links::{Health, NodeAddress, identify};
 
 impl Cluster {
-    /// Tries the seeds for as long as a member is unreachable.
+    /// Probes the seed addresses while any member is unreachable.
     pub(super) async fn search_seeds(self: Rc<Self>) {
         let config = &self.shard.config.cluster;
         if config.seeds.is_empty() {
@@ -35,7 +35,7 @@ impl Cluster {
                 join_all(searches).await.into_iter().flatten().collect();
             let mut moved = self.moved.borrow().clone();
             for NodeAddress { node, address: before, key } in missing {
-                // Without an entry, the address that the cluster has agreed on counts again.
+                // Without an entry in `moved`, the address that the cluster has committed applies again.
                 moved.remove(&node);
                 if let Some(address) = found.remove(&key.0) {
                     if address != before {

@@ -1,11 +1,11 @@
-//! The health of the cluster as shard 0 has assessed it. Every core has a copy, and routes requests by it.
+//! The health of the cluster as assessed by shard 0. Every core has a copy, and uses it to route requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
 use pyralog_replication::members::Members;
 
-/// The condition of the members, as far as this node knows.
+/// The health of the members, as far as this node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HealthView {
     /// Other members have confirmed that the data directory is [not an old copy](super::rollback). Until then the node does not vote.
@@ -14,26 +14,26 @@ pub(crate) struct HealthView {
     pub(super) unreachable: BTreeSet<NodeId>,
     /// Members that respond and report no problem.
     pub(super) healthy: BTreeSet<NodeId>,
-    /// Members that have a problem and have handed over what they lead. This node may be one of them.
+    /// Members that have a problem and have handed over their leadership. This node may be one of them.
     pub(super) standby: BTreeSet<NodeId>,
-    /// For members without a direct link, the member that relays.
+    /// The relay for each member to which there is no direct link.
     pub(super) relays: BTreeMap<NodeId, NodeId>,
-    /// Groups most of whose voters are unreachable: they may have agreed on changes without this node.
+    /// Raft groups in which a majority of voters is unreachable. They may have committed changes without this node.
     pub(super) cut_off: BTreeSet<GroupId>,
-    /// Groups that this node must not lead, because it is on standby and most of their voters are healthy.
+    /// Raft groups that this node must not lead, because it is on standby and a majority of their voters is healthy.
     pub(super) muted: BTreeSet<GroupId>,
-    /// The member that routes the requests of this node's clients while it is on standby.
+    /// The member that routes the requests of this node's clients while this node is on standby.
     pub(crate) proxy: Option<NodeId>,
 }
 
 impl HealthView {
-    /// Whether this node reaches most voters of group 0.
+    /// Returns whether this node can reach a majority of the global Raft group's voters.
     pub(crate) fn has_quorum(&self) -> bool {
         !self.cut_off.contains(&GroupId::GLOBAL)
     }
 
-    /// Whether a node leaves a partition to others: it is on standby, and healthy replicas are enough for a write quorum. Otherwise
-    /// a slow or read-only leader is better than none.
+    /// Returns whether a node has handed over a partition: the node is on standby, and the healthy replicas suffice for
+    /// a write quorum. Otherwise a slow or read-only leader is better than none.
     pub(super) fn has_handed_over(
         &self,
         members: &Members,
@@ -48,7 +48,7 @@ impl HealthView {
             return false;
         };
         let healthy = partition.order.iter().filter(|node| self.healthy.contains(node)).count();
-        // The next epoch also needs a replica of every write quorum.
+        // The next epoch also needs at least one replica from every possible write quorum.
         let writes = place.writes as usize;
         healthy >= writes && healthy + writes > partition.order.len()
     }

@@ -1,4 +1,4 @@
-//! The rules that the settings of a server must meet.
+//! Validation of a server's settings.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use super::{
 use crate::limits;
 
 impl ServerConfig {
-    /// Checks every rule, without touching the machine.
+    /// Validates all settings, without accessing any resource of the host.
     ///
     /// # Errors
-    /// The first rule broken, in the order of the fields.
+    /// Returns the first invalid setting, in the order of the fields.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.validate_addresses()?;
         self.validate_names()?;
@@ -47,7 +47,7 @@ impl ServerConfig {
                 key: "server.listen",
                 value: self.listen.to_string(),
                 problem: format!(
-                    "{shards} shards also listen on the ports up to {last}, beyond 65535; choose a lower port"
+                    "{shards} shards also listen on the ports up to {last}, which is above 65535; choose a lower port"
                 ),
             });
         }
@@ -93,7 +93,7 @@ impl ServerConfig {
         for (key, id) in [("server.node_id", self.node_id), ("server.cluster_id", self.cluster_id)]
         {
             let Some(id) = id else { continue };
-            within(key, id, 1, limits::NODE_ID_MAX, "(or left out)")?;
+            within(key, id, 1, limits::NODE_ID_MAX, "(or omitted)")?;
         }
         Ok(())
     }
@@ -104,7 +104,7 @@ impl ServerConfig {
             value: self.ids.slots.to_string(),
             problem: error.to_string(),
         })?;
-        // Seconds instead of milliseconds would be a time before all ids, and hold back none.
+        // A value given in seconds instead of milliseconds would precede all ids and have no effect, so it is rejected.
         let (least, most) = (scarab::EPOCH_UNIX_MS, scarab::EXHAUSTED_UNIX_MS);
         match self.ids.not_before_unix_ms {
             0 => Ok(()),
@@ -117,7 +117,7 @@ impl ServerConfig {
             DataConfig::Dir(path) if path.as_os_str().is_empty() => Err(ConfigError {
                 key: "server.data_dir",
                 value: "\"\"".into(),
-                problem: "name a directory, or run with memory_only".into(),
+                problem: "specify a directory, or run with memory_only".into(),
             }),
             DataConfig::Dir(_) => Ok(()),
             DataConfig::MemoryOnly { max_memory } => within(
@@ -148,7 +148,7 @@ impl MemoryConfig {
         let frame = u64::from(wire::FRAME_BYTES_MAX);
         let most = wire::MEMORY_BYTES_MAX;
         within("memory.io_bytes", self.io_bytes as u64, 1 << 20, 64 << 30, "bytes")?;
-        // A frame is held twice for a moment: in the receive buffer, and as an append in flight.
+        // A frame is briefly held twice: in the receive buffer, and as an append in flight.
         within("memory.in_flight_bytes_max", self.in_flight_bytes_max, 2 * frame, most, "bytes")?;
         within("memory.unwritten_bytes_max", self.unwritten_bytes_max, 0, most, "bytes")?;
         within("memory.fetched_bytes_max", self.fetched_bytes_max, frame, most, "bytes")?;
@@ -182,7 +182,7 @@ impl ClusterConfig {
         }
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         within("cluster.beat", ms(self.beat), 1, 60_000, "ms")?;
-        // Some beats may get lost without the node being taken for silent.
+        // Several heartbeats may be lost before a node counts as unresponsive.
         within("cluster.silence", ms(self.silence), 6 * ms(self.beat), 600_000, "ms")
     }
 }
@@ -222,7 +222,8 @@ impl ServerLimits {
             "requests",
         )?;
         within("limits.credit_bytes", self.credit_bytes, frame, 1 << 32, "bytes")?;
-        // As the protocol machine wants it: a whole frame beside a small answer for each request in flight.
+        // The protocol state machine requires room for one whole frame, plus a small response for each request in
+        // flight.
         let small = u64::from(wire::SMALL_REPLY_BYTES_MAX);
         let outbox_least = frame + u64::from(self.credit_requests) * small;
         within("limits.outbox_bytes_max", self.outbox_bytes_max, outbox_least, 1 << 32, "bytes")?;

@@ -1,29 +1,30 @@
-//! Where a server listens for Kafka's clients, and what it tells them.
+//! The settings of the Kafka listener, including the addresses that it advertises.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{ConfigError, ServerConfig};
 
-/// How a server speaks with Kafka's clients.
+/// The settings of the Kafka listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KafkaConfig {
-    /// The port that all shards share for them. Port 0 takes any free one.
+    /// The address that all shards share for this protocol. Port 0 selects any free port.
     pub listen: SocketAddr,
-    /// Whether the server goes without it if the port is taken.
+    /// Whether the server starts without this listener if the port is in use.
     pub is_optional: bool,
-    /// Host and port told to clients; `None` tells each the address by which it has reached the server.
+    /// The host and port advertised to clients. `None` advertises to each client the address that it connected to.
     pub advertised: Option<(String, u16)>,
-    /// Whether each shard is a broker of its own: shard `i` on the port `1 + i` above the shared or advertised one.
+    /// Whether each shard is a separate broker. Shard `i` then uses the shared or advertised port plus `1 + i`.
     pub has_core_ports: bool,
-    /// Whether a log is made when a client first asks for it.
+    /// Whether a log is created automatically when a client first requests it.
     pub creates_topics: bool,
-    /// After such a silence a member of a group in which the server assigns partitions is left out.
+    /// The time without a heartbeat after which a member is removed from a consumer group with server-side assignment.
     pub session_timeout: Duration,
 }
 
 impl KafkaConfig {
-    /// Where the clients of a server with so many shards are told to go on, for people.
+    /// Returns a human-readable description of the addresses that a server with `shards` shards advertises to Kafka
+    /// clients.
     #[must_use]
     pub fn told(&self, shards: usize) -> String {
         let above = |port: u16| match (usize::from(port), shards) {
@@ -34,10 +35,10 @@ impl KafkaConfig {
         match (&self.advertised, self.has_core_ports) {
             (Some((host, port)), false) => format!("{host}:{port}"),
             (Some((host, port)), true) => format!("{host}, on {}", above(*port)),
-            (None, false) => "the address at which each has reached this machine".to_owned(),
+            (None, false) => "the address that each client used to reach this host".to_owned(),
             (None, true) => {
                 format!(
-                    "the address at which each has reached this machine, on {}",
+                    "the address that each client used to reach this host, on {}",
                     above(self.listen.port())
                 )
             }
@@ -51,7 +52,8 @@ impl KafkaConfig {
         let highest = self.listen.port().max(self.advertised.as_ref().map_or(0, |(_, port)| *port));
         if self.has_core_ports && usize::from(highest) + server.shards > usize::from(u16::MAX) {
             let problem = format!(
-                "{} shards need as many ports above {highest}, beyond 65535; choose a lower port",
+                "{} shards need one port each above {highest}, which would exceed 65535; choose a \
+                 lower port",
                 server.shards
             );
             return refuse("kafka.core_ports", true.to_string(), &problem);

@@ -1,17 +1,17 @@
-//! Where a server listens for Redis' clients.
+//! The settings of the Redis listener.
 
 use std::net::SocketAddr;
 
 use super::{ConfigError, ServerConfig};
 
-/// How a server speaks with Redis' clients.
+/// The settings of the Redis listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisConfig {
-    /// The port that all shards share for them. Port 0 takes any free one.
+    /// The address that all shards share for this protocol. Port 0 selects any free port.
     pub listen: SocketAddr,
-    /// Whether the server goes without it if the port is taken.
+    /// Whether the server starts without this listener if the port is in use.
     pub is_optional: bool,
-    /// Whether each shard is a node of a cluster to them: shard `i` on the port `1 + i` above the shared one.
+    /// Whether each shard appears as a separate Redis Cluster node. Shard `i` then uses the shared port plus `1 + i`.
     pub has_core_ports: bool,
 }
 
@@ -22,7 +22,8 @@ impl RedisConfig {
             return Ok(());
         }
         let problem = format!(
-            "{shards} shards need as many ports above {port}, beyond 65535; choose a lower port"
+            "{shards} shards need one port each above {port}, which would exceed 65535; choose a \
+             lower port"
         );
         Err(ConfigError { key: "redis.core_ports", value: true.to_string(), problem })
     }

@@ -1,4 +1,4 @@
-//! Accepting connections on a core, and what becomes of each from its first to its last byte.
+//! Accepts connections on a core, and runs each one from its handshake to its close.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use crate::protocols::kafka;
 use crate::protocols::redis;
 use crate::shard::{Phase, Shard};
 
-/// Accepts until the core is quiet. Dropping it loses no connection that was accepted.
+/// Accepts connections until the core is quiesced. Dropping the future loses no accepted connection.
 pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: Port) {
     if port != Port::Nodes {
         shard.until_caught_up().await;
@@ -44,7 +44,7 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: Port, refusing: &Rc<Cell<usize
     let most = shard.config.limits.connections_max
         + match port {
             Port::Clients | Port::Kafka | Port::Redis => 0,
-            // Clients never keep the nodes of a cluster from each other.
+            // Nodes have an extra allowance, so that clients can never prevent them from connecting to each other.
             Port::Nodes => NODE_CONNECTIONS_MAX,
         };
     if matches!(port, Port::Kafka | Port::Redis) {
@@ -56,36 +56,38 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: Port, refusing: &Rc<Cell<usize
         if open.get() >= most || is_closed(shard, port) {
             shard.metrics.add(Counter::ConnectionsRefused, 1);
         } else if port == Port::Kafka {
-            spawn(kafka::serve(Rc::clone(shard), stream)).detach(); // counted until it ends
+            spawn(kafka::serve(Rc::clone(shard), stream)).detach(); // The task counts as a connection until it ends.
         } else {
-            spawn(redis::serve(Rc::clone(shard), stream)).detach(); // counted until it ends
+            spawn(redis::serve(Rc::clone(shard), stream)).detach(); // The task counts as a connection until it ends.
         }
         return;
     }
     if shard.connections.borrow().len() < most {
         shard.metrics.add(Counter::Connections, 1);
-        spawn(serve(Rc::clone(shard), stream, port)).detach(); // the slab of connections knows of it
+        spawn(serve(Rc::clone(shard), stream, port)).detach(); // The task is tracked in the slab of connections.
         return;
     }
     shard.metrics.add(Counter::ConnectionsRefused, 1);
     shard.metrics.failed(None, ErrorCode::TooManyConnections.number());
     if refusing.get() >= REFUSING_AT_ONCE {
-        return; // dropped without a word: there is no end of them
+        return; // Too many rejections are in progress, so close without an error.
     }
     refusing.set(refusing.get() + 1);
     let (shard, refusing) = (Rc::clone(shard), Rc::clone(refusing));
     spawn(async move {
         let text =
-            format!("this shard serves {most} connections already: wait, or share connections");
+            format!("this shard has reached its limit of {most} connections: wait, or share \
+                 connections");
         if let Some(stream) = tls::accept(&shard, stream, port).await {
             refuse(stream, &ErrorReply::new(ErrorCode::TooManyConnections, text)).await;
         }
         refusing.set(refusing.get() - 1);
     })
-    .detach(); // ends after the time for a handshake and LINGER
+    .detach(); // Ends within the handshake timeout plus `LINGER`.
 }
 
-/// Whether the port for Kafka or Redis waits for accounts. A server with that port on the network does not start without a certificate.
+/// Returns whether the Kafka or Redis port is closed until accounts exist. The certificate needs no check, because a
+/// server that exposes such a port does not start without one.
 fn is_closed(shard: &Shard, port: Port) -> bool {
     let address = match port {
         Port::Kafka => shard.config.kafka.as_ref().map(|kafka| kafka.listen),
@@ -95,13 +97,14 @@ fn is_closed(shard: &Shard, port: Port) -> bool {
         && shard.catalog.borrow().accounts().are_open();
     if is_closed && shard.coordinator.complaints.is_due("accounts", time::now()) {
         tracing::warn!(
-            "refused a client of {port:?}: its port is on the network, and stays closed until `pyralog user add`"
+            "refused a {port:?} client: the port is exposed to the network, and stays closed \
+             until you run `pyralog user add`"
         );
     }
     is_closed
 }
 
-/// Sends an error and closes.
+/// Sends an error and closes the connection.
 pub(crate) async fn refuse(stream: Stream, error: &ErrorReply) {
     let mut bytes = Vec::new();
     if encode_error(&mut bytes, 0, Correlation::CONNECTION, error).is_ok() {
@@ -109,7 +112,7 @@ pub(crate) async fn refuse(stream: Stream, error: &ErrorReply) {
     }
 }
 
-/// Sends these bytes and closes, late enough for the peer to read them.
+/// Sends `bytes` and closes the connection, after giving the peer time to read them.
 pub(crate) async fn say_last(mut stream: Stream, bytes: &[u8]) {
     let told = async {
         stream.write_all(bytes).await?;
@@ -118,13 +121,13 @@ pub(crate) async fn say_last(mut stream: Stream, bytes: &[u8]) {
         while stream.read(&mut scratch).await? > 0 {}
         Ok::<(), pyralog_runtime::IoError>(())
     };
-    // Whatever comes first: the peer has read it, has gone, or takes too long.
+    // This ends when the peer closes the connection, the connection breaks, or the timeout expires.
     time::timeout(LINGER, told).await.ok();
 }
 
-/// Serves one connection to its end.
+/// Serves one connection until it closes.
 async fn serve(shard: Rc<Shard>, stream: Stream, port: Port) {
-    let peer = stream.peer_addr().ok(); // for the log only
+    let peer = stream.peer_addr().ok(); // An error is ignored, because the address is optional.
     let connection = Rc::new(Connection::new(peer, port, shard.protocol_config(port)));
     let key = shard.connections.borrow_mut().insert(Rc::clone(&connection));
     if let Some(stream) = secure(&shard, &connection, stream).await {
@@ -134,7 +137,8 @@ async fn serve(shard: Rc<Shard>, stream: Stream, port: Port) {
     shard.relieve();
 }
 
-/// Encrypts the connection if it is to the port for nodes, or the client asks for it. `None` if that failed.
+/// Performs the TLS handshake on the inter-node port, or if the client starts one. Returns `None` if the handshake
+/// fails.
 async fn secure(shard: &Shard, connection: &Connection, stream: Stream) -> Option<Stream> {
     let links = shard.links.as_ref().filter(|_links| connection.port() == Port::Nodes);
     let Some(links) = links else {
@@ -151,19 +155,19 @@ async fn secure(shard: &Shard, connection: &Connection, stream: Stream) -> Optio
         }
         Err(error) => {
             shard.metrics.add(Counter::ConnectionsFailed, 1);
-            tracing::info!(%error, "refused a connection to the port for nodes");
+            tracing::info!(%error, "refused a connection to the inter-node port");
             None
         }
     }
 }
 
-/// Has both tasks of a connection run to their ends.
+/// Runs the reader and the writer of a connection to completion.
 async fn talk(shard: &Rc<Shard>, connection: &Rc<Connection>, stream: Stream) {
     let (read, write) = stream.split();
     let reading = spawn(reader::run(Rc::clone(shard), Rc::clone(connection), read));
     let writing = spawn(writer::run(Rc::clone(shard), Rc::clone(connection), write));
     if shard.phase() >= Phase::Quiet {
-        // Accepted at the last moment, and too late to be asked to finish with the others.
+        // The connection was accepted during shutdown, after the other connections were drained.
         connection.drain();
         connection.finish();
     }

@@ -1,7 +1,7 @@
-//! What waits for one socket: encoded answers, and slices of records that are sent from where they lie.
+//! The send queue of one socket: encoded responses, and slices of records that are sent without copying.
 //!
-//! Small answers are appended to one vector that goes to the socket in one piece and comes back for the next answers, so
-//! a steady stream of acknowledgements allocates nothing and a group commit costs one system call per connection.
+//! Small responses are appended to one vector, which is written to the socket in one piece and then reused. So a steady
+//! stream of acknowledgements allocates nothing, and a group commit costs one system call per connection.
 
 use std::collections::VecDeque;
 
@@ -11,25 +11,25 @@ use pyralog_runtime::buffer::Slice;
 use crate::admission::Hold;
 use crate::limits::COPY_BYTES_MAX;
 
-/// Bytes that one write to the socket takes together, so that progress is seen and the core is shared.
+/// The bytes that one socket write combines. The limit keeps progress visible and lets other tasks use the core.
 pub(crate) const SEND_BYTES: usize = 1 << 20;
-/// Pieces that one write takes together.
+/// The maximum number of pieces in one socket write.
 pub(crate) const SEND_PIECES: usize = 32;
-/// Capacity above which an emptied vector is not kept for the next answers.
+/// The capacity above which an emptied vector is freed instead of reused, in bytes.
 const SPARE_BYTES_MAX: usize = 256 << 10;
 
-/// A piece of the stream to the client.
+/// A piece of the byte stream to the client.
 #[derive(Debug)]
 pub(crate) enum Piece {
     /// Encoded frames.
     Bytes(Vec<u8>),
-    /// Records where the log has them.
+    /// Records in the buffers of a log on this core.
     Records(Slice),
-    /// Records where the log of another core has them.
+    /// Records in the buffers of a log on another core.
     Lent(Bytes),
-    /// Not sent: what the pieces before it held is given back when this is reached.
+    /// A marker that is not sent. When the writer reaches it, the memory budget of the preceding pieces is released.
     Release {
-        /// Its drop is what matters.
+        /// Releases the budget when it is dropped.
         _held: Hold,
     },
 }
@@ -45,8 +45,8 @@ impl Piece {
     }
 }
 
-/// The queue of one connection. Its length in bytes is bounded by the protocol machine, which admits no request whose
-/// answer does not fit.
+/// The send queue of one connection. The protocol state machine bounds its size, by admitting no request whose response
+/// would not fit.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pieces: VecDeque<Piece>,
@@ -54,7 +54,8 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Where the next answer is encoded: behind the last bytes, or in a new piece after records.
+    /// Returns the vector into which the next response is encoded: the last piece if it holds encoded bytes, or a new
+    /// piece.
     pub(crate) fn tail(&mut self) -> &mut Vec<u8> {
         if !matches!(self.pieces.back(), Some(Piece::Bytes(_))) {
             let bytes = self.spare.pop().unwrap_or_default();
@@ -62,17 +63,17 @@ impl Outbox {
         }
         match self.pieces.back_mut() {
             Some(Piece::Bytes(bytes)) => bytes,
-            _ => unreachable!("just pushed"),
+            _ => unreachable!("a piece of bytes was just pushed"),
         }
     }
 
-    /// Puts a piece behind everything.
+    /// Appends a piece to the queue.
     pub(crate) fn push(&mut self, piece: Piece) {
         self.pieces.push_back(piece);
     }
 
-    /// Puts records behind everything. Short slices are copied next to their header: one piece, and the group buffer behind them
-    /// is let go.
+    /// Appends records to the queue. Short slices are copied next to their header, which saves a piece and releases
+    /// their write group buffer.
     pub(crate) fn push_slices(&mut self, slices: Vec<Slice>) {
         for slice in slices {
             if slice.len() <= COPY_BYTES_MAX {
@@ -83,7 +84,7 @@ impl Outbox {
         }
     }
 
-    /// Moves the next pieces into `pieces`: at most [`SEND_PIECES`], and no more after [`SEND_BYTES`].
+    /// Moves the next pieces into `pieces`. Stops at [`SEND_PIECES`] pieces, or once [`SEND_BYTES`] is reached.
     pub(crate) fn take(&mut self, pieces: &mut Vec<Piece>) {
         let mut bytes = 0;
         while pieces.len() < SEND_PIECES
@@ -95,7 +96,7 @@ impl Outbox {
         }
     }
 
-    /// Takes a vector back for later answers.
+    /// Keeps a sent vector for later responses.
     pub(crate) fn recycle(&mut self, mut bytes: Vec<u8>) {
         if bytes.capacity() <= SPARE_BYTES_MAX && self.spare.len() < 2 {
             bytes.clear();
@@ -103,7 +104,7 @@ impl Outbox {
         }
     }
 
-    /// Drops everything; nobody will read it.
+    /// Discards all queued pieces, because the client will not read them.
     pub(crate) fn clear(&mut self) {
         self.pieces.clear();
     }

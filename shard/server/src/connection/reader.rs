@@ -1,7 +1,7 @@
-//! The task that receives a connection's requests and hands them to the [door](crate::service).
+//! The task that receives a connection's requests and passes them to the [service](crate::service).
 //!
-//! An append is taken in place: from the receive buffer straight into the partition's group buffer. When there is no room, the
-//! reader waits for a moment with its socket unread, which the client feels as backpressure.
+//! An append is copied directly from the receive buffer into the partition's write group buffer. If that buffer is
+//! full, the reader briefly stops reading its socket, which applies backpressure to the client.
 
 use std::rc::Rc;
 
@@ -17,16 +17,16 @@ use crate::metrics::Counter;
 use crate::service::{self, PendingRequest, busy, relay};
 use crate::shard::Shard;
 
-/// What a reader owns.
+/// The state of a connection's reader task.
 struct Reader {
     shard: Rc<Shard>,
     connection: Rc<Connection>,
     buffer: ReceiveBuffer,
-    /// Payload of a refused request that is still to come, and is dropped.
+    /// The payload bytes of a rejected request that are still to be received and discarded.
     skip: usize,
 }
 
-/// Receives until the client has nothing more to say or the connection ends; then the connection finishes.
+/// Receives requests until the client stops sending or the connection ends, and then finishes the connection.
 pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket: ReadHalf) {
     let mut reader = Reader { shard, connection, buffer: ReceiveBuffer::new(), skip: 0 };
     let mut at_least = 1;
@@ -43,8 +43,8 @@ pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket
     linger(&reader.connection, &mut socket).await;
 }
 
-/// Receives and drops what the client still sends: closing a socket with unread bytes would destroy the last answers on
-/// their way. Until the client has closed, or [`LINGER`] after everything was sent.
+/// Reads and discards further input, because closing a socket with unread bytes would destroy the responses in transit.
+/// Ends when the client closes, or [`LINGER`] after everything was sent.
 async fn linger(connection: &Connection, socket: &mut ReadHalf) {
     let mut scratch = [0; 4096];
     let mut deadline = None;
@@ -63,7 +63,7 @@ async fn linger(connection: &Connection, socket: &mut ReadHalf) {
 }
 
 impl Reader {
-    /// Receives some bytes; false if there will be none.
+    /// Receives some bytes. Returns false if no more will arrive.
     async fn receive(&mut self, socket: &mut ReadHalf, at_least: usize) -> bool {
         loop {
             let nudged = self.connection.nudged();
@@ -77,7 +77,7 @@ impl Reader {
                 Some(Ok(0)) => {
                     if !self.buffer.filled().is_empty() || self.skip > 0 {
                         self.shard.metrics.add(Counter::ConnectionsFailed, 1);
-                        tracing::debug!(peer = self.connection.peer(), "the client left mid-frame");
+                        tracing::debug!(peer = self.connection.peer(), "the client disconnected in the middle of a frame");
                     }
                     return false;
                 }
@@ -103,8 +103,8 @@ impl Reader {
         }
     }
 
-    /// Carries out every whole frame in the buffer. Returns what the buffer must hold next time, or `None` if the
-    /// connection takes no more.
+    /// Executes every complete frame in the buffer. Returns the bytes that the buffer must hold for the next step, or
+    /// `None` if the connection accepts no more requests.
     async fn take_frames(&mut self) -> Option<usize> {
         loop {
             if self.connection.end() != End::Open {
@@ -159,7 +159,7 @@ impl Reader {
         PendingRequest::new(&self.shard, caller, number, kind)
     }
 
-    /// Waits until the machine takes requests again, or the connection ends.
+    /// Waits until the protocol state machine accepts requests again, or the connection ends.
     async fn pause(&self) {
         loop {
             let relief = self.connection.relief();
@@ -170,10 +170,10 @@ impl Reader {
         }
     }
 
-    /// Makes room for a frame of `len` bytes and returns `len`. If the core has none to give, the request is refused,
-    /// its payload will be skipped, and there may be something else to do.
+    /// Grows the buffer for a frame of `len` bytes and returns `len`. If the core has no memory budget left, rejects
+    /// the request, arranges to skip its payload, and returns `None` so that the caller continues.
     async fn grow(&mut self, len: usize) -> Option<usize> {
-        // A stranger takes none of the memory that others need.
+        // An unauthenticated client must not use memory that other clients need.
         if let Some(error) = self.connection.lacks_login(&self.shard) {
             self.connection.fail(&error);
             return None;
@@ -195,7 +195,7 @@ impl Reader {
             }
             ServerStep::Consumed(count) => self.buffer.consume(count),
             ServerStep::Pause => self.pause().await,
-            // Even the body is large: nothing can be skipped, because it is not known what it is.
+            // Even the frame's body does not fit, so the request cannot be identified and skipped.
             ServerStep::NeedMore { .. } | ServerStep::Hello { .. } | ServerStep::Close => {
                 self.connection.fail(&ErrorCode::Busy.into());
             }

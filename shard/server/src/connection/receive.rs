@@ -1,8 +1,8 @@
 //! The receive buffer of one connection.
 //!
-//! Small frames share it; a frame that is larger makes it grow to exactly that frame, and it stays so while such frames
-//! keep coming. It is filled up to its end and no further, so after a large frame at most the beginning of the next one
-//! is behind it: what is ever moved to the front is less than one frame's surplus, not its payload.
+//! Small frames share the buffer. A larger frame makes it grow to exactly that frame's size, which it keeps while such
+//! frames keep arriving. Reads stop at the end of the buffer, so a large frame is followed by at most the start of the
+//! next one. Only that surplus is ever moved to the front, never a large frame's payload.
 //!
 //! ```text
 //! | consumed | filled: whole frames, then the beginning of one | room |
@@ -12,10 +12,11 @@
 use crate::admission::Hold;
 use crate::limits::{RECEIVE_BYTES, SMALL_FRAMES_TO_SHRINK};
 
-/// Growth is rounded up to this.
+/// The buffer grows in multiples of this many bytes.
 const GROWTH_BYTES: usize = 4096;
 
-/// Invariant: `start <= end <= bytes.len()`, and what is beyond [`RECEIVE_BYTES`] is held from the core's budget.
+/// A connection's receive buffer. Invariant: `start <= end <= bytes.len()`, and the capacity above [`RECEIVE_BYTES`] is
+/// charged to the core's memory budget.
 #[derive(Debug)]
 pub(crate) struct ReceiveBuffer {
     bytes: Vec<u8>,
@@ -31,24 +32,25 @@ impl ReceiveBuffer {
         Self { bytes, start: 0, end: 0, hold: None, small_frames: 0 }
     }
 
-    /// What was received and not consumed.
+    /// Returns the bytes that were received but not yet consumed.
     pub(crate) fn filled(&self) -> &[u8] {
         &self.bytes[self.start..self.end]
     }
 
-    /// Whether a frame of `len` bytes fits without [`Self::grow`].
+    /// Returns whether a frame of `len` bytes fits without [`Self::grow`].
     pub(crate) fn fits(&self, len: usize) -> bool {
         len <= self.bytes.len()
     }
 
-    /// Bytes beyond the usual size that a frame of `len` bytes takes.
+    /// Returns the bytes above the default size that a frame of `len` bytes requires.
     pub(crate) fn growth(len: usize) -> u64 {
         (len.next_multiple_of(GROWTH_BYTES) - RECEIVE_BYTES) as u64
     }
 
-    /// Grows for a frame of `len` bytes at the front of what is filled; `hold` covers [`Self::growth`].
+    /// Grows the buffer for a frame of `len` bytes that starts at the first unconsumed byte. `hold` must cover
+    /// [`Self::growth`].
     pub(crate) fn grow(&mut self, len: usize, hold: Hold) {
-        assert!(!self.fits(len), "{len} bytes fit {}", self.bytes.len());
+        assert!(!self.fits(len), "{len} bytes already fit in the buffer of {}", self.bytes.len());
         let mut bytes = vec![0; len.next_multiple_of(GROWTH_BYTES)];
         bytes[..self.end - self.start].copy_from_slice(self.filled());
         self.end -= self.start;
@@ -57,11 +59,12 @@ impl ReceiveBuffer {
         self.hold = Some(hold);
     }
 
-    /// Where to receive, so that the `at_least` bytes from the start of what is filled fit. Not empty.
+    /// Returns the free space to receive into, which is never empty. Ensures that `at_least` bytes fit, counted from
+    /// the first unconsumed byte.
     pub(crate) fn room(&mut self, at_least: usize) -> &mut [u8] {
-        assert!(self.fits(at_least), "{at_least} bytes in {}", self.bytes.len());
+        assert!(self.fits(at_least), "{at_least} bytes do not fit in the buffer of {}", self.bytes.len());
         let filled = self.end - self.start;
-        assert!(filled < at_least, "{filled} of {at_least} bytes are there");
+        assert!(filled < at_least, "{filled} bytes are already received, and only {at_least} are needed");
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
         }
@@ -72,33 +75,33 @@ impl ReceiveBuffer {
         &mut self.bytes[self.end..]
     }
 
-    /// `count` bytes were received into [`Self::room`].
+    /// Records that `count` bytes were received into [`Self::room`].
     pub(crate) fn received(&mut self, count: usize) {
         self.end += count;
-        assert!(self.end <= self.bytes.len(), "received beyond the room");
+        assert!(self.end <= self.bytes.len(), "received more bytes than the buffer has room for");
     }
 
-    /// The first `count` filled bytes are done with.
+    /// Consumes the first `count` received bytes.
     pub(crate) fn consume(&mut self, count: usize) {
         self.start += count;
-        assert!(self.start <= self.end, "consumed beyond what was filled");
+        assert!(self.start <= self.end, "consumed more bytes than were received");
         self.small_frames =
             if count <= RECEIVE_BYTES { self.small_frames.saturating_add(1) } else { 0 };
     }
 
-    /// Whether it has grown and holds nothing.
+    /// Returns whether the buffer has grown and is empty.
     pub(crate) fn may_shrink(&self) -> bool {
         self.hold.is_some() && self.start == self.end
     }
 
-    /// Whether it has grown, and large frames have stopped coming.
+    /// Returns whether the buffer has grown and is empty, and large frames have stopped arriving.
     pub(crate) fn should_shrink(&self) -> bool {
         self.may_shrink() && self.small_frames >= SMALL_FRAMES_TO_SHRINK
     }
 
-    /// Goes back to the usual size.
+    /// Shrinks the buffer to its default size.
     pub(crate) fn shrink(&mut self) {
-        assert!(self.may_shrink(), "in use");
+        assert!(self.may_shrink(), "only a grown and empty buffer can shrink");
         *self = Self::new();
     }
 }

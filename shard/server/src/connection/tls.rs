@@ -1,4 +1,4 @@
-//! The beginning of a client's connection to a core: TLS if the client wants it, and the rule for who must.
+//! The start of a client connection: the optional TLS handshake, and the rule for which clients must use TLS.
 
 use std::pin::pin;
 
@@ -15,12 +15,12 @@ use crate::connection::accept::{refuse, say_last};
 use crate::metrics::Counter;
 use crate::shard::{Phase, Shard};
 
-/// The stream to serve, encrypted or plain. `None` if the handshake failed, plain text was refused, or the core stops. A node
-/// without a certificate reads nothing here and does not wait.
+/// Returns the stream to serve, encrypted or plain. Returns `None` if the handshake failed, plain text was rejected, or
+/// the core is stopping. A node without a certificate returns immediately, without reading.
 pub(crate) async fn accept(shard: &Shard, stream: Stream, port: Port) -> Option<Stream> {
     let certificate = shard.certificates.current().filter(|_| port != Port::Nodes);
     let Some(certificate) = certificate else { return Some(stream) };
-    let peer = stream.peer_addr().ok()?; // Err: it has gone
+    let peer = stream.peer_addr().ok()?; // An error means that the peer has disconnected.
     let complain = |problem: &str| {
         shard.metrics.add(Counter::ConnectionsFailed, 1);
         if shard.coordinator.complaints.is_due(&peer.to_string(), time::now()) {
@@ -28,7 +28,7 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: Port) -> Option<
         }
     };
     let time_max = shard.config.limits.handshake_timeout;
-    // Clients of other protocols may connect long before their first request.
+    // Kafka and Redis clients may connect long before their first request.
     let patience = if port == Port::Clients { time_max } else { IDLE_MAX };
     let accepting = time::timeout(patience, stream.accept_tls(certificate.rustls(), time_max));
     let stream = match select(Box::pin(accepting), pin!(shard.reached(Phase::Quiet))).await {
@@ -41,10 +41,10 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: Port) -> Option<
     {
         return Some(stream);
     }
-    let text = "this server requires TLS of other machines";
+    let text = "this server requires TLS for connections from other hosts";
     complain(text);
     shard.metrics.failed(None, ErrorCode::TlsRequired.number());
-    // Kafka's protocol has no error for this. Its clients suggest TLS when the first request gets no answer.
+    // The Kafka protocol has no error for this. Kafka clients suggest TLS when their first request gets no response.
     if port == Port::Clients {
         Box::pin(refuse(stream, &ErrorReply::new(ErrorCode::TlsRequired, text))).await;
     } else if port == Port::Redis {
@@ -53,7 +53,7 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: Port) -> Option<
     None
 }
 
-/// If the client has shown a certificate, the visitor has proven its common name.
+/// Authenticates the principal with the common name of the client's certificate, if the client presented one.
 pub(crate) fn identify(stream: &Stream, visitor: &Visitor) {
     if let Some(name) = stream.peer_certificate().and_then(|it| Subject::from_der(it)?.common_name)
     {

@@ -1,4 +1,4 @@
-//! Looks at all connections of a core some times a second, so that no request needs a timer of its own.
+//! Checks all connections of a core periodically, so that no request needs its own timer.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::metrics::Counter;
 use crate::service::threads;
 use crate::shard::{Phase, Shard};
 
-/// Watches until the core is closed.
+/// Runs the periodic checks until the core is closed.
 pub(crate) async fn run(shard: Rc<Shard>) {
     let limits = shard.config.limits;
     let shortest = limits.handshake_timeout.min(limits.idle_timeout).min(limits.frame_timeout);
@@ -32,9 +32,9 @@ fn look(shard: &Shard, period: Duration) {
     if shard.ahead.expire(now) {
         shard.relieve();
     }
-    // Those whose message found no room in its lane.
+    // This covers the threads whose cancellation message did not fit in its lane.
     threads::give_up_gone(shard);
-    // Ending one may end others' waiting, but changes the list only later, in their tasks.
+    // Closing a connection may wake others, but the list changes only later, in their tasks, so this borrow is safe.
     for connection in shard.connections.borrow().iter() {
         connection.shrink_if_silent(now, RECEIVE_SILENCE.max(period));
         if connection.end() == End::Open

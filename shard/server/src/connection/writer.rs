@@ -1,4 +1,4 @@
-//! The task that hands a connection's answers to its socket.
+//! The task that writes a connection's responses to its socket.
 
 use std::rc::Rc;
 
@@ -9,8 +9,8 @@ use crate::connection::outbox::{Piece, SEND_BYTES, SEND_PIECES};
 use crate::connection::{Connection, End, unless};
 use crate::shard::Shard;
 
-/// Sends until everything owed was sent and the connection finishes, or it is cut. Dropping it midway leaves a stream
-/// that only closing makes sense of.
+/// Sends responses until the connection has finished and everything is sent, or until it is aborted. If the future is
+/// dropped midway, the stream is unusable and must be closed.
 pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket: WriteHalf) {
     let mut pieces = Vec::with_capacity(SEND_PIECES);
     while connection.end() != End::Cut {
@@ -32,13 +32,13 @@ pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket
         }
     }
     connection.set_sending(None);
-    // Err: the peer has closed already. The reader goes on for a moment, see `reader::linger`.
+    // An error means that the peer has already closed. The reader continues briefly: see `reader::linger`.
     socket.shutdown(Shutdown::Write).ok();
     connection.cut();
     shard.relieve();
 }
 
-/// Hands the pieces over in portions of [`SEND_BYTES`]; `None` if the connection broke or was cut.
+/// Writes the pieces in chunks of [`SEND_BYTES`]. Returns `None` if the connection broke or was aborted.
 async fn send(connection: &Connection, socket: &mut WriteHalf, pieces: &[Piece]) -> Option<()> {
     let mut parts: [&[u8]; SEND_PIECES] = [&[]; SEND_PIECES];
     let mut used = 0;
@@ -83,7 +83,7 @@ async fn portion(
         }
     };
     connection.set_sending(None);
-    written.ok()?; // Err: the peer is gone, which is no news for the log
+    written.ok()?; // An error means that the peer is gone, which is not worth logging.
     connection.sent(bytes);
     Some(())
 }

@@ -1,4 +1,4 @@
-//! How a data directory comes to belong to a cluster, while no server runs on it.
+//! Offline operations that make a data directory the first node of a cluster, or a joining member.
 //!
 //! ```text
 //! <data>/cluster/first.toml   what the node knows of the cluster before it has spoken to another member
@@ -6,8 +6,8 @@
 //! <data>/cluster/key          what the node proves to the others that it is itself
 //! ```
 //!
-//! A node with logs can begin a cluster; only an empty directory can join one. From then on `node.toml` has another format,
-//! because an earlier release would serve replicas as if there were no others.
+//! A node with logs can found a cluster, but only an empty directory can join one. From then on `node.toml` has another
+//! format version, because an earlier release would serve replicas as if they were the only copies.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -34,42 +34,44 @@ const FOLDER: &str = "cluster";
 const FILE: &str = "first.toml";
 const FILE_NEW: &str = "first.toml.new";
 
-/// What a node knows of its cluster before it has spoken to another member.
+/// A node's bootstrap information: what it knows about its cluster before it contacts another member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct First {
-    /// What a node must know to join, as far as this one has heard. The first node proposes it to the cluster.
+    /// The join token, as last seen by this node. The first node proposes it to the cluster.
     #[serde(default)]
     pub(crate) token: String,
-    /// Members that this node joined; none at the first node.
+    /// The known members, initially those at the time of joining. The first node starts with none.
     #[serde(default)]
     pub(crate) members: Vec<KnownMember>,
-    /// The cluster began with this node. The others sign with its key.
+    /// Whether this node founded the cluster. The other nodes sign with its key.
     #[serde(default)]
     pub(crate) is_founder: bool,
-    /// Its small number within the cluster.
+    /// The node's small index within the cluster.
     #[serde(default)]
     slot: u16,
-    /// When the node joined, no other one had dealt an id with this time or a later one: some may be of its slots.
+    /// An upper bound on the times of the ids that other nodes had issued when this node joined. Some of those ids may
+    /// use this node's slots.
     #[serde(default)]
     ids_after_unix_ms: u64,
-    /// It may have voted: from now on its memory of that must be there.
+    /// Whether the node has started before. It may then have voted, so its Raft state must exist.
     #[serde(default)]
     has_started: bool,
-    /// The others have removed the node. It never starts again: others have its slots of ids.
+    /// Whether the node was removed from the cluster. It then never starts again, because other nodes have its id
+    /// slots.
     #[serde(default)]
     pub(crate) was_removed: bool,
 }
 
 impl First {
-    /// The port on which the node itself listened for others, if it has done so.
+    /// Returns the inter-node port that `node` last listened on, if it is known.
     pub(crate) fn port_of(&self, node: u64) -> Option<u16> {
         let member = self.members.iter().find(|member| member.node == node)?;
         let port = member.address.rsplit_once(':')?.1.parse().ok()?;
         Some(port).filter(|port| *port != 0)
     }
 
-    /// What the node deals ids from: its share of the slots, unless its settings name some.
+    /// Returns the node's id settings. It uses its share of the slots, unless its settings specify slots.
     pub(crate) fn ids(&self, set: IdsConfig) -> IdsConfig {
         if set.slots != SlotSet::ALL {
             return set;
@@ -83,15 +85,15 @@ impl First {
     }
 }
 
-/// A member, as a node is told when it joins.
+/// A member of the cluster, as reported to a joining node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KnownMember {
-    /// The node.
+    /// The member's node id.
     pub(crate) node: u64,
-    /// Where it listens for nodes.
+    /// The member's inter-node address.
     pub(crate) address: String,
-    /// Its public key, in hexadecimal digits.
+    /// The member's public key, in hexadecimal.
     pub(crate) key: String,
 }
 
@@ -100,7 +102,7 @@ impl KnownMember {
         Self { node: node.get(), address: address.clone(), key: key.to_string() }
     }
 
-    /// `None` if the key is none.
+    /// Returns the member's address and key, or `None` if the key is invalid.
     pub(crate) fn address(&self) -> Option<NodeAddress> {
         let (node, key) = (NodeId::new(self.node), PeerKey::from_hex(&self.key)?);
         Some(NodeAddress { node, address: self.address.clone(), key })
@@ -110,13 +112,14 @@ impl KnownMember {
 /// The first node of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founded {
-    /// Who it is.
+    /// The identity of the node and its cluster.
     pub identity: Identity,
-    /// What other nodes need to join.
+    /// The token that other nodes need to join.
     pub token: String,
 }
 
-/// Makes the directory at `data` that of the first node of a cluster. Its logs stay; a new directory is made.
+/// Turns the directory at `data` into the first node of a cluster. Existing logs are kept, and a missing directory is
+/// created.
 ///
 /// # Errors
 /// [`DataDirError`]: a server runs on it, or it belongs to a cluster already. It is as before then.
@@ -124,10 +127,10 @@ pub fn found(data: &Path) -> Result<Founded, DataDirError> {
     found_as(data, ExpectedOwner::default())
 }
 
-/// As [`found`], with the ids that the settings prescribe.
+/// Founds a cluster like [`found`], with the ids that the settings require.
 ///
 /// # Errors
-/// As [`found`], and if the directory has other ids.
+/// Fails in the same cases as [`found`], and if the directory has different ids.
 pub fn found_as(data: &Path, owner: ExpectedOwner) -> Result<Founded, DataDirError> {
     let mut directory = DataDir::open(data, owner, draw())?;
     if directory.is_member() {
@@ -142,9 +145,9 @@ pub fn found_as(data: &Path, owner: ExpectedOwner) -> Result<Founded, DataDirErr
 /// Checks that a server with this catalog can found a cluster, whose first Raft command carries the whole catalog.
 ///
 /// # Errors
-/// A message for the operator if the catalog is too large.
+/// Returns a message for the operator if the catalog is too large.
 pub fn check_founding_catalog(catalog: &Catalog) -> Result<(), String> {
-    // The rest of the command describes this node.
+    // Leave room for the rest of the command, which describes this node.
     let max = COMMAND_BYTES_MAX - (64 << 10);
     let bytes = catalog.save().map_err(|error| error.to_string())?.len();
     if bytes <= max {
@@ -156,7 +159,8 @@ pub fn check_founding_catalog(catalog: &Catalog) -> Result<(), String> {
     ))
 }
 
-/// A new directory whose node asks to join a cluster. It is none until the cluster has agreed.
+/// A new directory whose node is joining a cluster. It becomes a data directory only after the cluster has accepted the
+/// node.
 #[derive(Debug)]
 pub struct Joining {
     foundation: Foundation,
@@ -165,32 +169,33 @@ pub struct Joining {
 }
 
 impl Joining {
-    /// Takes the directory at `data`, which must be missing or empty.
+    /// Locks the directory at `data`, which must be missing or empty.
     ///
     /// # Errors
-    /// [`DataDirError`], as of [`Foundation::lay`].
+    /// Returns a [`DataDirError`] in the same cases as [`Foundation::lay`].
     pub fn begin(data: &Path) -> Result<Self, DataDirError> {
         let foundation = Foundation::lay(data)?;
         let key = Member::open(data)?.identity.public();
         Ok(Self { foundation, identity: draw(), key })
     }
 
-    /// The id of the new node.
+    /// Returns the id of the new node.
     #[must_use]
     pub const fn node(&self) -> u64 {
         self.identity.node_id
     }
 
-    /// The public key that the node will prove its identity with.
+    /// Returns the public key with which the node will authenticate.
     #[must_use]
     pub const fn key(&self) -> [u8; 32] {
         self.key.0
     }
 
-    /// The cluster has taken the node.
+    /// Completes the data directory after the cluster has accepted the node.
     ///
     /// # Errors
-    /// What any call can meet. Then the directory is none; remove the node from the cluster, and try again with an empty one.
+    /// Fails on an I/O error, and then the directory is not usable. Remove the node from the cluster, and try again
+    /// with an empty directory.
     pub fn finish(self, joined: &ClusterJoined) -> Result<(), DataDirError> {
         let known = |member: &ClusterNode| KnownMember {
             node: member.node,
@@ -211,10 +216,10 @@ impl Joining {
     }
 }
 
-/// What a node must know to join the cluster of the member at `data`, as that one has heard; empty if it has heard of none.
+/// Returns the join token as last seen by the member at `data`, or an empty string if it has not seen one.
 ///
 /// # Errors
-/// If the directory does not belong to a cluster, or cannot be read.
+/// Fails if the directory does not belong to a cluster, or cannot be read.
 pub fn token(data: &Path) -> Result<String, DataDirError> {
     match read(data) {
         Err(DataDirError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
@@ -224,20 +229,21 @@ pub fn token(data: &Path) -> Result<String, DataDirError> {
     }
 }
 
-/// The folder of what only members have.
+/// Returns the subdirectory for the files that only cluster members have.
 pub(crate) fn folder(data: &Path) -> PathBuf {
     data.join(FOLDER)
 }
 
-/// Where the node keeps what its groups agreed on, and its votes.
+/// Returns the directory of the node's Raft state: the replicated data and its votes.
 pub(crate) fn agreed(data: &Path) -> PathBuf {
     folder(data).join("raft")
 }
 
-/// Lets the node at `data` take part in its cluster: what it knows of it.
+/// Prepares the node at `data` to take part in its cluster, and returns its bootstrap information.
 ///
 /// # Errors
-/// If that cannot be read, the node was removed, or it has lost its votes: it could vote again, for another leader.
+/// Fails if the information cannot be read, the node was removed, or it has lost its Raft votes and so could vote a
+/// second time, for another leader.
 pub(crate) fn enter(data: &Path) -> Result<First, DataDirError> {
     let (mut first, agreed) = (read(data)?, agreed(data));
     if first.was_removed {
@@ -255,7 +261,7 @@ pub(crate) fn enter(data: &Path) -> Result<First, DataDirError> {
     Ok(first)
 }
 
-/// A new token.
+/// Generates a random join token.
 pub(crate) fn draw_token() -> String {
     format!("{:016x}{:016x}", rng::entropy_u64(), rng::entropy_u64())
 }
@@ -265,27 +271,27 @@ fn draw() -> Identity {
     Identity { node_id: id(), cluster_id: id(), created_us: time::unix_us() }
 }
 
-/// Writes down what a node knows of its cluster, while it runs.
+/// Saves the bootstrap information of a running node.
 pub(crate) async fn remember(data: &Path, first: &First) -> Result<(), IoError> {
     write_small_atomic(folder(data).join(FILE), text_of(first)).await
 }
 
 fn text_of(first: &First) -> Vec<u8> {
-    toml::to_string(first).expect("texts and numbers are always representable").into_bytes()
+    toml::to_string(first).expect("TOML can represent strings and numbers").into_bytes()
 }
 
 fn write(data: &Path, first: &First) -> Result<(), DataDirError> {
     let folder = folder(data);
-    // Who has the token can join, and it is in this file and among what the nodes agreed on.
+    // The token is sensitive, because it allows any node to join. It is stored in this file and in the Raft state.
     blocking::create_dir_all(&folder).map_err(|source| failed(&folder, source))?;
     let path = folder.join(FILE);
     blocking::write_atomic(&path, FILE_NEW, &text_of(first)).map_err(|source| failed(&path, source))
 }
 
-/// What the node at `data` was told when it joined, or made up as the first.
+/// Reads the bootstrap information that the node at `data` received when it joined, or generated as the first node.
 ///
 /// # Errors
-/// If the file cannot be read.
+/// Fails if the file cannot be read.
 pub(crate) fn read(data: &Path) -> Result<First, DataDirError> {
     let path = folder(data).join(FILE);
     let bytes = blocking::read_start(&path, FIRST_FILE_BYTES_MAX)

@@ -1,9 +1,9 @@
-//! The node's secret key: its file in the data directory, made at the first start and never replaced. The nodes of a cluster have the
-//! same one, that of its first node.
+//! The node's secret signing key. Its file in the data directory is created at the first start and never replaced. All
+//! nodes of a cluster use the key of its first node.
 //!
-//! Runs on the thread that starts the server, so it blocks. A key that is damaged, or that others may have read, is refused
-//! and not mended: with another key the node is another signer, and whoever has pinned this one must learn of it from
-//! people.
+//! This code runs on the thread that starts the server, so it blocks. A key that is corrupt, or that other users may
+//! have read, is rejected and not replaced automatically. A new key makes the node a different signer, and the operator
+//! must notify every client that has pinned the old key.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -15,15 +15,15 @@ use pyralog_runtime::rng;
 
 use crate::data_dir::{DataDirError, failed};
 
-/// Folder of the key, within a data directory.
+/// The subdirectory of the data directory that holds the key.
 pub const KEY_FOLDER: &str = "keys";
 
-/// The key's file, within its folder.
+/// The name of the key file.
 pub const KEY_FILE: &str = "node.ed25519";
 
 const KEY_FILE_NEW: &str = "node.ed25519.new";
 
-/// A new key, of entropy.
+/// Generates a random key.
 pub(crate) fn draw() -> NodeKey {
     let mut seed = [0; KEY_BYTES];
     for word in seed.as_chunks_mut().0 {
@@ -32,24 +32,24 @@ pub(crate) fn draw() -> NodeKey {
     NodeKey::from_seed(&seed)
 }
 
-/// The key of the data directory at `data`, which this process holds. Makes one if there is none.
+/// Returns the key of the data directory at `data`, which this process has locked. Creates a key if there is none.
 ///
 /// # Errors
-/// If it may be read by others or is not what was written: nothing has changed then.
+/// Fails without changing anything if the key file is corrupt or accessible to other users.
 pub(crate) fn open(data: &Path) -> Result<NodeKey, DataDirError> {
     if let Some(key) = read(data)? {
         return Ok(key);
     }
     let key = draw();
     keep(data, &key)?;
-    tracing::info!(public_key = %key.public(), "made the node's key");
+    tracing::info!(public_key = %key.public(), "created the node's key");
     Ok(key)
 }
 
-/// Gives the data directory at `data`, which has no key, this one.
+/// Stores `key` in the data directory at `data`, which must not have a key yet.
 ///
 /// # Errors
-/// If it has one, or cannot be written.
+/// Fails if the directory already has a key, or cannot be written.
 pub(crate) fn keep(data: &Path, key: &NodeKey) -> Result<(), DataDirError> {
     let folder = data.join(KEY_FOLDER);
     blocking::create_dir_all(&folder).map_err(|source| failed(&folder, source))?;
@@ -58,10 +58,11 @@ pub(crate) fn keep(data: &Path, key: &NodeKey) -> Result<(), DataDirError> {
         .map_err(|source| failed(&path, source))
 }
 
-/// The key of the data directory at `data`, or `None` if it has none yet. Changes nothing; a server may run on it.
+/// Returns the key of the data directory at `data`, or `None` if it has none yet. Changes nothing, so a server may be
+/// running on the directory.
 ///
 /// # Errors
-/// If it may be read by others or is not what was written.
+/// Fails if the key file is corrupt or accessible to other users.
 pub fn read(data: &Path) -> Result<Option<NodeKey>, DataDirError> {
     let path = data.join(KEY_FOLDER).join(KEY_FILE);
     let refused = |problem: String| DataDirError::Key { path: path.clone(), problem };
@@ -71,8 +72,9 @@ pub fn read(data: &Path) -> Result<Option<NodeKey>, DataDirError> {
         Ok(0) => {}
         Ok(mode) => {
             return Err(refused(format!(
-                "other users may use this secret key (mode bits {mode:03o}): run chmod 600 on it. If one of them may \
-                 have read it, remove it instead, so that the next start makes another, and tell whoever pinned it"
+                "other users have access to this secret key (mode bits {mode:03o}): run chmod 600 \
+                 on it. If one of them may have read it, remove it instead, so that the next \
+                 start creates a new key, and notify everyone who pinned the old one"
             )));
         }
     }
@@ -80,8 +82,9 @@ pub fn read(data: &Path) -> Result<Option<NodeKey>, DataDirError> {
         blocking::read_start(&path, KEY_FILE_BYTES + 1).map_err(|source| failed(&path, source))?;
     let key = NodeKey::decode(&bytes).map_err(|error| {
         refused(format!(
-            "the node's secret key is damaged: {error}. Restore the file from a backup; without one remove it, so that \
-             the next start makes another key, and tell whoever pinned the old one"
+            "the node's secret key is corrupt: {error}. Restore the file from a backup. Without a \
+             backup, remove it, so that the next start creates a new key, and notify everyone who \
+             pinned the old one"
         ))
     })?;
     Ok(Some(key))

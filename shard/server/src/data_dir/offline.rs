@@ -1,7 +1,7 @@
-//! What is done to a data directory while no server runs on it: the catalog read, partitions repaired.
+//! Offline operations on a data directory that no server is using: reading the catalog and repairing partitions.
 //!
-//! Each call starts a machine of one core for as long as it takes, because partitions are opened on cores and nowhere else.
-//! Reading the catalog needs neither core nor lock: it takes the batches that somebody else has found.
+//! Each call starts a single-core runtime for its duration, because partitions can be opened only on a core. Reading
+//! the catalog needs neither a core nor the lock, because the caller supplies the batches.
 
 pub mod recover;
 pub mod restore;
@@ -26,13 +26,13 @@ use crate::data_dir::{DataDir, DataDirError};
 use crate::limits::OFFLINE_BUFFER_BYTES;
 use crate::partitions::{log_folder, partition_config, recycle_folder};
 
-/// Why something cannot be done to a data directory.
+/// The reason why an offline operation on a data directory failed.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum OfflineError {
-    /// The directory cannot be used: a server has it, for one.
+    /// The directory cannot be used, for example because a server has locked it.
     DataDir(DataDirError),
-    /// No core can be started, or it ended early.
+    /// The core could not be started, or it stopped early.
     Core(String),
 }
 
@@ -40,7 +40,7 @@ impl fmt::Display for OfflineError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DataDir(error) => error.fmt(formatter),
-            Self::Core(problem) => write!(formatter, "no core to work on: {problem}"),
+            Self::Core(problem) => write!(formatter, "cannot run a core for the operation: {problem}"),
         }
     }
 }
@@ -60,13 +60,13 @@ impl From<DataDirError> for OfflineError {
     }
 }
 
-/// The directory of a partition within a data directory.
+/// Returns the directory of a partition within a data directory.
 #[must_use]
 pub fn partition_folder(data: &Path, log: LogId, partition: PartitionId) -> PathBuf {
     log_folder(data, log).join(partition.to_string())
 }
 
-/// Replays commands from batches of the catalog's partition, in their order.
+/// A reader that rebuilds the catalog by replaying the batches of its partition in order.
 #[derive(Default)]
 pub struct CatalogReader(Replayed);
 
@@ -77,38 +77,38 @@ impl fmt::Debug for CatalogReader {
 }
 
 impl CatalogReader {
-    /// Takes the next batch, whole and sealed.
+    /// Applies the next batch, which must be complete and sealed.
     ///
     /// # Errors
-    /// What is wrong with it, in words; the commands before it have been applied.
+    /// Returns a description of the problem if the batch is invalid. The preceding commands remain applied.
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), String> {
         let (batch, _) = Batch::split_first(bytes).map_err(|error| error.to_string())?;
         self.0.take(&batch)
     }
 
-    /// The logs after the commands so far.
+    /// Returns the catalog after the commands applied so far.
     #[must_use]
     pub fn into_catalog(self) -> Catalog {
         self.0.catalog
     }
 }
 
-/// A partition that was repaired, or could not be.
+/// The result of repairing one partition.
 #[derive(Debug)]
 pub struct Repaired {
     /// Its log.
     pub log: LogId,
-    /// Its number.
+    /// The partition's number within its log.
     pub partition: PartitionId,
-    /// What recovery found and did, or why it could not.
+    /// The recovery report, or the reason why recovery failed.
     pub outcome: Result<RecoveryReport, String>,
 }
 
-/// Recovers partitions as a start of the server would, but reads everything: indexes and checkpoints are made again, and
-/// what is damaged is listed and its bytes copied to quarantine. The lock of the directory is held meanwhile.
+/// Recovers partitions as a server start would, but scans all their data. Indexes and recovery checkpoints are rebuilt,
+/// and corrupt ranges are listed and copied to quarantine. Holds the directory's lock while it runs.
 ///
 /// # Errors
-/// If the directory cannot be taken or no core be started; then nothing was done.
+/// Fails without an effect if the directory cannot be locked or no core can be started.
 pub fn repair(
     data: &Path,
     partitions: Vec<(LogEntry, PartitionId)>,
@@ -142,15 +142,15 @@ async fn repair_all(data: PathBuf, partitions: Vec<(LogEntry, PartitionId)>) -> 
     all
 }
 
-/// Nothing is appended, so there is nobody to answer.
+/// A completion handler that does nothing, for callers that wait for no append.
 struct Nobody;
 
 impl Completions for Nobody {
     fn completed(&self, _ticket: Ticket, _outcome: Result<Appended, AppendError>) {}
 }
 
-/// Runs `work` on a core of its own and waits for it.
-#[expect(clippy::disallowed_types, reason = "an ordinary thread waits for the core's answer")]
+/// Runs `work` on a dedicated core and waits for its result.
+#[expect(clippy::disallowed_types, reason = "an ordinary thread waits for the core's result")]
 fn on_a_core<T, F>(
     name: &str,
     work: impl Fn() -> F + Clone + Send + 'static,
@@ -170,7 +170,7 @@ where
     let machine = pyralog_runtime::start(&config, move |core| {
         let (answer, work) = (answer.clone(), work.clone());
         async move {
-            // The receiver waits below until the machine has ended.
+            // The receiver is alive until the runtime has stopped, so this cannot fail.
             answer.send(work().await).ok();
             core.stopper().stop();
         }
@@ -180,5 +180,5 @@ where
         .map_err(|error| core(error.to_string()))?
         .join()
         .map_err(|error| core(error.to_string()))?;
-    answered.try_recv().map_err(|_| core("it ended early".to_owned()))
+    answered.try_recv().map_err(|_| core("the core stopped early".to_owned()))
 }

@@ -1,4 +1,4 @@
-//! Every way a data directory can be wrong, and what is said about it.
+//! Tests of every kind of invalid data directory, and of its error message.
 
 use pyralog_runtime::file::Sync;
 use pyralog_runtime::sim::{Crash, NodeId, Simulation};
@@ -7,7 +7,7 @@ use super::*;
 
 const FRESH: Identity = Identity { node_id: 0xbeef, cluster_id: 0xcafe, created_us: 7 };
 
-/// Nobody but this node is asked for, or nobody at all.
+/// Returns an expected owner that requires only this node id, or nothing.
 fn node(node: Option<u64>) -> ExpectedOwner {
     ExpectedOwner { node, cluster: None }
 }
@@ -95,7 +95,7 @@ fn no_bit_of_a_node_file_rots_unseen() {
         let mut rotten = sound.clone();
         rotten[bit / 8] ^= 1 << (bit % 8);
         std::fs::write(&path, &rotten).unwrap();
-        // A bit of the spelling may not matter: what is read is what was written, or nothing is.
+        // Some flips change only the formatting. The read must either fail or return the identity that was written.
         let read = identity_of(root.path());
         assert!(read.is_err() || matches!(read, Ok(read) if read == identity), "bit {bit}");
     }
@@ -145,7 +145,7 @@ fn kernel_refusals_map_to_what_a_person_can_do() {
 
 #[test]
 fn a_directory_that_cannot_be_written_is_refused() {
-    // Not even root may create files here.
+    // Not even root can create files here.
     let error = refusal(Path::new("/proc/self/pyralog"), None);
     let expected = matches!(error, DataDirError::ReadOnly { .. } | DataDirError::Io { .. });
     assert!(expected, "{error:?}");
@@ -153,13 +153,13 @@ fn a_directory_that_cannot_be_written_is_refused() {
 
 const DATA: &str = "/srv/pyralog/data";
 
-/// Opens [`DATA`] of a node as its start number `start`.
+/// Opens [`DATA`] for the node's start number `start`, which is also the id of a new directory.
 fn open_as(start: u64) -> Result<Identity, DataDirError> {
     let fresh = Identity { node_id: start, cluster_id: start, created_us: 0 };
     DataDir::open(Path::new(DATA), ExpectedOwner::default(), fresh).map(|held| held.identity())
 }
 
-/// A start that dies after so many changes of the disk, if it is not done before.
+/// Simulates a start that crashes after `calls` disk changes, or right after it completes.
 fn die_opening(world: &Simulation, node: NodeId, calls: u64, crash: Crash) -> Option<Identity> {
     world.crash_after_calls(node, calls, crash);
     world.on_node(node, || {

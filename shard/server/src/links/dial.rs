@@ -1,4 +1,4 @@
-//! Connecting to a core of another node, and making sure that it is that node.
+//! Connects to a core of another node, and verifies the node's identity.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -11,16 +11,16 @@ use pyralog_wire::message::Welcome;
 
 use super::{LocalNode, Peer};
 
-/// Why a node was not reached.
+/// The reason why a connection to a node failed.
 #[derive(Debug)]
 pub(super) struct DialError {
-    /// No process listens where the node does.
+    /// Whether the connection was refused, which means that no process listens at the node's address.
     pub(super) is_refused: bool,
     pub(super) problem: String,
 }
 
 impl DialError {
-    /// An error that does not show that the process of the node has ended.
+    /// Creates an error that does not imply that the node's process has exited.
     pub(super) fn new(problem: impl Into<String>) -> Self {
         Self { is_refused: false, problem: problem.into() }
     }
@@ -33,7 +33,7 @@ impl From<IoError> for DialError {
     }
 }
 
-/// Connects to a core. The port that all cores share says where each listens.
+/// Connects to a core. The handshake on the shared port returns the address of each core.
 pub(super) async fn dial(
     me: &LocalNode,
     peer: &Peer,
@@ -55,19 +55,20 @@ pub(super) async fn dial(
         format!("{}:{}", own.host, own.port)
     };
     drop(stream);
-    // Whether this port refuses says nothing: the node may just have been started again.
+    // A refused connection on this port does not prove that the node is down, because it may just have restarted.
     let mut stream =
         connect(me, peer, &own).await.map_err(|error| DialError::new(error.problem))?;
     let (machine, welcome) = greet(me, peer, &mut stream).await?;
     if usize::from(welcome.shard) != core {
-        return Err(DialError::new("the port of one core leads to another"));
+        return Err(DialError::new("the port of one of its cores is served by another core"));
     }
     Ok((machine, stream))
 }
 
-/// Connects to the first address of a host that answers. Only the node can: the connection is encrypted with its key.
+/// Connects to the first address of a host that accepts the connection. The handshake succeeds only if the peer has the
+/// node's key.
 async fn connect(me: &LocalNode, peer: &Peer, address: &str) -> Result<Stream, DialError> {
-    let mut outcome = Err(DialError::new("its name has no address"));
+    let mut outcome = Err(DialError::new("its host name resolves to no address"));
     for address in resolve(address).await? {
         outcome = Stream::connect(address, StreamOptions::default()).await.map_err(DialError::from);
         if outcome.is_ok() {
@@ -104,11 +105,11 @@ async fn resolve(address: &str) -> Result<Vec<SocketAddr>, DialError> {
     match found {
         Ok(Ok(found)) => Ok(found),
         Ok(Err(error)) => Err(DialError::new(format!("{address}: {error}"))),
-        Err(_panicked) => Err(DialError::new("the core is ending")),
+        Err(_panicked) => Err(DialError::new("the core is shutting down")),
     }
 }
 
-/// Exchanges names.
+/// Performs the `Hello` handshake, and checks the peer's node id and cluster id.
 async fn greet(
     me: &LocalNode,
     peer: &Peer,
@@ -126,10 +127,10 @@ async fn greet(
             ClientStep::Welcome { welcome, .. } => break welcome,
             ClientStep::Failed(error) => return Err(DialError::new(error.to_string())),
             ClientStep::Reply { .. } => {
-                return Err(DialError::new("it answers what it was not asked"));
+                return Err(DialError::new("it sent a response without a request"));
             }
         };
-        // No more than the frame: what comes behind it is for the link.
+        // Read no more than this frame, because the bytes after it belong to the link.
         let filled = bytes.len();
         bytes.resize(at_least, 0);
         stream.read_exact(&mut bytes[filled..]).await?;

@@ -1,7 +1,8 @@
-//! Whether the process of another node lives.
+//! The failure detector, which tracks whether another node's process is alive.
 //!
-//! An answer shows that it does. An ended connection is dialled again at once: a port that refuses shows that the process has
-//! ended, some milliseconds after it was killed. A node that only does not answer may be slow, and counts as silent after a while.
+//! A response proves that the process is alive. A closed connection is dialled again immediately, and a refused
+//! connection proves that the process has exited, within milliseconds of a kill. A node that merely does not respond
+//! may be slow, and counts as unresponsive after a timeout.
 
 use std::rc::Rc;
 
@@ -11,7 +12,7 @@ use pyralog_wire::{ErrorCode, Response};
 
 use super::{Health, LinkError, Links, Peer};
 
-/// Watches over a node until it is no member any more.
+/// Sends heartbeats to a node and tracks its health until it is no longer a member.
 pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
     let (beat, silence) = (links.0.beat, links.0.silence);
     let mut deadline = time::now() + silence;
@@ -54,7 +55,7 @@ pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
                 peer.heard.set(time::now());
                 deadline = time::now() + silence;
             }
-            // On a relayed link it may be the relay that stops.
+            // On a relayed link this error may come from the relay, so it counts only on a direct link.
             Ok(Err(LinkError::Refused(error)))
                 if error.is(ErrorCode::ShuttingDown) && peer.relay.get().is_none() =>
             {
@@ -68,7 +69,7 @@ pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
                 deadline = time::now() + silence;
             }
         }
-        // Elapsed: it is time for the next beat.
+        // On timeout, the next heartbeat is due.
         time::timeout_at(time::now().next(beat), link_ended).await.ok();
     }
 }

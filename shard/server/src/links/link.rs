@@ -23,26 +23,26 @@ use crate::connection::receive::ReceiveBuffer;
 
 type Outcome = Result<LinkReply, LinkError>;
 
-/// See the module.
+/// A connection to one core of another node, with its queued and in-flight calls.
 #[derive(Debug, Default)]
 pub(super) struct Link {
     state: RefCell<State>,
-    /// There is something to send.
+    /// Notified when there is data to send.
     outgoing: Event,
     cut: Event,
-    /// How often something was received.
+    /// The number of successful reads from the socket.
     received: Cell<u64>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Once the connection is open.
+    /// The protocol state machine, set once the connection is open.
     machine: Option<ClientConnection>,
     outbox: Outbox,
-    /// Calls that were not sent yet, in their order.
+    /// The calls that were not sent yet, in order.
     waiting: BTreeMap<u64, WaitingCall>,
     calls: u64,
-    /// Who waits for the answer to what was sent.
+    /// The callers that wait for the response to a sent request.
     sent: BTreeMap<Correlation, OnceSender<Outcome>>,
 }
 
@@ -53,7 +53,7 @@ struct WaitingCall {
     sender: OnceSender<Outcome>,
 }
 
-/// A call that may be dropped: what was not sent yet is forgotten then.
+/// A guard that removes an unsent call from the queue when its caller is dropped.
 struct Forgotten<'a>(&'a Link, u64);
 
 impl Drop for Forgotten<'_> {
@@ -64,13 +64,13 @@ impl Drop for Forgotten<'_> {
 }
 
 impl Link {
-    /// Sends a request when its turn comes, and waits for the answer.
+    /// Queues a request, and waits for the response.
     pub(super) async fn call(&self, request: Request, payload: Vec<Slice>) -> Outcome {
         let (sender, receiver) = oneshot();
         let number = self.enqueue(WaitingCall { request, payload, sender });
         let _forgotten = Forgotten(self, number);
         self.send();
-        receiver.await.unwrap_or_else(|_dropped| Err(LinkError::Lost("the core is ending".into())))
+        receiver.await.unwrap_or_else(|_dropped| Err(LinkError::Lost("the core is shutting down".into())))
     }
 
     fn enqueue(&self, call: WaitingCall) -> u64 {
@@ -81,7 +81,7 @@ impl Link {
         number
     }
 
-    /// Sends what the credit allows.
+    /// Sends as many queued calls as the credit allows.
     fn send(&self) {
         let mut state = self.state.borrow_mut();
         let State { machine: Some(machine), outbox, waiting, sent, .. } = &mut *state else {
@@ -105,11 +105,11 @@ impl Link {
         self.outgoing.notify_all();
         for (sender, problem) in refused {
             let error = ErrorReply::new(ErrorCode::InvalidRequest, problem);
-            sender.send(Err(LinkError::Refused(error))).ok(); // Err: the call was dropped
+            sender.send(Err(LinkError::Refused(error))).ok(); // An error means that the call was dropped.
         }
     }
 
-    /// Carries calls until the connection ends, and returns why it did.
+    /// Carries calls until the connection ends, and returns the reason why it ended.
     pub(super) async fn serve(
         &self,
         machine: ClientConnection,
@@ -132,21 +132,21 @@ impl Link {
             "it does not answer".to_owned()
         };
         let problem = select(pin!(working), pin!(watching)).await.factor_first().0;
-        write.shutdown(Shutdown::Write).ok(); // Err: the connection has broken
+        write.shutdown(Shutdown::Write).ok(); // An error means that the connection is already broken.
         problem
     }
 
-    /// Ends the connection.
+    /// Closes the connection.
     pub(super) fn cut(&self) {
         self.cut.notify_all();
     }
 
-    /// Whether anything came after the handshake.
+    /// Returns whether any data arrived after the handshake.
     pub(super) fn has_answered(&self) -> bool {
         self.received.get() > 0
     }
 
-    /// Whether no call is waiting or under way.
+    /// Returns whether no call is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
         let state = self.state.borrow();
         state.waiting.is_empty() && state.sent.is_empty()
@@ -156,10 +156,10 @@ impl Link {
     pub(super) fn end(&self, problem: &str) {
         let State { waiting, sent, .. } = self.state.take();
         for sender in sent.into_values() {
-            sender.send(Err(LinkError::Lost(problem.to_owned()))).ok(); // Err: the call was dropped
+            sender.send(Err(LinkError::Lost(problem.to_owned()))).ok(); // An error means that the call was dropped.
         }
         for call in waiting.into_values() {
-            call.sender.send(Err(LinkError::Unreachable(problem.to_owned()))).ok(); // as above
+            call.sender.send(Err(LinkError::Unreachable(problem.to_owned()))).ok(); // An error means that the call was dropped.
         }
     }
 
@@ -188,14 +188,14 @@ impl Link {
         }
     }
 
-    /// Receives answers until the connection ends.
+    /// Receives responses until the connection ends.
     async fn receive(&self, socket: &mut ReadHalf) -> Result<Infallible, String> {
         let mut buffer = ReceiveBuffer::new();
-        let growth = Budget::new(u64::MAX); // at most one body
+        let growth = Budget::new(u64::MAX); // The buffer grows to at most one message body.
         loop {
             let step = match &mut self.state.borrow_mut().machine {
                 Some(machine) => machine.receive_head(buffer.filled()),
-                None => return Err("it was ended".to_owned()),
+                None => return Err("the link was closed".to_owned()),
             };
             match step {
                 ClientStep::NeedMore { at_least } => {
@@ -204,7 +204,7 @@ impl Link {
                     }
                     if !buffer.fits(at_least) {
                         let hold = growth.try_take(ReceiveBuffer::growth(at_least));
-                        buffer.grow(at_least, hold.expect("the budget has no end"));
+                        buffer.grow(at_least, hold.expect("the budget is unlimited"));
                     }
                     let count = self.read(socket, buffer.room(at_least)).await?;
                     buffer.received(count);
@@ -217,12 +217,12 @@ impl Link {
                     self.answered(correlation, reply, payload);
                 }
                 ClientStep::Failed(error) => return Err(error.to_string()),
-                ClientStep::Welcome { .. } => return Err("it welcomes twice".to_owned()),
+                ClientStep::Welcome { .. } => return Err("it sent a second Welcome".to_owned()),
             }
         }
     }
 
-    /// Takes the payload of an answer, from the buffer and then from the socket; drops it if it is not wanted.
+    /// Reads the payload of a response, first from the buffer and then from the socket. Discards it unless `is_wanted`.
     async fn payload(
         &self,
         socket: &mut ReadHalf,
@@ -273,13 +273,13 @@ impl Link {
             Reply::Refused(error) => Err(LinkError::Refused(error)),
         };
         if let Some(sender) = sender {
-            sender.send(outcome).ok(); // Err: the call was dropped
+            sender.send(outcome).ok(); // An error means that the call was dropped.
         }
         self.send();
     }
 
-    /// Resolves when a node that owes answers is silent for `silence`, and as long again after it was asked for a sign of life.
-    /// Without this the calls to a machine that lost its power would never end.
+    /// Resolves when a node with outstanding requests sends nothing for `silence`, and for another `silence` after a
+    /// ping. Without this, calls to a host that has lost power would never end.
     async fn watch(&self, silence: Duration) {
         let mut was_asked = false;
         loop {
@@ -295,7 +295,8 @@ impl Link {
             }
             let State { machine, outbox, .. } = &mut *state;
             if let Some(machine) = machine {
-                // Err: without credit the node owes so many answers that its silence says as much.
+                // Without credit the ping fails, but then so many responses are outstanding that their absence is proof
+                // enough.
                 machine.send(&Ping { token: 0 }.into(), 0, outbox.tail()).ok();
             }
             was_asked = true;

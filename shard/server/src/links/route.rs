@@ -1,9 +1,9 @@
 //! Reaches a node through a third one while the direct path to it is broken.
 //!
-//! A relayed link is a connection to the third node whose first request is [`Relay`]. That node passes all further requests on over
-//! its own direct links, in order. Heartbeats, Raft, replication and forwarded requests all use the route, so the layers above see a
-//! fully connected cluster and no leader changes. The alternative, moving all leaders to a node that reaches all others, overloads
-//! that node and fails as soon as two links are broken.
+//! A relayed link is a connection to the third node whose first request is [`Relay`]. That node forwards all further
+//! requests in order over its own direct links. Heartbeats, Raft, replication and forwarded requests all use this
+//! route, so the layers above see a fully connected cluster and no leader changes. The alternative is to move all
+//! leaders to a node that reaches all others, but that overloads the node and fails as soon as two links are broken.
 
 use std::rc::Rc;
 
@@ -22,19 +22,21 @@ use super::{Health, Links, Peer, Purpose};
 use crate::limits::LEADER_LOOK;
 use crate::ownership::CATALOG_SHARD;
 
-/// Successive direct connections, one silence apart, before a relay is given up: a lossy path often carries a single one.
+/// The number of consecutive successful direct connections, one `cluster.silence` apart, before a relay is dropped. A
+/// single connection often succeeds even on a lossy path.
 const DIRECT_PROBES: u32 = 3;
-/// Silences for which a relayed link may wait for an idle moment once the direct path is back. Cutting it fails its calls.
+/// The number of `cluster.silence` periods for which a relayed link may wait to become idle once the direct path works
+/// again. Closing a busy link fails its calls.
 const RETIRE_SILENCES: u32 = 10;
 
-/// Chooses the route to a node until it leaves the cluster. For shard 0.
+/// Maintains the route to a node until the node leaves the cluster. Runs on shard 0.
 pub(super) async fn maintain(links: Links, peer: Rc<Peer>) {
     let (beat, silence) = (links.0.beat, links.0.silence);
     let (mut probed, mut direct_probes) = (time::now(), 0);
     while peer.is_member.get() {
-        // Elapsed: it is time to look again.
+        // On timeout, the next check is due.
         time::timeout_at(time::now().next(beat), links.health_changed()).await.ok();
-        // Early enough to have a relay before the node counts as silent.
+        // Start early enough to have a relay before the node counts as unresponsive.
         let heard = peer.heard.get();
         if time::now().since(heard) > silence / 3 || peer.health.get() == Health::Gone {
             direct_probes = 0;
@@ -61,7 +63,7 @@ fn reroute(links: &Links, peer: &Peer, relay: Option<NodeId>) {
     links.set_relay(peer.node, relay);
 }
 
-/// Returns the first relay that reaches the node; `None` if the direct path works, or nothing does.
+/// Returns the first relay that reaches the node, or `None` if the direct path works or no route does.
 async fn find(links: &Links, peer: &Peer) -> Option<NodeId> {
     let can_relay = |node: &NodeId| {
         let report = links.report(*node).filter(|_| links.relay_of(*node).is_none());
@@ -73,7 +75,8 @@ async fn find(links: &Links, peer: &Peer) -> Option<NodeId> {
         return None;
     }
     let attempt = |relay: Option<NodeId>| async move {
-        // A relay does not help with a slow node, so the route in use has a head start. One that refuses connections needs none.
+        // A relay does not help with a slow node, so the current route gets a head start, unless it refuses
+        // connections.
         if relay != peer.relay.get() && peer.health.get() != Health::Gone {
             time::sleep(links.0.silence / 5).await;
         }
@@ -89,7 +92,7 @@ async fn find(links: &Links, peer: &Peer) -> Option<NodeId> {
     None
 }
 
-/// Whether a new connection over this route reaches the node.
+/// Returns whether a new connection over this route reaches the node.
 async fn probe(links: &Links, peer: &Peer, relay: Option<NodeId>) -> bool {
     let connecting = connect(links, peer, relay, (Purpose::Control, CATALOG_SHARD));
     matches!(time::timeout(links.0.silence, Box::pin(connecting)).await, Ok(Ok(_)))
@@ -119,8 +122,8 @@ pub(super) async fn connect(
     Ok((machine, stream))
 }
 
-/// Sends [`Relay`] and returns the number of cores of the target. Nothing else may be sent before the response: a node that refuses
-/// would execute it itself.
+/// Sends [`Relay`] and returns the target's number of cores. No other request may be sent before the response, because
+/// a node that refuses to relay would execute that request itself.
 async fn request_relay(
     machine: &mut ClientConnection,
     stream: &mut Stream,
@@ -140,7 +143,7 @@ async fn request_relay(
             ClientStep::Reply { reply: Reply::Refused(error), .. } => {
                 return Err(DialError::new(error.to_string()));
             }
-            _ => return Err(DialError::new("the relay does not respond as it should")),
+            _ => return Err(DialError::new("the relay sent an unexpected response")),
         };
         let filled = bytes.len();
         bytes.resize(at_least, 0);

@@ -1,4 +1,4 @@
-//! Links to nodes that follow a script, in a simulated world.
+//! Tests of links to scripted nodes in a simulation.
 
 use std::future::{Future, pending};
 use std::net::SocketAddr;
@@ -21,14 +21,14 @@ const CLUSTER: u64 = 9;
 const BEAT: Duration = Duration::from_millis(100);
 const SILENCE: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_mins(2);
-/// Cores of a node that is called.
+/// The number of cores of a scripted node.
 const CORES: u16 = 2;
-/// Bytes that it answers a fetch with.
+/// The payload bytes of a scripted node's fetch response.
 const FETCHED_BYTES: usize = 300_000;
 /// The node whose links are tested.
 const CALLER: NodeId = NodeId::new(1);
 
-/// A node that is called. It counts appends, and never answers fetches that wait.
+/// A scripted node that receives calls. It counts appends, and never responds to fetches that wait.
 struct Server {
     place: Place,
     script: Rc<Script>,
@@ -39,9 +39,9 @@ struct Script {
     identity: NodeIdentity,
     address: SocketAddr,
     life: Cell<u64>,
-    /// By core.
+    /// The number of appends, by core.
     appends: RefCell<[u64; CORES as usize]>,
-    /// It welcomes every caller, and reads nothing more.
+    /// Whether the node completes the handshake and then stops reading.
     is_mute: Cell<bool>,
 }
 
@@ -81,7 +81,7 @@ impl Server {
 }
 
 impl Script {
-    /// Accepts on the shared port, which leads to the first core, or on that of a core.
+    /// Accepts connections on the shared port, which is served by the first core, or on a core's own port.
     async fn listen(self: Rc<Self>, port: u16) {
         let mut address = self.address;
         address.set_port(address.port() + port);
@@ -148,7 +148,7 @@ impl Script {
         }
     }
 
-    /// The answer, if there is one, and the length of its payload.
+    /// Returns the response to a request and its payload length, or `None` if the node does not respond.
     fn answer(&self, core: u16, request: &Request) -> Option<(Response, usize)> {
         let zero = Offset::ZERO;
         let response = match request {
@@ -185,7 +185,7 @@ impl Script {
 
 type Job = LocalBoxFuture<'static, ()>;
 
-/// See [`CALLER`].
+/// The calling node, whose id is [`CALLER`].
 struct Caller {
     place: Place,
     links: Links,
@@ -249,14 +249,14 @@ impl Caller {
     }
 }
 
-/// A server, and a caller that knows it.
+/// Returns a scripted node, and a caller that knows its address.
 fn pair(world: &Simulation) -> (Server, Caller) {
     let server = Server::new(world, 2);
     let caller = Caller::new(world, vec![server.address()]);
     (server, caller)
 }
 
-/// The links of a core of the caller.
+/// Creates the links of one of the caller's cores.
 fn links(shard: usize) -> Links {
     let member = Member { life: 7, identity: NodeIdentity::ephemeral(), port: 0 };
     Links::new(LocalNode { node: CALLER, cluster: CLUSTER, member, shard }, BEAT, SILENCE)
@@ -394,7 +394,7 @@ fn another_node_at_the_same_address_is_refused() {
     world.run_for(SILENCE * 2);
     assert_eq!(caller.links.health(two), Health::Silent);
     let error = caller.call(&world, &server, Stats {}, &[]).unwrap_err().to_string();
-    assert_eq!(error, "node 3 is no member of the cluster");
+    assert_eq!(error, "node 3 is not a member of the cluster");
     let key = NodeIdentity::ephemeral().public();
     let caller = Caller::new(&world, vec![NodeAddress { key, ..server.address() }]);
     let error = caller.call(&world, &server, Stats {}, &[]).unwrap_err();

@@ -1,18 +1,18 @@
-//! What a core of a cluster's node says of its replicas.
+//! The replication metrics of one core of a cluster node.
 
-/// Partitions that several nodes keep, by what this core does for them.
+/// A core's replicated partitions, counted by role, and the reachability of the members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClusterSnapshot {
-    /// It leads them.
+    /// The partitions that this core leads.
     pub led: u64,
-    /// It follows the leader on another node.
+    /// The partitions whose leader is on another node.
     pub followed: u64,
-    /// None leads them at the moment.
+    /// The partitions that currently have no leader.
     pub without_leader: u64,
-    /// Records that the replicas elsewhere lack of what it leads, each counted for itself.
+    /// The records that followers are missing in the partitions that this core leads, summed over all followers.
     pub missing_records: u64,
-    /// Members that this node reaches, itself included.
+    /// The members that this node can reach, including itself.
     pub nodes_reached: u64,
-    /// Members that it does not reach.
+    /// The members that this node cannot reach.
     pub nodes_missing: u64,
 }

@@ -1,32 +1,33 @@
-//! What a core says of its ids and counters.
+//! The metrics of a core's ids and counters.
 
-/// The ids of one core at one moment.
+/// A snapshot of one core's id generator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IdsSnapshot {
-    /// Ids dealt since the start.
+    /// The number of ids issued since startup.
     pub dealt: u64,
-    /// Milliseconds that the slot whose turn it is runs ahead of the clock.
+    /// The milliseconds by which the current slot is ahead of the clock.
     pub ahead_ms: u64,
-    /// No id with this time or a later one was dealt in any life, in milliseconds since 1970; 0 in memory and
-    /// without a mint.
+    /// A time later than that of every id issued in any run of the process, in milliseconds since 1970. It is 0 on a
+    /// memory-only node and without an id generator.
     pub high_water_unix_ms: u64,
-    /// Slots of the core.
+    /// The number of id slots of the core.
     pub slots: u64,
-    /// Milliseconds that the wall clock is ahead of what it should show; negative behind, zero while it is followed.
+    /// The milliseconds by which the wall clock is ahead of the expected time. Negative if it is behind, and zero while
+    /// ids follow it.
     pub clock_astray_ms: i64,
-    /// Why there are no ids; empty while there are.
+    /// The reason why the core cannot issue ids, or empty if it can.
     pub problem: String,
 }
 
-/// The counters of one core at one moment.
+/// A snapshot of one core's counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CountersSnapshot {
-    /// How many it owns.
+    /// The number of counters that the core owns.
     pub owned: u64,
-    /// How many of them are open.
+    /// The number of open counters.
     pub open: u64,
-    /// Those of the open ones that deal nothing any more, by name.
+    /// The names of the open counters that can no longer issue numbers.
     pub failed: Vec<String>,
-    /// Numbers dealt since the start.
+    /// The count of numbers issued since startup.
     pub dealt: u64,
 }

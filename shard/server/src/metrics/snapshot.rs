@@ -1,4 +1,4 @@
-//! What one core says at a scrape, and what all of them say together.
+//! The metrics snapshots of one core and of the whole node.
 
 use std::collections::BTreeMap;
 
@@ -11,112 +11,113 @@ use pyralog_wire::message::SpaceStats;
 
 use super::{COUNTERS, ClusterSnapshot, Counter, CountersSnapshot, Histograms, IdsSnapshot};
 
-/// The numbers of one core at one moment: owned, so that it can leave the core.
+/// A snapshot of one core's metrics. It owns its data, so that it can be sent to another thread.
 #[derive(Debug, Clone, Default)]
 pub struct ShardSnapshot {
-    /// Which core.
+    /// The index of the core.
     pub shard: usize,
-    /// As in [`Counter::ALL`].
+    /// The counter values, in the order of [`Counter::ALL`].
     pub counters: [u64; COUNTERS],
-    /// Refused or failed requests by number of kind (0: connections) and of error.
+    /// The counts of rejected or failed requests, by request kind number (0 for connections) and error number.
     pub failures: BTreeMap<(u16, u16), u64>,
     /// All histograms.
     pub histograms: Box<Histograms>,
-    /// Connections open.
+    /// The number of open connections.
     pub connections: u64,
     /// Bytes of requests in flight.
     pub in_flight_bytes: u64,
-    /// Bytes that wait to be written, most of them acknowledged from memory.
+    /// Bytes waiting to be written, most of which were acknowledged from memory.
     pub unwritten_bytes: u64,
-    /// Bytes that may wait before appends at `memory` wait for the disk.
+    /// The limit on unwritten bytes, above which appends with `memory` durability wait for the disk.
     pub unwritten_bytes_max: u64,
     /// Bytes of fetched records waiting for sockets.
     pub fetched_bytes: u64,
     /// Bytes of direct-I/O buffers in use.
     pub memory_used_bytes: u64,
-    /// Bytes the core may use.
+    /// Bytes of buffers that the core may use.
     pub memory_limit_bytes: u64,
-    /// Logs in the core's replica of the catalog.
+    /// The number of logs in the core's replica of the catalog.
     pub logs: u64,
-    /// Version of that replica.
+    /// The version of the core's replica of the catalog.
     pub catalog_version: u64,
     /// The partitions that the core owns, by log and partition.
     pub partitions: Vec<PartitionSnapshot>,
-    /// The partitions of key-value spaces that it leads, each with the name of its space.
+    /// The key-value space partitions that the core leads, each with the name of its space.
     pub spaces: Vec<(String, SpaceStats)>,
-    /// Its ids.
+    /// The state of the core's id generator.
     pub ids: IdsSnapshot,
-    /// Its named counters.
+    /// The state of the core's named counters.
     pub sequencers: CountersSnapshot,
-    /// What it moved to and from the object store.
+    /// The core's traffic to and from the object store.
     pub tier: TierStats,
-    /// Its replicas, if the node belongs to a cluster.
+    /// The core's replication metrics, if the node belongs to a cluster.
     pub cluster: Option<ClusterSnapshot>,
-    /// Shard 0 only: why the node cannot do its part in its cluster.
+    /// The problems that prevent the node from doing its part in the cluster. Set only on shard 0.
     pub cluster_problems: Vec<String>,
-    /// Shard 0 only: what is wrong with other nodes and with partitions that they should lead.
+    /// The problems of other nodes and of the partitions that they should lead. Set only on shard 0.
     pub cluster_warnings: Vec<String>,
-    /// Whether the core is draining for a stop.
+    /// Whether the core is draining for a shutdown.
     pub draining: bool,
 }
 
-/// The state of a partition at one moment.
+/// A snapshot of a partition's state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartitionSnapshot {
     /// Its log.
     pub log: LogId,
-    /// The name of its log.
+    /// The name of the partition's log.
     pub name: String,
     /// Its number within the log.
     pub partition: PartitionId,
-    /// The core that owns it.
+    /// The core that owns the partition.
     pub shard: usize,
-    /// Oldest offset.
+    /// The oldest readable offset.
     pub low: Offset,
-    /// Offset after the last committed record.
+    /// The offset after the last committed record.
     pub high: Offset,
-    /// Offset after the last record taken.
+    /// The offset after the last accepted record.
     pub end: Offset,
-    /// Bytes of its batches.
+    /// The size of the partition's batches, in bytes.
     pub bytes: u64,
-    /// Its segments.
+    /// The number of segments.
     pub segments: u64,
-    /// Sessions that it remembers.
+    /// The number of producer sessions that the partition tracks.
     pub sessions: u64,
-    /// What it has in the object store.
+    /// The partition's usage of the object store.
     pub tier: TierUse,
-    /// Records evicted from a memory log so far.
+    /// The number of records evicted from an in-memory log so far.
     pub evicted: u64,
-    /// Records that retention and truncation removed since it was opened.
+    /// The number of records that retention and truncation have removed since the partition was opened.
     pub removed: u64,
-    /// Bytes of the segments that went with them.
+    /// The bytes of the segments that retention and truncation have removed.
     pub removed_bytes: u64,
-    /// What compaction did since it was opened, and what there is to do.
+    /// The compaction work done since the partition was opened, and the work that remains.
     pub compaction: CompactionStats,
-    /// How far its Merkle tree has come, if its log has proofs.
+    /// The progress of the partition's Merkle tree, if its log has proofs.
     pub tree: Option<TreeStatus>,
-    /// Why it takes no appends any more, if so.
+    /// The reason why the partition no longer accepts appends, if it has failed.
     pub failed: Option<String>,
-    /// Why it refuses appends for now, and what to do, if its file cannot grow or be opened: it goes on by itself.
+    /// The cause and the remedy if the partition temporarily rejects appends because its file cannot grow or be opened.
+    /// It resumes automatically.
     pub starved: Option<String>,
-    /// Offsets of its damaged ranges, first and after the last.
+    /// The corrupt offset ranges, each with an inclusive start and an exclusive end.
     pub damaged: Vec<(u64, u64)>,
-    /// Whether this node leads it, as the only one if it belongs to no cluster.
+    /// Whether this node leads the partition. A standalone node always does.
     pub is_led: bool,
 }
 
-/// How far a consumer group is behind.
+/// The lag of a consumer group on one log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupLag {
-    /// Name of the group.
+    /// The name of the consumer group.
     pub group: String,
-    /// Name of the log that it reads.
+    /// The name of the log that the group reads.
     pub log: String,
-    /// Records that it has not read of the partitions that this node leads.
+    /// The number of records that the group has not read in the partitions that this node leads.
     pub records: u64,
 }
 
-/// All cores together.
+/// A snapshot of the metrics of all cores of a node.
 #[derive(Debug, Clone, Default)]
 pub struct NodeSnapshot {
     /// The node's name.
@@ -125,24 +126,24 @@ pub struct NodeSnapshot {
     pub node_id: u64,
     /// The cluster's id.
     pub cluster_id: u64,
-    /// Seconds since the start.
+    /// The seconds since startup.
     pub uptime_seconds: u64,
-    /// In order of index.
+    /// The snapshots of the cores, ordered by index.
     pub shards: Vec<ShardSnapshot>,
-    /// How far consumer groups are behind, by group and log.
+    /// The lag of the consumer groups, by group and log.
     pub lags: Vec<GroupLag>,
-    /// When the certificate for clients expires, in seconds since 1970, if there is one.
+    /// The expiry time of the server's TLS certificate, if it has one, in seconds since 1970.
     pub certificate_expires: Option<u64>,
 }
 
 impl NodeSnapshot {
-    /// The sum of a counter over the cores.
+    /// Returns the sum of a counter over all cores.
     #[must_use]
     pub fn total(&self, counter: Counter) -> u64 {
         self.shards.iter().map(|shard| shard.counters[counter as usize]).sum()
     }
 
-    /// The histograms of all cores as one.
+    /// Returns the merged histograms of all cores.
     #[must_use]
     pub fn histograms(&self) -> Histograms {
         let mut all = Histograms::default();
@@ -152,7 +153,7 @@ impl NodeSnapshot {
         all
     }
 
-    /// Refused or failed requests of all cores.
+    /// Returns the counts of rejected or failed requests, summed over all cores.
     #[must_use]
     pub fn failures(&self) -> BTreeMap<(u16, u16), u64> {
         let mut all = BTreeMap::new();
@@ -162,7 +163,7 @@ impl NodeSnapshot {
         all
     }
 
-    /// All partitions, by log and partition.
+    /// Returns all partitions, ordered by log and partition.
     #[must_use]
     pub fn partitions(&self) -> Vec<&PartitionSnapshot> {
         let mut all: Vec<_> = self.shards.iter().flat_map(|shard| &shard.partitions).collect();
@@ -170,35 +171,36 @@ impl NodeSnapshot {
         all
     }
 
-    /// Returns what is wrong elsewhere in the cluster, one sentence each. It does not make this node unready.
+    /// Returns the problems elsewhere in the cluster, one sentence each. They do not make this node unready.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         self.shards.iter().flat_map(|shard| &shard.cluster_warnings).cloned().collect()
     }
 
-    /// Why the node does not serve all that it should: one sentence each, none if it does.
+    /// Returns the problems that prevent the node from serving fully, one sentence each. Empty for a healthy node.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         if self.shards.iter().any(|shard| shard.draining) {
-            problems.push("the server is going down".to_string());
+            problems.push("the server is shutting down".to_string());
         }
         for shard in &self.shards {
             problems.extend_from_slice(&shard.cluster_problems);
             if !shard.ids.problem.is_empty() {
                 let (index, cause) = (shard.shard, &shard.ids.problem);
-                problems.push(format!("shard {index} deals no ids and takes no appends: {cause}"));
+                problems.push(format!("shard {index} cannot issue ids or accept appends: {cause}"));
             }
             for name in &shard.sequencers.failed {
                 problems.push(format!(
-                    "counter {name} deals nothing: `pyralog obelisk stat {name}` says why"
+                    "counter {name} cannot issue numbers: `pyralog obelisk stat {name}` shows the \
+                     cause"
                 ));
             }
         }
         for partition in self.partitions() {
             if let Some(cause) = &partition.failed {
                 problems.push(format!(
-                    "log {} partition {} takes no appends: {cause}; repair the cause, then restart the server",
+                    "log {} partition {} accepts no appends: {cause}; repair the cause, then restart the server",
                     partition.name, partition.partition
                 ));
             }
@@ -209,7 +211,7 @@ impl NodeSnapshot {
                 ));
             }
         }
-        // One sentence for all of them: a full disk is everybody's.
+        // Report one sentence per cause, because a full disk affects all partitions.
         let mut starved: BTreeMap<&str, u64> = BTreeMap::new();
         for cause in
             self.partitions().into_iter().filter_map(|partition| partition.starved.as_deref())

@@ -1,4 +1,4 @@
-//! What is counted, merged and printed.
+//! Tests of counting, merging and rendering metrics.
 
 use pyralog_log::ids::{LogId, Offset, PartitionId};
 
@@ -73,7 +73,7 @@ fn the_text_has_the_canonical_names_and_ends_properly() {
     assert!(text.ends_with("# EOF\n"));
 }
 
-/// Every metric that is served, as a page.
+/// Returns the reference page that lists every exported metric.
 fn page() -> String {
     let text = text::render(node());
     let mut page = String::from(
@@ -104,7 +104,8 @@ fn every_metric_is_on_the_page_of_metrics() {
         std::fs::write(path, page()).unwrap();
     }
     let kept = std::fs::read_to_string(path).unwrap();
-    assert!(kept == page(), "docs/reference/metrics.md does not say what is served: make it again");
+    assert!(kept == page(), "docs/reference/metrics.md does not match the exported metrics: regenerate it with \
+         UPDATE_GOLDEN=1");
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! The metrics as `OpenMetrics` text, under the canonical names.
+//! Renders the metrics as `OpenMetrics` text, under their canonical names.
 //!
-//! `prometheus-client` writes the format; its registry is made anew for each scrape, around a snapshot, because our
-//! numbers live on the cores and not in shared atomics.
+//! `prometheus-client` writes the format. Each scrape builds a new registry around a snapshot, because the values are
+//! stored on the cores and not in shared atomics.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,18 +21,18 @@ use pyralog_wire::{ErrorCode, Kind};
 use super::{Counter, Histograms, NodeSnapshot, PartitionSnapshot, ShardSnapshot};
 use crate::limits::LABELLED_PARTITIONS_MAX;
 
-/// Upper bounds of latency buckets in microseconds: 1, 2, 5 per decade from 10 us to a minute.
+/// The upper bounds of the latency buckets, in microseconds: 1, 2 and 5 per decade from 10 us to one minute.
 const LATENCY_BOUNDS_US: [u64; 21] = [
     10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000,
     500_000, 1_000_000, 2_000_000, 5_000_000, 10_000_000, 30_000_000, 60_000_000,
 ];
-/// Upper bounds of buckets of record counts.
+/// The upper bounds of the buckets for record counts.
 const RECORD_BOUNDS: [u64; 7] = [1, 10, 100, 1_000, 10_000, 100_000, 1_000_000];
 
-/// The whole answer of `/metrics`.
+/// Renders the complete response body of `/metrics`.
 ///
 /// # Panics
-/// Never: writing into a `String` cannot fail.
+/// Never panics, because writing into a `String` cannot fail.
 #[must_use]
 pub fn render(snapshot: NodeSnapshot) -> String {
     let mut registry = Registry::with_prefix("pyralog");
@@ -47,7 +47,7 @@ pub fn render(snapshot: NodeSnapshot) -> String {
 struct Scrape(NodeSnapshot);
 
 type Encoded = Result<(), fmt::Error>;
-/// Name and help of a metric, and where its value is found.
+/// The name and the help text of a metric, and the function that reads its value.
 type Series<T, V = u64> = (&'static str, &'static str, fn(&T) -> V);
 
 impl Collector for Scrape {
@@ -78,21 +78,21 @@ fn encode_build(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enc
         ("node", snapshot.node.clone()),
         ("node_id", snapshot.node_id.to_string()),
     ];
-    // A gauge that is always 1: the older text format has no type `info`.
-    let help = "The running build and the node it runs as";
+    // This is a gauge that is always 1, because the older text format has no `info` type.
+    let help = "The version of the running build, and the name and id of the node";
     encoder
         .encode_descriptor("build_info", help, None, MetricType::Gauge)?
         .encode_family(&labels.as_slice())?
         .encode_gauge::<u64>(&1)?;
     if let Some(expires) = snapshot.certificate_expires {
-        let help = "When the certificate for clients expires, in seconds since 1970";
+        let help = "Expiry time of the server's TLS certificate, in seconds since 1970";
         gauge(encoder, "tls_certificate_expiry_seconds", help, expires)?;
     }
-    gauge(encoder, "uptime_seconds", "Seconds since the start", snapshot.uptime_seconds)
+    gauge(encoder, "uptime_seconds", "Seconds since the server started", snapshot.uptime_seconds)
 }
 
 fn encode_failures(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Encoded {
-    let help = "Requests refused or failed, by api and error";
+    let help = "Requests rejected or failed, by api and error";
     let mut metric =
         encoder.encode_descriptor("request_failures", help, None, MetricType::Counter)?;
     for ((kind, code), count) in snapshot.failures() {
@@ -115,10 +115,10 @@ fn encode_histograms(encoder: &mut DescriptorEncoder, all: &Histograms) -> Encod
         let labels = [("durability", level.name())];
         encode_latency(metric.encode_family(&labels)?, histogram)?;
     }
-    let help = "Time from the start of a fetch to its answer, without waiting for new records";
+    let help = "Time from the start of a fetch to its response, excluding the wait for new records";
     let metric = encoder.encode_descriptor("read_latency", help, unit, MetricType::Histogram)?;
     encode_latency(metric, &all.read_latency_us)?;
-    let help = "Time from the arrival of a request to its answer, waiting for new records included";
+    let help = "Time from the arrival of a request to its response, including the wait for new records";
     let mut metric =
         encoder.encode_descriptor("request_duration", help, unit, MetricType::Histogram)?;
     for (kind, histogram) in Kind::ALL.iter().zip(&all.request_us) {
@@ -127,7 +127,7 @@ fn encode_histograms(encoder: &mut DescriptorEncoder, all: &Histograms) -> Encod
             encode_latency(metric.encode_family(&labels)?, histogram)?;
         }
     }
-    let help = "Time of synced writes to segment files";
+    let help = "Duration of synced writes to segment files";
     let metric = encoder.encode_descriptor("fsync_duration", help, unit, MetricType::Histogram)?;
     encode_latency(metric, &all.fsync_us)?;
     let help = "Records per acknowledged append";
@@ -139,8 +139,8 @@ fn encode_latency(metric: MetricEncoder, histogram: &Histogram<u64>) -> Encoded 
     encode_histogram(metric, histogram, &LATENCY_BOUNDS_US, 1e6)
 }
 
-/// Sorts the recorded values into the bounds, in one pass; `unit` is how many recorded units make a printed one:
-/// dividing by it prints 0.05 where multiplying prints 0.049999999999999999.
+/// Sorts the recorded values into buckets in one pass. `unit` is the number of recorded units per printed unit. It is a
+/// divisor because division prints 0.05 where multiplication prints 0.049999999999999999.
 fn encode_histogram(
     mut metric: MetricEncoder,
     histogram: &Histogram<u64>,
@@ -160,7 +160,7 @@ fn encode_histogram(
     metric.encode_histogram::<NoLabelSet>(sum, histogram.len(), &buckets, None)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a histogram is exact to one percent anyway")]
+#[expect(clippy::cast_precision_loss, reason = "a histogram is only accurate to one percent anyway")]
 fn float(value: u64) -> f64 {
     value as f64
 }
@@ -169,7 +169,7 @@ fn gauge(encoder: &mut DescriptorEncoder, name: &str, help: &str, value: u64) ->
     encoder.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge::<u64>(&value)
 }
 
-/// Gauges with a value for each core.
+/// Encodes gauges that have one value per core.
 fn shard_gauges<V: EncodeGaugeValue>(
     encoder: &mut DescriptorEncoder,
     snapshot: &NodeSnapshot,
@@ -186,7 +186,7 @@ fn shard_gauges<V: EncodeGaugeValue>(
     Ok(())
 }
 
-/// Counters with one value, the sum over `parts`.
+/// Encodes counters that have one value, the sum over `parts`.
 fn totals<T>(encoder: &mut DescriptorEncoder, parts: &[&T], counters: &[Series<T>]) -> Encoded {
     for (name, help, read) in counters {
         let total = parts.iter().map(|part| read(part)).sum();
@@ -201,7 +201,7 @@ fn encode_gauges(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> En
     let gauges: [Series<ShardSnapshot>; 9] = [
         (
             "partitions_without_space",
-            "Partitions that refuse appends for now: the disk is full, or a limit of the process is reached",
+            "Partitions that temporarily reject appends because the disk is full or a process limit is reached",
             |shard| {
                 shard.partitions.iter().filter(|partition| partition.starved.is_some()).count()
                     as u64
@@ -212,14 +212,15 @@ fn encode_gauges(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> En
         ("unwritten_bytes", "Bytes waiting to be written", |shard| shard.unwritten_bytes),
         (
             "unwritten_bytes_max",
-            "Bytes that may wait to be written before appends at memory wait for the disk",
+            "Limit on unwritten bytes, above which appends with memory durability wait for the \
+             disk",
             |shard| shard.unwritten_bytes_max,
         ),
-        ("fetched_bytes", "Bytes of answers waiting for clients to take them", |shard| {
+        ("fetched_bytes", "Bytes of responses waiting for clients to read them", |shard| {
             shard.fetched_bytes
         }),
         ("memory_used_bytes", "Bytes of buffers in use", |shard| shard.memory_used_bytes),
-        ("memory_limit_bytes", "Bytes of buffers allowed", |shard| shard.memory_limit_bytes),
+        ("memory_limit_bytes", "Limit on the bytes of buffers", |shard| shard.memory_limit_bytes),
         ("leader_partitions", "Partitions on this core", |shard| shard.partitions.len() as u64),
     ];
     shard_gauges(encoder, snapshot, None, &gauges)?;
@@ -230,17 +231,17 @@ fn encode_gauges(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> En
 fn encode_sums(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Encoded {
     let partitions = snapshot.partitions();
     let sum = |read: fn(&PartitionSnapshot) -> u64| partitions.iter().map(|p| read(p)).sum();
-    let help = "Bytes of stored records, by place";
+    let help = "Bytes of stored records, by storage tier";
     let mut metric = encoder.encode_descriptor("storage_bytes", help, None, MetricType::Gauge)?;
     metric.encode_family(&[("tier", "local")])?.encode_gauge::<u64>(&sum(|p| p.bytes))?;
     metric.encode_family(&[("tier", "store")])?.encode_gauge::<u64>(&sum(|p| p.tier.bytes))?;
     let help = "Segments of all partitions";
     gauge(encoder, "segments", help, sum(|p| p.segments))?;
-    gauge(encoder, "session_count", "Producer sessions remembered", sum(|p| p.sessions))?;
+    gauge(encoder, "session_count", "Producer sessions tracked", sum(|p| p.sessions))?;
     let failed = sum(|p| u64::from(p.failed.is_some()));
-    gauge(encoder, "failed_partitions", "Partitions that refuse appends until a restart", failed)?;
+    gauge(encoder, "failed_partitions", "Partitions that reject appends until a restart", failed)?;
     let damaged = sum(|p| p.damaged.len() as u64);
-    gauge(encoder, "damaged_ranges", "Known damaged ranges", damaged)?;
+    gauge(encoder, "damaged_ranges", "Known corrupt ranges", damaged)?;
     encode_trees(encoder, &partitions)?;
     let help = "Bytes of closed segments written since the last compaction";
     gauge(encoder, "compaction_dirty_bytes", help, sum(|p| p.compaction.dirty_bytes))?;
@@ -249,12 +250,13 @@ fn encode_sums(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enco
     let counters: [Series<PartitionSnapshot>; 8] = [
         (
             "compaction_passes",
-            "Passes of compaction over a partition; several in one run mean too little memory",
+            "Compaction passes over a partition; several passes in one run indicate too little \
+             memory",
             |p| p.compaction.passes,
         ),
         (
             "compaction_records",
-            "Records that compaction removed because a newer one has their key",
+            "Records that compaction removed because a newer record has the same key",
             |p| p.compaction.removed_records,
         ),
         ("compaction_tombstones", "Tombstones that compaction removed", |p| {
@@ -262,7 +264,7 @@ fn encode_sums(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enco
         }),
         ("compaction_read_bytes", "Bytes that compaction read", |p| p.compaction.read_bytes),
         ("compaction_written_bytes", "Bytes that compaction wrote", |p| p.compaction.written_bytes),
-        ("evictions", "Records dropped from logs in memory", |p| p.evicted),
+        ("evictions", "Records evicted from in-memory logs", |p| p.evicted),
         ("retention_records", "Records removed by retention and truncation", |p| p.removed),
         ("retention_bytes", "Bytes of segments removed by retention and truncation", |p| {
             p.removed_bytes
@@ -271,7 +273,7 @@ fn encode_sums(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enco
     totals(encoder, &partitions, &counters)
 }
 
-/// How far the Merkle trees are behind, and whether they find the bytes in memory.
+/// Encodes the lag of the Merkle trees, and whether they hashed their bytes from memory or from files.
 fn encode_trees(encoder: &mut DescriptorEncoder, partitions: &[&PartitionSnapshot]) -> Encoded {
     let trees = || partitions.iter().filter_map(|partition| partition.tree.as_ref());
     let lag = trees().map(|tree| tree.lag_records).sum();
@@ -281,7 +283,7 @@ fn encode_trees(encoder: &mut DescriptorEncoder, partitions: &[&PartitionSnapsho
         "Synced records of logs with proofs that are not hashed yet",
         lag,
     )?;
-    let help = "Bytes hashed for Merkle trees, by where they were read from";
+    let help = "Bytes hashed for Merkle trees, by source";
     let mut metric = encoder.encode_descriptor("tree_bytes", help, None, MetricType::Counter)?;
     let memory = trees().map(|tree| tree.memory_bytes).sum::<u64>();
     let file = trees().map(|tree| tree.file_bytes).sum::<u64>();
@@ -291,21 +293,21 @@ fn encode_trees(encoder: &mut DescriptorEncoder, partitions: &[&PartitionSnapsho
             .encode_counter::<NoLabelSet, u64, f64>(&bytes, None)?;
     }
     let faults = trees().filter(|tree| tree.fault.is_some()).count() as u64;
-    let help = "Partitions whose Merkle tree has stopped: alarm";
+    let help = "Partitions whose Merkle tree has stopped growing; alert if above 0";
     gauge(encoder, "tree_faults", help, faults)
 }
 
-/// What went to the object store and came from it, and how far it is behind.
+/// Encodes the traffic to and from the object store, and the upload backlog.
 fn encode_tier(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Encoded {
     let counters: [Series<TierStats>; 10] = [
         ("tier_uploads", "Segments uploaded", |tier| tier.uploads),
         ("tier_uploaded_bytes", "Bytes uploaded", |tier| tier.uploaded_bytes),
-        ("tier_downloads", "Reads of objects", |tier| tier.downloads),
-        ("tier_downloaded_bytes", "Bytes read of objects", |tier| tier.downloaded_bytes),
+        ("tier_downloads", "Reads from the object store", |tier| tier.downloads),
+        ("tier_downloaded_bytes", "Bytes read from the object store", |tier| tier.downloaded_bytes),
         ("tier_deleted_objects", "Objects deleted", |tier| tier.deleted),
         ("tier_orphans", "Unused objects deleted", |tier| tier.orphans),
         ("tier_errors", "Calls to the object store that failed", |tier| tier.errors),
-        ("tier_unsound", "Answers of the object store that differ from what was written", |tier| {
+        ("tier_unsound", "Responses from the object store whose data differs from what was written", |tier| {
             tier.unsound
         }),
         ("tier_cache_hits", "Blocks of objects read from memory", |tier| tier.cache_hits),
@@ -325,14 +327,14 @@ fn encode_tier(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enco
         "Closed segments still to be uploaded",
         sum(|tier| tier.waiting),
     )?;
-    let help = "Closed segments not uploaded because records in them are damaged";
+    let help = "Closed segments not uploaded because they contain corrupt records";
     gauge(encoder, "tier_held_back_segments", help, sum(|tier| tier.held_back))?;
     gauge(encoder, "tier_segments", "Segments in the object store", sum(|tier| tier.segments))?;
     let help = "Segments that are only in the object store";
     gauge(encoder, "tier_remote_only_segments", help, sum(|tier| tier.remote_only))
 }
 
-/// How the partitions that several nodes keep are. A node that belongs to no cluster has none of these.
+/// Encodes the metrics of replicated partitions. A standalone node has none.
 fn encode_cluster(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Encoded {
     let shards = || snapshot.shards.iter().filter_map(|shard| shard.cluster.as_ref());
     let Some(first) = shards().next() else { return Ok(()) };
@@ -341,7 +343,7 @@ fn encode_cluster(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> E
     for (reached, nodes) in [("yes", first.nodes_reached), ("no", first.nodes_missing)] {
         metric.encode_family(&[("reached", reached)])?.encode_gauge::<u64>(&nodes)?;
     }
-    let help = "Partitions with replicas on this node, by what it does for them";
+    let help = "Partitions with a replica on this node, by role";
     let mut metric = encoder.encode_descriptor("replicas", help, None, MetricType::Gauge)?;
     let roles = [
         ("leader", shards().map(|it| it.led).sum()),
@@ -352,20 +354,20 @@ fn encode_cluster(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> E
         metric.encode_family(&[("role", role)])?.encode_gauge::<u64>(&partitions)?;
     }
     let missing = shards().map(|it| it.missing_records).sum();
-    let help = "Records that replicas on other nodes lack of the partitions that this one leads";
+    let help = "Records that followers are missing in the partitions that this node leads";
     gauge(encoder, "replicas_missing_records", help, missing)
 }
 
 fn encode_sequencers(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Encoded {
     let counters: [Series<ShardSnapshot>; 2] = [
-        ("ids_dealt", "Ids issued, those of records included", |shard| shard.ids.dealt),
+        ("ids_dealt", "Ids issued, including record ids", |shard| shard.ids.dealt),
         ("counter_numbers", "Numbers issued by counters", |shard| shard.sequencers.dealt),
     ];
     totals(encoder, &snapshot.shards.iter().collect::<Vec<_>>(), &counters)?;
     let gauges: [Series<ShardSnapshot>; 5] = [
         ("counters_owned", "Counters on this core", |shard| shard.sequencers.owned),
         ("counters_open", "Open counters", |shard| shard.sequencers.open),
-        ("counters_failed", "Counters that issue no numbers until somebody acts", |shard| {
+        ("counters_failed", "Counters that issue no numbers until an operator intervenes", |shard| {
             shard.sequencers.failed.len() as u64
         }),
         ("ids_slots", "Id slots of this core", |shard| shard.ids.slots),
@@ -380,33 +382,33 @@ fn encode_sequencers(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -
         |shard| shard.ids.clock_astray_ms,
     );
     shard_gauges(encoder, snapshot, None, &[astray])?;
-    // The two that count milliseconds, in the unit that the formats ask for.
+    // Export the two millisecond gauges again in seconds, the unit that the metrics formats require.
     let seconds: [Series<ShardSnapshot, f64>; 2] = [
-        ("ids_ahead", "Time that ids run ahead of the clock", |shard| {
+        ("ids_ahead", "Time by which ids are ahead of the clock", |shard| {
             seconds_of(i64::try_from(shard.ids.ahead_ms).unwrap_or(i64::MAX))
         }),
         (
             "clock_astray",
-            "Time that the clock is ahead of what it should show; 0 while it is followed",
+            "Time by which the clock is ahead of the expected time; 0 while ids follow the clock",
             |shard| seconds_of(shard.ids.clock_astray_ms),
         ),
     ];
     shard_gauges(encoder, snapshot, Some(&Unit::Seconds), &seconds)
 }
 
-/// Milliseconds as seconds.
+/// Converts milliseconds to seconds.
 fn seconds_of(milliseconds: i64) -> f64 {
     #[expect(clippy::cast_precision_loss, reason = "exact for 285,000 years")]
     let whole = milliseconds as f64;
     whole / 1000.0
 }
 
-/// Series per group and log, unless there are too many of them as well.
+/// Encodes one series per consumer group and log, unless there are too many.
 fn encode_groups(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Encoded {
     if snapshot.lags.is_empty() || snapshot.lags.len() > LABELLED_PARTITIONS_MAX {
         return Ok(());
     }
-    let help = "Records that a consumer group has not read of the partitions that this node leads";
+    let help = "Records that a consumer group has not read in the partitions that this node leads";
     let name = "consumer_group_lag_records";
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     for lag in &snapshot.lags {
@@ -417,7 +419,7 @@ fn encode_groups(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> En
     Ok(())
 }
 
-/// Series per key-value space, of the partitions that this node leads.
+/// Encodes the series of each key-value space, for the partitions that this node leads.
 fn encode_spaces(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Encoded {
     let mut spaces = BTreeMap::<&str, SpaceStats>::new();
     for (space, stats) in snapshot.shards.iter().flat_map(|shard| &shard.spaces) {
@@ -449,7 +451,7 @@ fn encode_spaces(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> En
     Ok(())
 }
 
-/// Series per partition, unless there are too many of them for a scrape to carry.
+/// Encodes the series of each partition, unless there are too many partitions for one scrape.
 fn encode_partitions(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Encoded {
     let partitions = snapshot.partitions();
     if partitions.len() > LABELLED_PARTITIONS_MAX {
@@ -459,7 +461,7 @@ fn encode_partitions(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -
         ("partition_low_offset", "Oldest offset", |p| p.low.get()),
         ("partition_high_offset", "Offset after the last committed record", |p| p.high.get()),
         ("partition_bytes", "Bytes of batches", |p| p.bytes),
-        ("partition_failed", "Whether appends are refused", |p| u64::from(p.failed.is_some())),
+        ("partition_failed", "Whether the partition has failed and rejects appends", |p| u64::from(p.failed.is_some())),
     ];
     for (name, help, read) in gauges {
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;

@@ -1,11 +1,11 @@
-//! From nothing to serving: shard 0 leads, the others follow.
+//! The startup sequence of a node, which shard 0 coordinates.
 //!
-//! 1. Shard 0 listens on the shared port (so that an address in use is known before anything is opened), opens the
-//!    catalog and replays it.
-//! 2. Every shard gets the catalog, listens on the shared port and on its own, and opens the partitions it owns, some at
+//! 1. Shard 0 listens on the shared port, so that an address in use is detected before anything is opened. Then it
+//!    opens and replays the catalog.
+//! 2. Every shard receives the catalog, listens on the shared port and its own port, and opens its partitions, a few at
 //!    a time.
-//! 3. When all are ready, all learn everybody's addresses and begin to accept. Clients that came before wait in the
-//!    listeners' backlogs.
+//! 3. When all shards are ready, they learn each other's addresses and start accepting. Clients that connected earlier
+//!    wait in the listeners' backlogs.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -39,7 +39,8 @@ use crate::shard::message::{Answer, Boot, Booted, Listening, Question};
 use crate::shard::{Phase, Shard, shard_number};
 use crate::spaces;
 
-/// Boots the node from shard 0. Resolves when every shard accepts; the task takes changes of the catalog.
+/// Starts the node from shard 0. Resolves when every shard accepts connections. The returned task executes catalog
+/// changes.
 pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), StartError> {
     let address = listen(shard, Port::Clients, shard.config.listen, true)?;
     let for_nodes = shard.links.as_ref().map(|links| {
@@ -73,7 +74,7 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
     };
     let booted = boot_all(shard, order).await?;
     disk_space::remove_old(shard).await;
-    // What the partitions had to take of it to be opened, before appends get it.
+    // Opening the partitions may have used the disk space reserve. Restore it before appends take the space.
     shard.keep_reserve().await;
     let own: Vec<SocketAddr> = booted.iter().filter_map(|booted| booted.address).collect();
     let addresses =
@@ -96,15 +97,15 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
     Ok((Started { addresses, recovery, key: public, has_accounts }, changes))
 }
 
-/// Where the logs of the node are written down.
+/// The opened catalog and its command log.
 struct Opened {
     log: CatalogLog,
     catalog: Catalog,
-    /// The logs from before there was a cluster, if the node begins one.
+    /// The standalone catalog, if this node bootstraps a cluster with it.
     begun: Option<Catalog>,
 }
 
-/// Opens the catalog; that of a member is what group 0 has agreed on.
+/// Opens the catalog. A cluster member uses the catalog that the global Raft group has committed.
 async fn open_catalog(shard: &Rc<Shard>) -> Result<Opened, String> {
     if let Some(links) = &shard.links {
         let cluster = Cluster::open(shard, links).await?;
@@ -120,13 +121,13 @@ async fn open_catalog(shard: &Rc<Shard>) -> Result<Opened, String> {
     Ok(Opened { log, catalog: replayed.catalog, begun })
 }
 
-/// The key that the node signs with. One that has just joined a cluster gets it from another member, and keeps it.
+/// Returns the node's signing key. A node that has just joined a cluster fetches it from another member and stores it.
 async fn signing_key(shard: &Rc<Shard>) -> Result<NodeKey, String> {
     if let Some(key) = shard.own_key() {
         return Ok(key.clone());
     }
     let (Some(cluster), DataConfig::Dir(data)) = (shard.cluster(), &shard.config.data) else {
-        return Err("the node has no key to sign with".into());
+        return Err("the node has no signing key".into());
     };
     let key = cluster.ask_for_key().await;
     let (data, kept) = (data.clone(), key.clone());
@@ -135,7 +136,7 @@ async fn signing_key(shard: &Rc<Shard>) -> Result<NodeKey, String> {
     Ok(key)
 }
 
-/// A node that stores no records does not hide those that are there.
+/// Fails if the data directory has logs but the node's role stores no records, because those logs would be hidden.
 fn refuse_logs(shard: &Shard, catalog: &Catalog) -> Result<(), String> {
     let (role, logs) = (shard.config.role, catalog.len());
     if role.stores_records() || logs == 0 {
@@ -143,12 +144,12 @@ fn refuse_logs(shard: &Shard, catalog: &Catalog) -> Result<(), String> {
     }
     let plural = if logs == 1 { "log" } else { "logs" };
     Err(format!(
-        "the data directory holds {logs} {plural}, which a node of the role {role} does not serve: start it with \
-         --role all, or give it a data directory of its own"
+        "the data directory holds {logs} {plural}, which a node with the role {role} does not \
+         serve: start it with --role all, or give it a separate data directory"
     ))
 }
 
-/// Boots all shards at once; the results are in order of index.
+/// Starts all shards concurrently. Returns their results in shard order.
 async fn boot_all(shard: &Rc<Shard>, order: Boot) -> Result<Vec<Booted>, StartError> {
     let questions = (0..shard.shards).map(|to| {
         let order = order.clone();
@@ -168,7 +169,7 @@ async fn boot_all(shard: &Rc<Shard>, order: Boot) -> Result<Vec<Booted>, StartEr
         .collect()
 }
 
-/// What others are told about where the shards listen.
+/// Returns the shard addresses that are advertised to clients and other nodes.
 fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> Listening {
     let told = |own: &mut dyn Iterator<Item = SocketAddr>, host: Option<&String>| {
         let host = host.cloned().unwrap_or_default();
@@ -195,7 +196,7 @@ fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> Listeni
     }
 }
 
-/// Listens and opens what this shard owns.
+/// Starts this shard: binds its listeners, and opens its ids, counters and partitions.
 pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, String> {
     let listen_on = |port, shared, configured| {
         if shard.index != CATALOG_SHARD {
@@ -209,7 +210,7 @@ pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, Str
     let for_nodes =
         for_nodes.map(|shared| listen_on(Port::Nodes, shared, shard.config.cluster.listen));
     let address_for_nodes = for_nodes.transpose().map_err(told)?;
-    // The port of this shard alone, if each is to have one.
+    // Listens on the shared port, and returns this shard's own port if each shard has one.
     let listen_too = |port, all: Option<SocketAddr>, own: Option<SocketAddr>| {
         let all = all.filter(|_| shard.index != CATALOG_SHARD);
         all.map(|all| listen(shard, port, all, true)).transpose()?;
@@ -240,29 +241,29 @@ pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, Str
     })
 }
 
-/// Makes the folder that partitions recycle files in.
+/// Creates the directory for recycled segment files.
 async fn make_folders(shard: &Shard) -> Result<(), String> {
     let DataConfig::Dir(data) = &shard.config.data else { return Ok(()) };
     let folder = recycle_folder(data);
     file::create_dir_all(&folder).await.map_err(|error| error.to_string())
 }
 
-/// Begins to accept.
+/// Starts accepting connections, and starts the background tasks.
 pub(crate) fn serve(shard: &Rc<Shard>, listening: Listening) {
     *shard.listening.borrow_mut() = listening;
     shard.advance(Phase::Serving);
     for (port, listener) in shard.listeners.borrow_mut().drain(..) {
-        spawn(accept::run(Rc::clone(shard), listener, port)).detach(); // ends when the core is quiet
+        spawn(accept::run(Rc::clone(shard), listener, port)).detach(); // Ends when the core is quiesced.
     }
-    spawn(watchdog::run(Rc::clone(shard))).detach(); // ends with the core
-    spawn(disk_space::watch(Rc::clone(shard))).detach(); // ends when the core is quiet
+    spawn(watchdog::run(Rc::clone(shard))).detach(); // Ends with the core.
+    spawn(disk_space::watch(Rc::clone(shard))).detach(); // Ends when the core is quiesced.
     spaces::tick(shard);
     housekeeping::start(shard);
     scrubber::start(shard);
     tiering::start(shard);
 }
 
-/// The address of a shard's own port, above the shared one.
+/// Returns the address of a shard's own port, which is above the shared port.
 fn own_address(mut address: SocketAddr, index: usize) -> SocketAddr {
     let port = match address.port() {
         0 => 0,
@@ -272,7 +273,7 @@ fn own_address(mut address: SocketAddr, index: usize) -> SocketAddr {
     address
 }
 
-/// Listens on an address, on a port shared with the other shards or not, and returns it with its real port.
+/// Listens on an address, which the other shards share if `is_shared`. Returns the address with the bound port.
 fn listen(
     shard: &Shard,
     port: Port,
@@ -290,6 +291,6 @@ fn listen(
 fn local(listener: &Listener) -> Result<SocketAddr, StartError> {
     listener.local_addr().map_err(|error| StartError::Shard {
         shard: 0,
-        problem: format!("its address is unknown: {error}"),
+        problem: format!("cannot get the address of its listener: {error}"),
     })
 }

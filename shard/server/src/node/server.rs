@@ -1,4 +1,4 @@
-//! A server in this process: start, addresses, stop, join. For ordinary threads.
+//! An in-process server: starting it, reading its addresses, stopping it and joining it. For use on ordinary threads.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -18,32 +18,32 @@ use crate::limits::{OPTIONAL_PORT_TRIES, PORT_RELEASE_STEP, PORT_RELEASE_WAIT};
 use crate::node::{Node, Started};
 use crate::service::threads::ThreadService;
 
-/// Where a server listens.
+/// The addresses on which a server listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Addresses {
-    /// The port that all shards share.
+    /// The client address that all shards share.
     pub listen: SocketAddr,
-    /// Each shard's own port, in order of index.
+    /// Each shard's own client address, in shard order.
     pub shards: Vec<SocketAddr>,
-    /// The port that all shards share for other nodes, if the node belongs to a cluster.
+    /// The inter-node address that all shards share, if the node belongs to a cluster.
     pub nodes: Option<SocketAddr>,
-    /// The HTTP listener.
+    /// The address of the HTTP listener.
     pub http: Option<SocketAddr>,
-    /// The port that all shards share for Kafka's clients.
+    /// The Kafka address that all shards share.
     pub kafka: Option<SocketAddr>,
-    /// The port that all shards share for Redis' clients.
+    /// The Redis address that all shards share.
     pub redis: Option<SocketAddr>,
 }
 
-/// Why a server did not start. Displays as a sentence that says what to do.
+/// The reason why a server did not start. Displays as a sentence with a remedy.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A setting breaks a rule.
+    /// A setting is invalid.
     Config(ConfigError),
     /// The data directory cannot be used.
     DataDir(DataDirError),
-    /// An address cannot be listened on.
+    /// The server cannot listen on an address.
     Listen {
         /// The address.
         address: SocketAddr,
@@ -60,9 +60,9 @@ pub enum StartError {
     Runtime(pyralog_runtime::StartError),
     /// The catalog cannot be read.
     Catalog(String),
-    /// A shard did not come up.
+    /// A shard did not start.
     Shard {
-        /// Its index.
+        /// The index of the shard.
         shard: usize,
         /// What it said.
         problem: String,
@@ -77,7 +77,7 @@ impl fmt::Display for StartError {
             Self::Tier(error) => error.fmt(formatter),
             Self::Listen { address, problem } => write!(
                 formatter,
-                "cannot listen on {address}: {problem}; stop what listens there, or choose another address"
+                "cannot listen on {address}: {problem}; stop the program that listens there, or choose another address"
             ),
             Self::Http(error) => write!(formatter, "{error}; choose another address, or none"),
             Self::Tls(error) => error.fmt(formatter),
@@ -104,13 +104,13 @@ impl std::error::Error for StartError {
     }
 }
 
-/// A core ended by a panic. What was acknowledged as `synced` is on disk.
+/// The error for a core that panicked. Records that were acknowledged as `synced` are on disk.
 #[derive(Debug)]
 pub struct StopError(JoinError);
 
 impl fmt::Display for StopError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "the server ended by a failure of its own: {}", self.0)
+        write!(formatter, "the server stopped because of an internal error: {}", self.0)
     }
 }
 
@@ -120,18 +120,19 @@ impl std::error::Error for StopError {
     }
 }
 
-/// Asks a server to stop. From any thread, without waiting; clones are the same, and asking twice is harmless.
+/// A handle that requests a server's shutdown from any thread, without waiting. Clones are equivalent, and repeated
+/// requests are harmless.
 #[derive(Debug, Clone)]
 pub struct Stopper(pyralog_runtime::Stopper);
 
 impl Stopper {
-    /// Asks for an orderly stop: requests in flight are answered, everything acknowledged is synced.
+    /// Requests a graceful shutdown: requests in flight complete, and all acknowledged records are synced.
     pub fn stop(&self) {
         self.0.stop();
     }
 }
 
-/// A running server. Dropping it asks it to stop and waits for the end.
+/// A running server. Dropping it requests a shutdown and waits for it to complete.
 #[derive(Debug)]
 pub struct Server {
     machine: Option<Machine>,
@@ -144,16 +145,16 @@ pub struct Server {
     service: Arc<ThreadService>,
     certificates: Certificates,
     had_accounts: bool,
-    /// Holds the lock for as long as a core may write.
+    /// Holds the lock of the data directory for as long as a core may write.
     _data: Option<DataDir>,
 }
 
 impl Server {
-    /// Starts a server and returns when it serves: every shard listens, every partition is open. From an ordinary
-    /// thread; several may live in one process.
+    /// Starts a server, and returns once every shard listens and every partition is open. Call it from an ordinary
+    /// thread. One process may run several servers.
     ///
     /// # Errors
-    /// [`StartError`]; nothing is left running then.
+    /// Returns a [`StartError`] if startup fails. Nothing is left running in that case.
     pub fn start(mut config: ServerConfig) -> Result<Self, StartError> {
         config.validate().map_err(StartError::Config)?;
         require_free(config.listen, config.shards)?;
@@ -169,7 +170,7 @@ impl Server {
             config.redis = None;
         }
         if let Some(kafka) = &config.kafka {
-            tracing::info!("clients of Kafka are told to go on at {}", kafka.told(config.shards));
+            tracing::info!("Kafka clients are directed to {}", kafka.told(config.shards));
         }
         let (http, cluster) = (config.http_config(), config.cluster.listen);
         let certificates = Certificates::watch(&config.tls, config.data.path());
@@ -206,7 +207,7 @@ impl Server {
             had_accounts: false,
             _data: node.take_data(),
         };
-        // Errors from here on drop the server, which stops and joins what runs.
+        // From here on, an error drops the server, which stops and joins everything that is running.
         let Started { addresses, recovery, key, has_accounts } = node.started()?;
         server.had_accounts = has_accounts;
         (server.addresses, server.recovery) = (addresses, recovery);
@@ -224,73 +225,73 @@ impl Server {
         Ok(server)
     }
 
-    /// Where it listens, with real ports.
+    /// Returns the addresses on which the server listens, with the bound ports.
     #[must_use]
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
     }
 
-    /// The id of this node.
+    /// Returns the id of this node.
     #[must_use]
     pub fn node_id(&self) -> u64 {
         self.identity.node_id
     }
 
-    /// The id of its cluster.
+    /// Returns the id of the node's cluster.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         self.identity.cluster_id
     }
 
-    /// What it deals ids from: a member of a cluster has its share, unless its settings name some.
+    /// Returns the node's id slots. A cluster member uses its share of the slots, unless its settings specify slots.
     #[must_use]
     pub fn slots(&self) -> SlotSet {
         self.slots
     }
 
-    /// One line for each partition that needed more than a clean open: cut tails, damaged ranges, failures.
+    /// Returns one line for each partition that did not open cleanly: truncated tails, corrupt ranges and failures.
     #[must_use]
     pub fn recovery(&self) -> &[String] {
         &self.recovery
     }
 
-    /// What clients can ask, for programs on threads of this process: without a connection.
+    /// Returns the service through which threads of this process send client requests without a connection.
     #[must_use]
     pub fn service(&self) -> Arc<dyn Service> {
         Arc::<ThreadService>::clone(&self.service)
     }
 
-    /// Whether it had users when it started.
+    /// Returns whether the server had user accounts when it started.
     #[must_use]
     pub fn had_accounts(&self) -> bool {
         self.had_accounts
     }
 
-    /// The certificate that it shows to clients, if it has one now.
+    /// Returns the TLS certificate that the server currently presents to clients, if it has one.
     #[must_use]
     pub fn certificates(&self) -> &Certificates {
         &self.certificates
     }
 
-    /// A handle that stops the server, for a signal's thread.
+    /// Returns a handle that stops the server, for use by a signal handling thread.
     #[must_use]
     pub fn stopper(&self) -> Stopper {
         Stopper(self.stopper.clone())
     }
 
-    /// Stops in order and waits for the end.
+    /// Shuts the server down gracefully, and waits until it has stopped.
     ///
     /// # Errors
-    /// [`StopError`] if a core panicked; see there.
+    /// Returns [`StopError`] if a core panicked.
     pub fn shutdown(self) -> Result<(), StopError> {
         self.stopper.stop();
         self.join()
     }
 
-    /// Waits until somebody has stopped it, and for the end.
+    /// Waits until a shutdown has been requested elsewhere and has completed.
     ///
     /// # Errors
-    /// [`StopError`] if a core panicked; see there.
+    /// Returns [`StopError`] if a core panicked.
     pub fn join(mut self) -> Result<(), StopError> {
         self.finish()
     }
@@ -308,13 +309,14 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.stopper.stop();
         if let Err(error) = self.finish() {
-            tracing::error!(%error, "the server ended badly");
+            tracing::error!(%error, "the server did not stop cleanly");
         }
     }
 }
 
-/// With `SO_REUSEPORT` a second server of the same user could share the port and take half of the connections. So the
-/// port is asked for without it first, and so are the shards' own. A port that a killed server still holds is waited for.
+/// Checks that the shared port and the shards' own ports are free, by binding them without `SO_REUSEPORT`. With that
+/// option, a second server of the same user could share a port and take half of the connections. Waits for a port that
+/// a killed server still holds.
 fn require_free(listen: SocketAddr, shards: usize) -> Result<(), StartError> {
     let first = listen.port();
     if first == 0 {
@@ -334,24 +336,24 @@ fn require_free(listen: SocketAddr, shards: usize) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Whether the server listens for another protocol, on this port and so many above it.
+/// Returns whether the server can listen for another protocol on `address` and on the next `above` ports.
 fn takes(
     protocol: &str,
     address: SocketAddr,
     is_optional: bool,
     above: usize,
 ) -> Result<bool, StartError> {
-    // A server that was just killed may hold it a little longer than its other ports.
+    // A server that was just killed may hold this port slightly longer than its other ports.
     let is_taken =
         |_| TcpListener::bind(address).inspect_err(|_| pause(PORT_RELEASE_STEP)).is_err();
     if is_optional && (0..OPTIONAL_PORT_TRIES).all(is_taken) {
-        tracing::warn!(%address, "serving without the {protocol} protocol: something else listens there");
+        tracing::warn!(%address, "serving without the {protocol} protocol: its port is in use by another program");
         return Ok(false);
     }
     require_free(address, above).map(|()| true)
 }
 
-/// Of a server without a certificate.
+/// Fails if the Kafka or Redis port is exposed to the network. Called for a server without a certificate.
 fn refuse_open_ports(config: &ServerConfig) -> Result<(), StartError> {
     let kafka = config.kafka.as_ref().map(|kafka| ("kafka.listen", kafka.listen));
     let mut ports =

@@ -1,12 +1,13 @@
-//! From serving to nothing, in an order that loses nothing.
+//! The shutdown sequence of a node, in an order that loses no data.
 //!
-//! 0. The leader of a cluster has another node follow it, so that no request has to wait for an election.
-//! 1. *Quiesce*, all shards: accept nothing, refuse new requests with an error that says so, answer readers at the tail.
-//! 2. Changes of the catalog that were in line are carried out or refused.
-//! 3. *Drain*, all shards: close all partitions, which brings every acknowledged and every pending record to stable
-//!    storage whatever its level was, and answers all appends.
-//! 4. *Close*: every shard has sent its answers to the others by now; let clients take theirs for a bounded time, close
-//!    the sockets, end.
+//! 0. The leader of a cluster transfers its leadership, so that no request has to wait for an election.
+//! 1. *Quiesce*, on all shards: stop accepting connections, reject new requests with a shutdown error, and respond to
+//!    readers that wait at the tail.
+//! 2. Queued catalog changes are executed or rejected.
+//! 3. *Drain*, on all shards: close all partitions. This syncs every acknowledged and pending record regardless of its
+//!    durability level, and completes all appends.
+//! 4. *Close*: every shard has now sent its responses to the other shards. Give clients a bounded time to read theirs,
+//!    then close the sockets and exit.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -18,7 +19,7 @@ use crate::limits::{CALL_WAIT, LINGER, STOP_WAIT};
 use crate::shard::message::{Answer, Question};
 use crate::shard::{Phase, Shard};
 
-/// Stops the node from shard 0; `changes` is the task that takes changes of the catalog, if the boot got that far.
+/// Shuts the node down from shard 0. `changes` is the task that executes catalog changes, if startup got that far.
 pub(crate) async fn lead(shard: &Rc<Shard>, changes: Option<Task<()>>) {
     tracing::info!("stopping: draining connections and syncing partitions");
     if let Some(cluster) = shard.cluster() {
@@ -27,11 +28,11 @@ pub(crate) async fn lead(shard: &Rc<Shard>, changes: Option<Task<()>>) {
     quiesce(shard);
     ask_all(shard, || Question::Quiesce).await;
     shard.changes.borrow_mut().take();
-    // Elapsed: another core does not answer. What is in the command log will be applied at the next start.
+    // A timeout means that another core is unresponsive. Commands in the command log are applied at the next start.
     if let Some(changes) = changes
         && time::timeout(CALL_WAIT, changes).await.is_err()
     {
-        tracing::warn!("a change of the catalog is still under way");
+        tracing::warn!("a catalog change is still in progress");
     }
     join(drain(shard), drain_others(shard)).await;
     if let Some(cluster) = shard.cluster() {
@@ -41,7 +42,7 @@ pub(crate) async fn lead(shard: &Rc<Shard>, changes: Option<Task<()>>) {
     shard.advance(Phase::Closed);
 }
 
-/// Asks all other shards, and waits for all of them or for [`STOP_WAIT`].
+/// Sends a call to all other shards, and waits for their responses for at most [`STOP_WAIT`].
 async fn ask_all(shard: &Rc<Shard>, question: impl Fn() -> Question) {
     let questions = (0..shard.shards).filter(|to| *to != shard.index).map(|to| {
         let question = question();
@@ -49,12 +50,12 @@ async fn ask_all(shard: &Rc<Shard>, question: impl Fn() -> Question) {
     });
     for (to, answer) in join_all(questions).await {
         if answer.is_none() {
-            tracing::error!(shard = to, "a shard does not answer while stopping");
+            tracing::error!(shard = to, "a shard is not responding during shutdown");
         }
     }
 }
 
-/// Has all other shards bring everything to stable storage, and waits for them.
+/// Makes all other shards sync everything to stable storage, and waits for them.
 async fn drain_others(shard: &Rc<Shard>) {
     let draining = (0..shard.shards).filter(|to| *to != shard.index).map(|to| async move {
         let left = async || match shard.ask_within(to, Question::Snapshot, CALL_WAIT).await {
@@ -62,14 +63,15 @@ async fn drain_others(shard: &Rc<Shard>) {
             _ => None,
         };
         if !until_drained(shard.tell(to, Question::Drain), left).await {
-            tracing::error!(shard = to, "a shard does not get on with writing while stopping");
+            tracing::error!(shard = to, "a shard is making no progress with its writes during shutdown");
         }
     });
     join_all(draining).await;
 }
 
-/// Waits for a shard that writes what was acknowledged from memory. That may be gigabytes for a slow disk, so the shard gets
-/// another [`STOP_WAIT`] as long as fewer bytes are `left` than before. False if it does not get on, or does not say.
+/// Waits for a shard to write the records that were acknowledged from memory. These may be gigabytes on a slow disk, so
+/// the shard gets another [`STOP_WAIT`] as long as `left` decreases. Returns false if the shard makes no progress or
+/// does not respond.
 async fn until_drained(drained: impl Future, left: impl AsyncFn() -> Option<u64>) -> bool {
     let (mut drained, mut before) = (pin!(drained), u64::MAX);
     while time::timeout(STOP_WAIT, drained.as_mut()).await.is_err() {
@@ -81,7 +83,7 @@ async fn until_drained(drained: impl Future, left: impl AsyncFn() -> Option<u64>
     true
 }
 
-/// Accepts and takes nothing more.
+/// Stops accepting new connections and new requests.
 pub(crate) fn quiesce(shard: &Shard) {
     shard.advance(Phase::Quiet);
     for connection in shard.connections.borrow().iter() {
@@ -89,7 +91,7 @@ pub(crate) fn quiesce(shard: &Shard) {
     }
 }
 
-/// Brings everything to stable storage and answers every append.
+/// Syncs everything to stable storage, and completes every append.
 pub(crate) async fn drain(shard: &Rc<Shard>) {
     shard.advance(Phase::Draining);
     shard.close_partitions().await;
@@ -97,13 +99,13 @@ pub(crate) async fn drain(shard: &Rc<Shard>) {
     shard.close_ids().await;
 }
 
-/// Ends this shard.
+/// Closes this shard's connections and ends the shard.
 pub(crate) async fn close(shard: &Rc<Shard>) {
     finish_connections(shard).await;
     shard.advance(Phase::Closed);
 }
 
-/// Lets clients take their last answers, for a bounded time.
+/// Gives clients a bounded time to read their last responses.
 async fn finish_connections(shard: &Shard) {
     let finish_all = || {
         for connection in shard.connections.borrow().iter() {
@@ -124,11 +126,11 @@ async fn finish_connections(shard: &Shard) {
         return;
     }
     let left = shard.connections.borrow().len();
-    tracing::warn!(shard = shard.index, left, "connections did not take their answers in time");
+    tracing::warn!(shard = shard.index, left, "connections did not read their last responses in time");
     for connection in shard.connections.borrow().iter() {
         connection.cut();
     }
-    // Elapsed: the core's end cancels them.
+    // After a timeout, the remaining connections are cancelled when the core ends.
     time::timeout(LINGER * 2, emptied()).await.ok();
 }
 
@@ -142,7 +144,7 @@ mod tests {
 
     use super::*;
 
-    /// Waits for a shard that writes a byte per second of `bytes` until it writes no more after `stuck`.
+    /// Waits for a shard that has `bytes` to write, writes one byte per second, and hangs after `stuck` bytes.
     fn drains(bytes: u64, stuck: u64) -> bool {
         let world = Simulation::new(1);
         let node = world.add_node("node");

@@ -1,4 +1,4 @@
-//! Changes of accounts: what they refuse, and that no sequence of them locks everybody out.
+//! Tests of account changes: which ones are rejected, and that no sequence of changes locks all users out.
 
 use pyralog_wire::rights::{Permission, Scope};
 use quickcheck::quickcheck;
@@ -19,7 +19,7 @@ fn apply(catalog: &mut Catalog, change: ChangeAccount) -> Result<(), String> {
     catalog.apply(&decode(&stored).unwrap()).map(drop).map_err(|refusal| refusal.to_string())
 }
 
-/// Ann is the admin; Bob has the role staff and a token.
+/// Returns a catalog in which Ann is the admin, and Bob has the role `staff` and a token.
 fn office() -> Catalog {
     let mut catalog = Catalog::default();
     for change in [
@@ -43,7 +43,7 @@ fn a_token_has_the_rights_of_its_user_and_ends_with_it() {
     assert!(rights.allow(Permission::Read, Scope::Log, "b"));
     assert!(rights.allow(Permission::Write, Scope::Log, "a"));
     assert_eq!(expires, Some(Timestamp::new(5)));
-    assert_eq!(catalog.accounts().rights("staff"), None, "nobody logs in as a role");
+    assert_eq!(catalog.accounts().rights("staff"), None, "a role cannot log in");
     apply(&mut catalog, ChangeAccount::Remove("bob".into())).unwrap();
     assert_eq!(catalog.accounts().get("bob+ci"), None);
 }

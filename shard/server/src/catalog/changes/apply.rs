@@ -1,9 +1,9 @@
-//! A change that is on stable storage takes effect: on shard 0, then on all other cores.
+//! Applies a persisted change, first on shard 0 and then on all other cores.
 //!
-//! This needs neither a client nor a request, so changes may come from anywhere, as long as each core gets all of them in
-//! their order. A core that does not answer in time gets a change all the same, because it waits in its lane; and no other
-//! change is applied before that core has caught up. So no replica misses one or takes two in the wrong order, which would
-//! deal other ids there; and one that ends before finds all of them at the next start.
+//! This requires neither a client nor a request, so changes may come from any source, as long as each core receives all
+//! of them in order. A core that does not respond in time still receives the change, which waits in its lane, and no
+//! further change is applied until that core has caught up. So no replica misses a change or applies two in the wrong
+//! order, which would allocate different ids there. A core that stops earlier replays all changes at the next start.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -26,11 +26,11 @@ use crate::service::busy;
 use crate::shard::Shard;
 use crate::shard::message::{Answer, Question};
 
-/// The replicas of the catalog on all cores, as shard 0 keeps them.
+/// Shard 0's handle for updating the catalog replicas on all cores.
 #[derive(Debug)]
 pub(crate) struct Replicas {
     shard: Rc<Shard>,
-    /// The cores that have not answered yet that they have applied the last command.
+    /// The cores that have not yet acknowledged the last command.
     behind: Vec<(usize, OnceReceiver<Answer>)>,
 }
 
@@ -39,29 +39,29 @@ impl Replicas {
         Self { shard: Rc::clone(shard), behind: Vec::new() }
     }
 
-    /// Whether another command can be applied.
+    /// Checks that all cores have applied the last command, so that another one can be applied.
     ///
     /// # Errors
-    /// `Busy` while a core has not applied the last one.
+    /// Returns `Busy` if a core has not applied the last command yet.
     pub(super) async fn require_equal(&mut self) -> Result<(), ErrorReply> {
         self.catch_up(Duration::ZERO).await;
         match self.behind.first() {
             Some((to, _)) => {
-                Err(busy(&format!("shard {to} has not made the change before this one yet")))
+                Err(busy(&format!("shard {to} has not applied the previous change yet")))
             }
             None => Ok(()),
         }
     }
 
-    /// Waits for those behind, together for at most this long. Returns what did not go as it should on those that answered;
-    /// the others stay.
+    /// Waits for the lagging cores, for at most `most` in total. Returns the problems of the cores that responded. The
+    /// other cores stay in `behind`.
     async fn catch_up(&mut self, most: Duration) -> Vec<String> {
         let deadline = time::now() + most;
         let waiting = self.behind.drain(..).map(|(to, mut answer)| async move {
             match time::timeout_at(deadline, &mut answer).await {
                 Ok(Ok(Answer::Applied(problems))) => (problems, None),
-                // A core that ended serves nothing: the next start gives it the whole catalog.
-                Ok(_) => (vec![format!("shard {to} has ended")], None),
+                // A stopped core serves no requests, and it receives the whole catalog at the next start.
+                Ok(_) => (vec![format!("shard {to} has stopped")], None),
                 Err(_elapsed) => (Vec::new(), Some((to, answer))),
             }
         });
@@ -73,17 +73,17 @@ impl Replicas {
         problems
     }
 
-    /// Waits until all cores have applied the last change, however long that takes: one that is late has it in its lane, and
-    /// answers before it takes the next.
+    /// Waits without a time limit until all cores have applied the last change. A lagging core has the change in its
+    /// lane, and acknowledges it before it processes the next one.
     async fn wait_for_all(&mut self) {
         while !self.behind.is_empty() {
             for problem in self.catch_up(CALL_WAIT).await {
-                tracing::error!("a change of logs: {problem}");
+                tracing::error!("problem while applying a catalog change: {problem}");
             }
         }
     }
 
-    /// Has all cores go on with the catalog and the members as they are now. Resolves when they do.
+    /// Replaces the catalog and the members on all cores. Resolves when all cores have done so.
     pub(crate) async fn adopt(&mut self, catalog: Catalog, members: Members) {
         self.wait_for_all().await;
         let shard = Rc::clone(&self.shard);
@@ -91,23 +91,23 @@ impl Replicas {
         let others = (0..shard.shards).filter(|to| *to != shard.index);
         self.behind = others.map(|to| (to, shard.tell(to, question.clone()))).collect();
         for problem in adopt(&shard, catalog, members).await {
-            tracing::error!("a change of logs: {problem}");
+            tracing::error!("problem while applying a catalog change: {problem}");
         }
         self.wait_for_all().await;
     }
 
-    /// Applies the next change on this core and then on all others; resolves when all have, or after [`CALL_WAIT`]. Returns what
-    /// came of the last log in it, if there is one.
+    /// Applies the next change on this core and then on all others. Resolves when all cores have applied it, or after
+    /// [`CALL_WAIT`]. Returns the effect of the last catalog command in the change, if any.
     ///
     /// # Errors
-    /// If the catalog refuses it; then it has no effect. If a core has not applied it, or something did not go as it should; then it
-    /// has its effect all the same.
+    /// Fails without an effect if the catalog rejects the change. Also fails if a core has not applied the change in
+    /// time or reports a problem, but then the change still takes effect.
     pub(crate) async fn apply(&mut self, parts: Vec<Part>) -> Result<Option<Applied>, ErrorReply> {
         self.wait_for_all().await;
         let shard = Rc::clone(&self.shard);
         for part in &parts {
             if let Part::Log(Command::Delete { id }) = part {
-                // What is not noted here is noted by the next start, which finds the folder of the log.
+                // If the deletion marker is not written here, the next start finds the log's directory and writes it.
                 deleted_logs::note(&shard, *id).await;
             }
         }
@@ -120,40 +120,42 @@ impl Replicas {
         let is_deletion = matches!(applied, Some(Applied::Deleted(_)));
         if is_deletion {
             shard.objects_left.notify_all();
-            // Before appends get all of the space.
+            // Restore the disk space reserve before appends use up the freed space.
             shard.keep_reserve().await;
         }
         if !self.behind.is_empty() {
             let shards: Vec<String> = self.behind.iter().map(|(to, _)| to.to_string()).collect();
             let text = format!(
-                "the change is on stable storage, but these shards have not made it within {CALL_WAIT:?}: {}; they will before any other change, and at the latest after a restart",
+                "the change is on stable storage, but these shards have not applied it within \
+                 {CALL_WAIT:?}: {}; they will apply it before any other change, at the latest \
+                 after a restart",
                 shards.join(", ")
             );
             tracing::error!("{text}");
             return Err(ErrorReply::new(ErrorCode::DeadlineExceeded, text));
         }
-        // Files of a deleted log that could not be removed are served by nobody, and go at the next start.
+        // Leftover files of a deleted log are not served, and the next start removes them.
         if problems.is_empty() || is_deletion {
             return Ok(applied);
         }
-        let text = format!("the change is made, but: {}", problems.join("; "));
+        let text = format!("the change was applied, but with problems: {}", problems.join("; "));
         Err(ErrorReply::new(ErrorCode::StorageFailed, text))
     }
 }
 
-/// What of a change concerns partitions.
+/// The effects of a change that the partitions must follow.
 #[derive(Debug, Default)]
 pub(crate) struct Recorded {
-    /// What came of changes of logs.
+    /// The effects of the catalog commands.
     pub(crate) applied: Vec<Applied>,
-    /// Partitions may have come to this node.
+    /// Whether the members or the placement changed, so that this node may have new partitions.
     has_moved: bool,
 }
 
-/// Applies a change to this core's replicas of the catalog and of the members.
+/// Applies a change to this core's replicas of the catalog and the members.
 ///
 /// # Errors
-/// If the catalog refuses a part of it. That and what follows has no effect.
+/// Fails if the catalog rejects a part of the change. That part and all later parts have no effect.
 pub(crate) fn record(shard: &Shard, parts: &[Part]) -> Result<Recorded, Refusal> {
     let mut recorded = Recorded::default();
     shard.access.changed.notify_all();
@@ -174,15 +176,15 @@ pub(crate) fn record(shard: &Shard, parts: &[Part]) -> Result<Recorded, Refusal>
                 shard.directory().change_members(command);
                 recorded.has_moved = true;
             }
-            // Of the machine of group 0: cores ask it.
+            // Counters are stored only in the global Raft group's state machine, which the cores query.
             Part::Counters(_) => {}
         }
     }
     Ok(recorded)
 }
 
-/// Applies a change to this core's replicas of the catalog and of the members, and then to the partitions it owns. Returns what came
-/// of the last log in it, and what did not go as it should.
+/// Applies a change to this core's replicas of the catalog and the members, and then to its partitions. Returns the
+/// effect of the last catalog command in the change, and any problems.
 pub(crate) async fn apply_here(
     shard: &Rc<Shard>,
     parts: &[Part],
@@ -202,8 +204,8 @@ pub(crate) async fn apply_here(
     (Ok(applied.pop()), problems)
 }
 
-/// Goes on with the catalog and the members of the cluster as they are now: this node has missed the changes in between. Returns what
-/// did not go as it should.
+/// Replaces this core's catalog and members with the cluster's current state, after the node has missed the changes in
+/// between. Returns any problems.
 pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members) -> Vec<String> {
     let logs: Vec<_> = catalog.iter().cloned().collect();
     shard.directory().replace_members(members);
@@ -224,7 +226,7 @@ pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members)
     problems
 }
 
-/// Has this core's partitions follow a change of their log. Returns what did not go as it should.
+/// Opens, alters or deletes this core's partitions after a change to their log. Returns any problems.
 async fn take_effect(shard: &Rc<Shard>, applied: &Applied) -> Vec<String> {
     match applied {
         Applied::Created(entry) => shard.open_logs(std::slice::from_ref(entry)).await,
@@ -245,12 +247,12 @@ async fn take_effect(shard: &Rc<Shard>, applied: &Applied) -> Vec<String> {
     }
 }
 
-/// Removes the folder of a log once the last of its partitions has gone; until then it is not empty and stays.
+/// Removes the directory of a log if it is empty, which is the case once its last partition is deleted.
 async fn remove_folder(folder: &Path) {
     if let Ok(entries) = file::list_dir(folder).await
         && entries.is_empty()
         && let Err(error) = file::remove_dir_all(folder).await
     {
-        tracing::debug!(folder = %folder.display(), %error, "an empty folder is left over");
+        tracing::debug!(folder = %folder.display(), %error, "cannot remove the empty directory of a deleted log");
     }
 }

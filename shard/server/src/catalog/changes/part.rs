@@ -1,4 +1,4 @@
-//! What every core applies, as it lies in the log of group 0: parts that take effect together.
+//! The format of a command in the global Raft group's log: a list of parts that every core applies together.
 //!
 //! ```text
 //! 0 version u8 = 1 | 1.. rkyv archive of the parts, unaligned, little-endian
@@ -13,20 +13,20 @@ const VERSION: u8 = 1;
 /// A part of a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// The logs of the first node, from before there was a cluster.
+    /// The catalog that the first node had before the cluster was created.
     Begin(Catalog),
-    /// A change of the logs.
+    /// A catalog command.
     Log(Command),
-    /// A new log, and where its partitions are.
+    /// A new log, with the placement of its partitions.
     Placed {
-        /// The command that creates it.
+        /// The command that creates the log.
         creation: Command,
-        /// As [`pyralog_replication::members::Place::encode`] has it.
+        /// The placement, encoded by [`pyralog_replication::members::Place::encode`].
         place: Vec<u8>,
     },
-    /// A change of the members, or of where partitions live; see `pyralog_replication::members`.
+    /// A change to the members or to the placement of partitions. See `pyralog_replication::members`.
     Members(Vec<u8>),
-    /// A change of the counters, always alone; see `pyralog_replication::counters`.
+    /// A change to the counters, which is always the only part of its change. See `pyralog_replication::counters`.
     Counters(Vec<u8>),
 }
 
@@ -39,10 +39,10 @@ enum StoredPart {
     Counters(Vec<u8>),
 }
 
-/// The stored form of a change.
+/// Encodes a change for storage.
 ///
 /// # Errors
-/// If it cannot be encoded, for which there is no reason.
+/// Fails if serialization fails, which is not expected to happen.
 pub(crate) fn encode(parts: &[Part]) -> Result<Vec<u8>, MalformedCommand> {
     let stored = parts.iter().map(|part| {
         Ok(match part {
@@ -60,10 +60,10 @@ pub(crate) fn encode(parts: &[Part]) -> Result<Vec<u8>, MalformedCommand> {
         .map_err(MalformedCommand::Archive)
 }
 
-/// The change that these bytes store.
+/// Decodes a stored change.
 ///
 /// # Errors
-/// If they store none that this release knows.
+/// Fails if the bytes are not a change that this release supports.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<Part>, MalformedCommand> {
     let Some((&VERSION, archive)) = bytes.split_first() else {
         return Err(MalformedCommand::UnknownVersion { found: bytes.first().copied() });

@@ -1,7 +1,7 @@
-//! What a client asks for becomes a command of the catalog, if the catalog and this node allow it.
+//! Turns a client's request into a catalog command, if the catalog and this node allow it.
 //!
-//! The rules of the catalog are the same on every node and are checked again when a command is applied. Those of the node (its
-//! memory, its disk, its object store) are checked here only: a command that is written is applied.
+//! The catalog's rules are the same on every node, and are checked again when a command is applied. The node's own
+//! constraints (memory, disk, object store) are checked only here, because a persisted command is always applied.
 
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::MEMORY_BYTES_MIN;
@@ -18,19 +18,19 @@ use crate::partitions::disk_space;
 use crate::request::errors::{refusal, unknown_log};
 use crate::shard::Shard;
 
-/// The [`FEATURE_LEVEL`] from which on logs may have the names of [`is_new_name`].
+/// The first [`FEATURE_LEVEL`] that allows the log names matched by [`is_new_name`].
 const LEVEL_OF_NEW_NAMES: u32 = 2;
 
-/// The [`FEATURE_LEVEL`] from which on nodes know accounts and encrypted logs.
+/// The first [`FEATURE_LEVEL`] that supports accounts and encrypted logs.
 const LEVEL_OF_ACCOUNTS: u32 = 4;
 
-/// The [`FEATURE_LEVEL`] from which on nodes know key-value spaces.
+/// The first [`FEATURE_LEVEL`] that supports key-value spaces.
 const LEVEL_OF_SPACES: u32 = 5;
 
-/// The command that does what is asked for. Nothing has changed yet.
+/// Builds and validates the command for a request, without changing any state.
 ///
 /// # Errors
-/// If the catalog or the node does not allow it.
+/// Fails if the catalog or the node does not allow the change.
 pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command, ErrorReply> {
     let command = match request {
         Request::CreateLog(create) => {
@@ -70,7 +70,7 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
             Command::Account(change.clone())
         }
         other => {
-            let text = format!("{} is no change of the catalog", other.kind());
+            let text = format!("{} is not a catalog change", other.kind());
             return Err(ErrorReply::new(ErrorCode::Internal, text));
         }
     };
@@ -80,7 +80,8 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
     Ok(command)
 }
 
-/// A compacted log; for a space in memory alone, a short one that says which keys change.
+/// Returns the configuration of a key-value space's log: a compacted log or, for an in-memory space, a short log that
+/// only lists the changed keys.
 fn log_of_space(shard: &Shard, create: &CreateSpace) -> LogConfig {
     let partitions = if create.partitions == 0 {
         shard.shards.try_into().unwrap_or(1)
@@ -118,8 +119,8 @@ async fn create_command(
         }
         config.storage = LogStorage::Memory;
         config.durability = Durability::Memory;
-        // Whoever names a budget gets it or hears that it is not there. The default gives way: at most half of what is
-        // left, so that other logs fit as well.
+        // An explicit memory budget is granted in full or rejected. The default budget is reduced to at most half of
+        // the remaining memory, so that other logs fit too.
         if config.memory_bytes_max == MEMORY_BYTES_DEFAULT {
             let half = memory_left(shard) / 2 / u64::from(config.partitions.max(1));
             config.memory_bytes_max = MEMORY_BYTES_DEFAULT.min(half.max(MEMORY_BYTES_MIN));
@@ -135,7 +136,7 @@ async fn create_command(
             Some(shard.wrap_key(None, master).await?)
         }
         (LogStorage::Memory, Some(_), _) => {
-            let text = "a log in memory has nothing at rest: leave its encryption out";
+            let text = "an in-memory log cannot be encrypted at rest: omit the encryption option";
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
         (_, None, _) => None,
@@ -163,7 +164,7 @@ fn add_command(shard: &Shard, add: &AddPartitions) -> Result<Command, ErrorReply
     Ok(Command::AddPartitions { id, partitions })
 }
 
-/// Refuses partitions that the disk has no space for.
+/// Rejects new partitions for which there is not enough disk space.
 async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
     match command {
         Command::Create { config, .. } | Command::CreateEncrypted { config, .. } => {
@@ -183,7 +184,7 @@ async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorRepl
     }
 }
 
-/// Bytes that memory logs may still be promised.
+/// Returns the bytes that can still be reserved for in-memory logs.
 fn memory_left(shard: &Shard) -> u64 {
     let promised: u64 = shard.catalog.borrow().iter().map(|entry| promise(&entry.config)).sum();
     shard.config.memory_log_bytes_max().saturating_sub(promised)
@@ -196,7 +197,7 @@ fn promise(config: &LogConfig) -> u64 {
     }
 }
 
-/// Refuses what the node's memory could not hold.
+/// Rejects an in-memory log configuration that does not fit in the node's memory budget.
 fn require_memory(
     shard: &Shard,
     config: &LogConfig,
@@ -204,7 +205,7 @@ fn require_memory(
 ) -> Result<(), ErrorReply> {
     if config.storage == LogStorage::Memory && config.memory_bytes_max < MEMORY_BYTES_MIN {
         let text = format!(
-            "memory_bytes_max is {}: a partition in memory needs at least {MEMORY_BYTES_MIN}",
+            "memory_bytes_max is {}: an in-memory partition needs at least {MEMORY_BYTES_MIN}",
             config.memory_bytes_max
         );
         return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
@@ -217,7 +218,8 @@ fn require_memory(
     Err(ErrorReply::new(
         ErrorCode::InvalidConfig,
         format!(
-            "{} partitions of memory_bytes_max {} are {wanted} bytes, but {left} of the node's {} are left: lower it, delete logs, or give the server more memory",
+            "{} partitions with memory_bytes_max {} need {wanted} bytes, but only {left} of the \
+             node's {} are left: lower it, delete logs, or give the server more memory",
             config.partitions,
             config.memory_bytes_max,
             shard.config.memory_log_bytes_max()
@@ -225,7 +227,7 @@ fn require_memory(
     ))
 }
 
-/// Refuses what the node has no store for.
+/// Rejects a tiered log if the node has no object store.
 fn require_store(shard: &Shard, config: &LogConfig) -> Result<(), ErrorReply> {
     if !config.is_tiered || shard.tier.is_some() {
         return Ok(());
@@ -235,29 +237,31 @@ fn require_store(shard: &Shard, config: &LogConfig) -> Result<(), ErrorReply> {
     Err(ErrorReply::new(ErrorCode::InvalidConfig, text))
 }
 
-/// Refuses a name that an older node of the cluster would refuse.
+/// Rejects a log name that an older node of the cluster would reject.
 fn require_release(shard: &Shard, name: &str) -> Result<(), ErrorReply> {
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level >= LEVEL_OF_NEW_NAMES || !is_new_name(name) {
         return Ok(());
     }
     let text = format!(
-        "an older node of the cluster takes no log called {name}: upgrade it, or take another name"
+        "an older node of the cluster does not support a log called {name}: upgrade that node, or \
+         choose another name"
     );
     Err(ErrorReply::new(ErrorCode::InvalidName, text))
 }
 
-/// Refuses accounts or encryption while a node of the cluster knows neither.
+/// Rejects a feature, such as accounts or encryption, while a node of the cluster does not support it.
 fn require_level(shard: &Shard, least: u32, what: &str, code: ErrorCode) -> Result<(), ErrorReply> {
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level >= least {
         return Ok(());
     }
-    let text = format!("an older node of the cluster knows no {what}: upgrade it first");
+    let text = format!("an older node of the cluster does not support {what}: upgrade it first");
     Err(ErrorReply::new(code, text))
 }
 
-/// Refuses more partitions than every node of the cluster takes: an older one would not have the log that the others have.
+/// Rejects a partition count that not every node of the cluster supports. Otherwise an older node would lack a log that
+/// the others have.
 fn require_members(shard: &Shard, partitions: u32) -> Result<(), ErrorReply> {
     let members = shard.directory.as_ref().map(Directory::members);
     let most = members.map_or(u32::MAX, |members| members.limits().partitions);
@@ -265,7 +269,8 @@ fn require_members(shard: &Shard, partitions: u32) -> Result<(), ErrorReply> {
         return Ok(());
     }
     let text = format!(
-        "{partitions} partitions, and an older node of the cluster takes at most {most}: ask for fewer, or upgrade it"
+        "{partitions} partitions were requested, but an older node of the cluster supports at \
+         most {most}: use fewer, or upgrade that node"
     );
     Err(ErrorReply::new(ErrorCode::InvalidConfig, text))
 }

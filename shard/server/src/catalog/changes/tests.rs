@@ -1,4 +1,4 @@
-//! A core that does not answer, and what is told about changes meanwhile: real cores' state in a simulated world.
+//! Tests of catalog changes while a core is unresponsive. They run the real core state in a simulation.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::request;
 use crate::shard::inbox;
 use crate::shard::message::Message;
 
-/// The core that follows shard 0.
+/// The second core, which applies the changes of shard 0.
 #[derive(Default)]
 struct Follower {
-    /// It takes no messages.
+    /// Whether the core has stopped receiving messages.
     deaf: Cell<bool>,
     shard: RefCell<Option<Rc<Shard>>>,
 }
@@ -45,7 +45,7 @@ impl Follower {
     }
 }
 
-/// Runs a test on shard 0 of a node with two cores that keeps nothing.
+/// Runs a test on shard 0 of a memory-only node with two cores.
 fn with_two_cores(test: fn(Rc<Shard>, Rc<Follower>) -> LocalBoxFuture<'static, ()>) {
     let world = Simulation::new(7);
     let node = world.add_node("node");
@@ -62,7 +62,7 @@ fn with_two_cores(test: fn(Rc<Shard>, Rc<Follower>) -> LocalBoxFuture<'static, (
             if core.shard == 1 {
                 return follower.run(shard, inbox).await;
             }
-            spawn(inbox::run(Rc::clone(&shard), inbox)).detach(); // ends with the world
+            spawn(inbox::run(Rc::clone(&shard), inbox)).detach(); // Ends with the simulation.
             test(shard, follower).await;
             ended.set(true);
         }
@@ -91,7 +91,7 @@ fn a_deletion_is_acknowledged_only_when_every_core_has_made_it() {
             assert_eq!(refused.code(), Some(ErrorCode::DeadlineExceeded), "{refused}");
             assert_eq!(follower.shard().partitions.of_log(id).len(), 1, "it still serves");
 
-            // It would miss the next change, or take it before this one.
+            // The next change is rejected, because the lagging core would miss it or apply it out of order.
             let refused = changes.make(&create("b")).await.unwrap_err();
             assert_eq!(refused.code(), Some(ErrorCode::Busy), "{refused}");
             assert_eq!(shard.catalog.borrow().by_name("b"), None);

@@ -1,4 +1,4 @@
-//! The command log on a full disk.
+//! Tests of the command log on a full disk.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use pyralog_runtime::{MachineConfig, spawn, time};
 use super::*;
 use crate::limits::LANE_MESSAGES;
 
-/// On a full disk that other writers try to fill again every 100 ms.
+/// The disk is full, and other writers try to take any freed space every 100 ms.
 #[test]
 fn a_deletion_gets_the_reserve_and_not_who_waits_for_space() {
     let world = Rc::new(Simulation::new(7));
@@ -39,7 +39,7 @@ fn a_deletion_gets_the_reserve_and_not_who_waits_for_space() {
             let others = spawn(async move {
                 for number in 0.. {
                     time::sleep(Duration::from_millis(100)).await;
-                    // Err: there is nothing to take.
+                    // An error means that the disk has no free space.
                     DirectFile::create_new(format!("/data/{number}"), 8 << 20).await.ok();
                 }
             });

@@ -1,7 +1,8 @@
-//! Makes the last node of a cluster a cluster of its own, after the others were lost for good.
+//! Turns the last node of a cluster into a single-node cluster after the other nodes were lost permanently.
 //!
-//! The node's Raft groups are replayed, reduced to this node, and stored as snapshots with a single voter. Replicas are not touched. The
-//! other nodes count as removed, so one that returns after all stops when it reaches this node.
+//! The node's Raft groups are replayed, reduced to this node, and stored as snapshots with a single voter. Replicas are
+//! not touched. The other nodes count as removed, so if one of them does come back, it stops when it contacts this
+//! node.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -26,9 +27,9 @@ use crate::partitions::recycle_folder;
 /// Whether a recovery changes the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryMode {
-    /// It only reports what it would do.
+    /// Only reports what the recovery would do.
     DryRun,
-    /// It removes the other nodes. That cannot be undone.
+    /// Removes the other nodes. This cannot be undone.
     Force,
 }
 
@@ -37,9 +38,9 @@ pub enum RecoveryMode {
 pub struct RecoveryReport {
     /// The names of the other nodes.
     pub removed: Vec<String>,
-    /// The logs that have files.
+    /// The logs that are stored in files.
     pub logs: Vec<RecoveredLog>,
-    /// The counters, each with the value up to which this node knows it to be reserved.
+    /// The counters, each with the highest value that this node knows to be reserved.
     pub counters: Vec<(String, u64)>,
 }
 
@@ -48,17 +49,17 @@ pub struct RecoveryReport {
 pub struct RecoveredLog {
     /// Its name.
     pub name: String,
-    /// Its number of replicas.
+    /// The log's number of replicas.
     pub replicas: usize,
-    /// The folder of each partition's replica on this node; `None` where only other nodes had one.
+    /// The directory of each partition's replica on this node, or `None` if only other nodes had a replica.
     pub partitions: Vec<Option<PathBuf>>,
 }
 
 /// Recovers the cluster from the stopped node at `data`.
 ///
 /// # Errors
-/// The outer error if the directory cannot be used, and the inner one if its Raft groups cannot be read or written. A recovery that
-/// fails may be repeated.
+/// Returns the outer error if the directory cannot be used, and the inner error if its Raft groups cannot be read or
+/// written. A failed recovery can be repeated.
 pub fn recover(
     data: &Path,
     mode: RecoveryMode,
@@ -105,10 +106,10 @@ async fn recover_groups(
     if mode == RecoveryMode::DryRun {
         return Ok(report);
     }
-    // The node may not have received anything of a copyset's group yet.
+    // The node may not have received any data for a copyset's Raft group yet.
     let copysets = global.members.copysets().map(|(group, _)| group);
     let groups: BTreeSet<GroupId> = store.groups().into_iter().chain(copysets).collect();
-    // Group 0 goes last, so that a recovery that is repeated reports the same.
+    // The global Raft group is rewritten last, so that a repeated recovery gives the same report.
     for group in groups.into_iter().filter(|group| *group != GroupId::GLOBAL) {
         let snapshot = store.snapshot(group).map(|it| Epochs::restore(&it.state));
         let mut epochs = snapshot.transpose().map_err(text)?.unwrap_or_default();
@@ -125,7 +126,7 @@ async fn recover_groups(
     Ok(report)
 }
 
-/// Has the logs get their replicas back when new nodes join, as after a restore.
+/// Saves the replica counts, so that the logs regain their replicas when new nodes join, as after a restore.
 async fn remember_replica_counts(global: &GlobalState, data: &Path) -> Result<(), String> {
     let count = |entry: &LogEntry| {
         let place = global.members.place(entry.id).filter(|_| !is_internal(&entry.name))?;

@@ -1,7 +1,7 @@
-//! Making a data directory from what a backup holds.
+//! Creates a data directory from the contents of a backup.
 //!
-//! `node.toml` is written last: until then the directory is none, and no server starts on it. A restore that was cut short is
-//! thrown away and begun again.
+//! `node.toml` is written last, so no server starts on an incomplete directory. An interrupted restore must be
+//! discarded and started again.
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -36,88 +36,89 @@ use crate::ownership::CATALOG_LOG;
 use crate::partitions::{partition_config, proofs, recycle_folder};
 use crate::sequencers::counters::mode_of;
 
-/// Commands of the catalog that are made durable at once.
+/// The number of catalog commands per sync.
 const COMMANDS_AT_ONCE: usize = 256;
 
-/// What to restore. The caller has checked that the files are what they were.
+/// The contents to restore. The caller has already verified the integrity of the files.
 #[derive(Clone, Debug)]
 pub struct RestoreOrder {
-    /// The logs, by id.
+    /// The logs, ordered by id.
     pub logs: Vec<RestoreLog>,
     /// The counters.
     pub counters: Vec<RestoreCounter>,
     /// The changes that add the accounts, in an order that a catalog accepts.
     pub accounts: Vec<ChangeAccount>,
-    /// No id with a later time was dealt, in milliseconds since the Unix epoch.
+    /// An upper bound on the times of all issued ids, in milliseconds since the Unix epoch.
     pub ids_until_ms: u64,
 }
 
-/// A log.
+/// A log to restore.
 #[derive(Clone, Debug)]
 pub struct RestoreLog {
-    /// Its id, name and configuration.
+    /// The log's id, name and configuration.
     pub entry: LogEntry,
-    /// Its key, if it is encrypted. Restoring needs no master key.
+    /// The log's wrapped key, if it is encrypted. Restoring needs no master key.
     pub key: Option<WrappedKey>,
-    /// Its configuration as a key-value space, if it is one.
+    /// The configuration of the log's key-value space, if it is one.
     pub space: Option<SpaceConfig>,
-    /// The replicas and the write quorum that it gets once the server has grown into a cluster, if it had several replicas.
+    /// The replica count and the write quorum to apply once the server has grown into a cluster, if the log had several
+    /// replicas.
     pub replicas: Option<(u32, u32)>,
-    /// Its partitions with files.
+    /// The log's partitions that have files.
     pub partitions: Vec<RestorePartition>,
 }
 
-/// A partition.
+/// A partition to restore.
 #[derive(Clone, Debug)]
 pub struct RestorePartition {
-    /// Its number.
+    /// The partition's number within its log.
     pub partition: PartitionId,
-    /// Its low watermark.
+    /// The partition's low watermark.
     pub low: Offset,
-    /// Its high watermark.
+    /// The partition's high watermark.
     pub high: Offset,
-    /// Files of sealed batches, in order of offset.
+    /// The files of sealed batches, in offset order.
     pub files: Vec<PathBuf>,
-    /// The tree over its batches, if the log has proofs and the backup has one.
+    /// The partition's Merkle tree, if the log has proofs and the backup includes the tree.
     pub tree: Option<RestoreTree>,
 }
 
-/// The tree of a partition.
+/// The Merkle tree of a partition to restore.
 #[derive(Clone, Debug)]
 pub struct RestoreTree {
-    /// Files of nodes, one after another in the order of their numbers from 0.
+    /// The files of tree nodes, which together hold the nodes in order from number 0.
     pub files: Vec<PathBuf>,
-    /// What was stated of it.
+    /// The signed checkpoint of the tree.
     pub checkpoint: Checkpoint,
 }
 
-/// A counter.
+/// A counter to restore.
 #[derive(Clone, Debug)]
 pub struct RestoreCounter {
     /// Its name.
     pub name: String,
-    /// How it works.
+    /// The configuration of the counter.
     pub config: CounterConfig,
-    /// No number above it was dealt.
+    /// An upper bound on the numbers that the counter has issued.
     pub value: u64,
 }
 
-/// What was restored.
+/// The summary of a completed restore.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Restored {
-    /// The identity that the directory got.
+    /// The node id of the new directory.
     pub node_id: u64,
-    /// The cluster that it is of now.
+    /// The cluster id of the new directory.
     pub cluster_id: u64,
-    /// Bytes of batches.
+    /// The bytes of restored batches.
     pub bytes: u64,
-    /// Damaged ranges: what was missing in the backup.
+    /// The number of corrupt ranges, which were missing from the backup.
     pub damaged: u64,
-    /// How far ids that the former cluster may have dealt lie ahead of the clock, in milliseconds.
+    /// The milliseconds by which the former cluster's ids may be ahead of the clock.
     pub ids_ahead_ms: u64,
 }
 
-/// Why nothing was restored; in words, with what it was about.
+/// The error of a failed restore: the affected object and a description of the problem.
 #[derive(Debug)]
 pub struct RestoreFailed {
     place: String,
@@ -136,15 +137,15 @@ fn failed(place: impl fmt::Display) -> impl FnOnce(String) -> RestoreFailed {
     move |problem| RestoreFailed { place: place.to_string(), problem }
 }
 
-/// What can end a restore.
+/// The result of a restore step.
 type Outcome<T> = Result<T, RestoreFailed>;
 
-/// Makes a data directory of `order`: the logs with their ids, records, configurations and watermarks, the counters above
-/// everything dealt, and ids of records after everything that the former cluster can have dealt. The cluster gets a new id.
+/// Creates a data directory from `order`. Logs keep their ids, records, configurations and watermarks. Counters and
+/// record ids continue after everything that the former cluster may have issued. The cluster gets a new id.
 ///
 /// # Errors
-/// If the directory is not empty or missing, or something cannot be read or written. It is to be removed then; no server
-/// starts on it.
+/// Fails if the directory exists and is not empty, or if a file cannot be read or written. A partly restored directory
+/// must be removed, and no server starts on it.
 pub fn restore(data: &Path, order: RestoreOrder) -> Result<Outcome<Restored>, OfflineError> {
     let foundation = Foundation::lay(data)?;
     let draw = || rng::entropy_u64() % NODE_ID_MAX + 1;
@@ -161,12 +162,12 @@ pub fn restore(data: &Path, order: RestoreOrder) -> Result<Outcome<Restored>, Of
     Ok(Ok(Restored { node_id, cluster_id, ..restored }))
 }
 
-/// What makes the directory: where, and who will own it.
+/// The path and the identity of the directory that is being restored.
 #[derive(Clone)]
 struct Maker {
     data: PathBuf,
     cluster_id: u64,
-    /// Signs what is stated of trees, as the server will.
+    /// The key that signs the checkpoints of restored trees, and that the server will use.
     key: NodeKey,
 }
 
@@ -189,19 +190,19 @@ async fn fill(maker: &Maker, order: &RestoreOrder) -> Outcome<Restored> {
             .await
             .map_err(failed(format_args!("counter {}", counter.name)))?;
     }
-    // The former cluster may have dealt ids up to now.
+    // The former cluster may have issued ids up to now.
     let now_ms = u64::try_from(time::unix_us() / 1000).unwrap_or_default();
     restored.ids_ahead_ms = order.ids_until_ms.saturating_sub(now_ms);
     let mark = order.ids_until_ms.max(now_ms).saturating_sub(EPOCH_UNIX_MS) + 1;
     raise(&data.join(SCARAB_FOLDER), "shard-0", Options::default().mode, mark)
         .await
-        .map_err(failed("the mark of ids"))?;
+        .map_err(failed("the id high-water mark"))?;
     note_replicas(data, &order.logs).await.map_err(failed("the replica counts"))?;
     fill_catalog(data, &commands).await.map_err(failed("the catalog"))?;
     Ok(restored)
 }
 
-/// Leaves the replica counts for the cluster that the server may become.
+/// Saves the replica counts, which are applied if the server becomes a cluster.
 async fn note_replicas(data: &Path, logs: &[RestoreLog]) -> Result<(), String> {
     let count = |log: &RestoreLog| {
         let (replicas, quorum) = log.replicas?;
@@ -215,7 +216,7 @@ async fn note_replicas(data: &Path, logs: &[RestoreLog]) -> Result<(), String> {
     written.await.map_err(|error| error.to_string())
 }
 
-/// Makes an obelisk whose value is `value`.
+/// Creates an obelisk with the given value.
 async fn raise(folder: &Path, name: &str, mode: Mode, value: u64) -> Result<(), String> {
     let options = Options { mode, ..Options::default() };
     let (file, _) = ObeliskFile::raise_to(folder, name, options, value)
@@ -224,7 +225,8 @@ async fn raise(folder: &Path, name: &str, mode: Mode, value: u64) -> Result<(), 
     file.close().await.map_err(|error| error.to_string())
 }
 
-/// Writes the segments, then opens and closes the partition: a recovery reads all of it. Returns bytes and damaged ranges.
+/// Writes the segments, then opens and closes the partition so that recovery scans all of it. Returns the bytes written
+/// and the number of corrupt ranges.
 async fn fill_partition(
     maker: &Maker,
     log: &RestoreLog,
@@ -255,7 +257,7 @@ async fn fill_partition(
         }
     }
     partition.finish(order.low, order.high).await.map_err(|error| error.to_string())?;
-    // The server sets the interval.
+    // The checkpoint interval is irrelevant here, because the server sets its own.
     let proofs = proofs(&log.entry.config, maker.cluster_id, &maker.key, Duration::ZERO);
     if let (Some(tree), Some(proofs)) = (&order.tree, proofs) {
         fill_tree(&dir, tree, &proofs).await?;
@@ -278,7 +280,8 @@ async fn fill_partition(
     Ok((bytes, report.damaged.len() as u64))
 }
 
-/// Puts the nodes of a tree back, with a statement of the new owner that continues the kept one.
+/// Restores the nodes of a Merkle tree, with a signed checkpoint from the new owner that continues the one in the
+/// backup.
 async fn fill_tree(dir: &Path, tree: &RestoreTree, proofs: &Proofs) -> Result<(), String> {
     let kept = &tree.checkpoint;
     let begun = TreeRestore::begin(dir.to_owned(), (kept.log, kept.partition)).await;
@@ -294,7 +297,7 @@ async fn fill_tree(dir: &Path, tree: &RestoreTree, proofs: &Proofs) -> Result<()
     restore.finish(proofs, kept).await.map_err(|error| error.to_string())
 }
 
-/// Writes the commands that make the logs.
+/// Writes the commands to the catalog's partition.
 async fn fill_catalog(data: &Path, commands: &[Command]) -> Result<(), String> {
     let storage = Storage::Durable { dir: data.join("catalog"), recycle: recycle_folder(data) };
     let config = PartitionConfig {
@@ -319,8 +322,9 @@ async fn fill_catalog(data: &Path, commands: &[Command]) -> Result<(), String> {
     Ok(())
 }
 
-/// The commands that make the logs with the ids that they had. What was deleted before is made and deleted again: an id is a
-/// place in the order of creations. A command that a catalog refuses would move the ids of all that come after it.
+/// Returns the commands that create the logs with their original ids. Ids follow the order of creation, so a
+/// placeholder is created and deleted for each log that was deleted earlier. A rejected command is an error, because it
+/// would shift the ids of all later logs.
 fn commands(logs: &[RestoreLog], accounts: &[ChangeAccount]) -> Result<Vec<Command>, String> {
     let (mut commands, mut next) = (Vec::new(), LogId::new(1));
     let mut catalog = Catalog::default();
@@ -332,12 +336,13 @@ fn commands(logs: &[RestoreLog], accounts: &[ChangeAccount]) -> Result<Vec<Comma
     for log in logs {
         let LogEntry { id, name, config, created } = &log.entry;
         if *id < next {
-            return Err(format!("log {name} has the id {id}, which is dealt already"));
+            return Err(format!("log {name} has the id {id}, which is already allocated"));
         }
         if id.get() > RESTORED_LOG_ID_MAX {
             return Err(format!(
-                "log {name} has the id {id}, and at most {RESTORED_LOG_ID_MAX} can be restored: the manifest of the \
-                 backup was changed; take another backup"
+                "log {name} has the id {id}, but the highest id that can be restored is \
+                 {RESTORED_LOG_ID_MAX}: the manifest of the backup was changed; take another \
+                 backup"
             ));
         }
         for missing in next.get()..id.get() {
@@ -358,10 +363,10 @@ fn commands(logs: &[RestoreLog], accounts: &[ChangeAccount]) -> Result<Vec<Comma
     Ok(commands)
 }
 
-/// A file of batches or of nodes, read by the pool in pieces of whole ones.
+/// A reader for a file of batches or tree nodes. It reads on the blocking pool, and returns only complete items.
 struct Chunks {
     path: PathBuf,
-    /// Length of what is whole at the beginning of some bytes.
+    /// Returns the length of the complete items at the start of a byte slice.
     whole: fn(&[u8]) -> usize,
     state: Option<ChunkState>,
 }
@@ -369,7 +374,7 @@ struct Chunks {
 #[derive(Default)]
 struct ChunkState {
     file: Option<File>,
-    /// The beginning of one whose end was not read yet.
+    /// The start of an item whose end has not been read yet.
     carry: Vec<u8>,
 }
 
@@ -378,7 +383,7 @@ impl Chunks {
         Self { path, whole, state: Some(ChunkState::default()) }
     }
 
-    /// The next ones, whole; `None` at the end.
+    /// Returns the next chunk of complete items, or `None` at the end of the file.
     async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
         let mut state = self.state.take().unwrap_or_default();
         let (path, whole) = (self.path.clone(), self.whole);
@@ -411,7 +416,7 @@ impl ChunkState {
                 let torn = || {
                     std::io::Error::new(
                         std::io::ErrorKind::InvalidData,
-                        "it ends within a batch or a node",
+                        "the file ends within a batch or a tree node",
                     )
                 };
                 return if ends { Ok(None) } else { Err(torn()) };
@@ -420,12 +425,12 @@ impl ChunkState {
     }
 }
 
-/// Length of the nodes that are whole.
+/// Returns the length of the complete tree nodes at the start of `bytes`.
 fn whole_nodes(bytes: &[u8]) -> usize {
     bytes.len() - bytes.len() % NODE_BYTES
 }
 
-/// Length of the batches that are whole.
+/// Returns the length of the complete batches at the start of `bytes`.
 fn whole_batches(bytes: &[u8]) -> usize {
     let mut at = 0;
     while bytes.len() - at >= HEADER_BYTES {
