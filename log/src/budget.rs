@@ -1,33 +1,33 @@
-//! Budgets of bytes: who holds how much, and who has to wait or hear `Busy`.
+//! Memory budgets, which track the bytes that each user holds and decide when a request must wait or receive `Busy`.
 //!
-//! One core's budget is a counter that the core alone touches. What is taken is held by a [`Hold`], which gives it back
-//! when dropped, so no path through errors, panics or closed connections can leak any.
+//! Each core's budget is a counter that only that core accesses. Reserved bytes are owned by a [`Hold`], which releases
+//! them when it is dropped, so errors, panics and closed connections cannot leak them.
 //!
-//! Partitions would each take all they can get. They share a budget by [`Hold::try_share`]: each may hold at most [`SHARE`]
-//! times what is still free. One alone gets eight ninths, two get eight seventeenths each, and some is always left for the
-//! next one, without counting partitions (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet
-//! switches", 1998).
+//! Without a limit, each partition would reserve all that it could. Partitions therefore share a budget through
+//! [`Hold::try_share`]: each may hold at most [`SHARE`] times the remaining free bytes. A single partition gets 8/9 of
+//! the budget, and two get 8/17 each. Some always remains for the next partition, with no need to count partitions
+//! (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
 
 use std::cell::Cell;
 use std::rc::Rc;
 
 use crate::limits::{UNWRITTEN_BYTES_MAX, UNWRITTEN_BYTES_MIN, UNWRITTEN_BYTES_SHARE};
 
-/// How many times what is free one user may hold.
+/// The most that one user may hold, as a multiple of the free bytes.
 const SHARE: u64 = 8;
 
-/// The default budget of each of `shards` cores for records that are acknowledged before they are written, on a machine with
-/// `memory_bytes`.
+/// Returns the default per-core budget in bytes for records that are acknowledged before they are written, on a host
+/// with `memory_bytes` of memory and `shards` cores.
 ///
 /// # Panics
-/// Without a core.
+/// Panics if `shards` is zero.
 #[must_use]
 pub fn unwritten_share(memory_bytes: u64, shards: usize) -> u64 {
     let all = (memory_bytes / UNWRITTEN_BYTES_SHARE).min(UNWRITTEN_BYTES_MAX);
     (all / shards as u64).max(UNWRITTEN_BYTES_MIN)
 }
 
-/// A number of bytes that can be held at most. Cheap to clone; all clones are the same budget.
+/// A limit on the number of bytes that can be reserved. Cloning is cheap, and all clones share the same budget.
 #[derive(Debug, Clone)]
 pub struct Budget {
     inner: Rc<Inner>,
@@ -39,7 +39,7 @@ struct Inner {
     most: u64,
 }
 
-/// Bytes taken from a [`Budget`] until dropped.
+/// A reservation of bytes from a [`Budget`]. The bytes are released when it is dropped.
 #[derive(Debug)]
 pub struct Hold {
     budget: Budget,
@@ -47,14 +47,14 @@ pub struct Hold {
 }
 
 impl Budget {
-    /// A budget of `most` bytes, none of them held.
+    /// Creates a budget of `most` bytes, all of them free.
     #[must_use]
     pub fn new(most: u64) -> Self {
         Self { inner: Rc::new(Inner { held: Cell::new(0), most }) }
     }
 
-    /// Takes `bytes`, or nothing if that many are not free. A budget of which nothing is held gives any amount, so that
-    /// what is larger than all of it is late and alone instead of impossible.
+    /// Reserves `bytes`, or returns `None` if not enough are free. A budget with no reservations grants any amount, so
+    /// a request that exceeds the whole budget waits and then runs alone, instead of never succeeding.
     #[must_use]
     pub fn try_take(&self, bytes: u64) -> Option<Hold> {
         let held = self.inner.held.get();
@@ -66,25 +66,25 @@ impl Budget {
         Some(Hold { budget: self.clone(), bytes })
     }
 
-    /// A hold on nothing, to grow later.
+    /// Returns an empty reservation that can grow later.
     #[must_use]
     pub fn nothing(&self) -> Hold {
         Hold { budget: self.clone(), bytes: 0 }
     }
 
-    /// Bytes held now.
+    /// Returns the number of bytes currently reserved.
     #[must_use]
     pub fn held(&self) -> u64 {
         self.inner.held.get()
     }
 
-    /// Bytes not held now.
+    /// Returns the number of bytes currently free.
     #[must_use]
     pub fn free(&self) -> u64 {
         self.inner.most.saturating_sub(self.held())
     }
 
-    /// Bytes that can be held.
+    /// Returns the size of the budget in bytes.
     #[must_use]
     pub fn most(&self) -> u64 {
         self.inner.most
@@ -92,28 +92,29 @@ impl Budget {
 }
 
 impl Hold {
-    /// Bytes held.
+    /// Returns the number of reserved bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Changes what is held to `bytes`, also beyond the budget: for what turned out to be of another size after it was
-    /// taken, such as the one whole batch that a fetch always returns.
+    /// Changes the reservation to `bytes`, even if that exceeds the budget. Use it when the actual size differs from
+    /// the reserved size, for example because a fetch always returns at least one whole batch.
     ///
     /// # Panics
-    /// Never: a budget holds at least what its holds do.
+    /// Never panics, because a budget's count includes the bytes of all its reservations.
     pub fn resize(&mut self, bytes: u64) {
         let held = self.budget.inner.held.get();
-        assert!(held >= self.bytes, "{held} bytes held of which this holds {}", self.bytes);
+        assert!(held >= self.bytes, "the budget counts {held} reserved bytes, but this reservation alone has {}", self.bytes);
         self.budget.inner.held.set(held - self.bytes + bytes);
         self.bytes = bytes;
     }
 }
 
 impl Hold {
-    /// Holds `bytes` more if the others keep their share. A hold on nothing is given any amount, so that what is larger than a
-    /// share is late instead of impossible, and each gets up to `least` altogether.
+    /// Reserves `bytes` more if the other users keep their share, and returns whether it did. An empty reservation is
+    /// granted any amount, so a request that exceeds a share is delayed instead of never succeeding. Every reservation
+    /// may grow to at least `least` bytes.
     #[must_use]
     pub fn try_share(&mut self, bytes: u64, least: u64) -> bool {
         let shares = self.may_share(bytes, least);
@@ -123,7 +124,7 @@ impl Hold {
         shares
     }
 
-    /// Whether [`Self::try_share`] would give `bytes` now.
+    /// Returns whether [`Self::try_share`] would grant `bytes` now.
     #[must_use]
     pub fn may_share(&self, bytes: u64, least: u64) -> bool {
         let wanted = self.bytes.saturating_add(bytes);
@@ -188,10 +189,10 @@ mod tests {
     fn a_share_of_the_machine_is_split_over_its_cores_and_has_bounds() {
         assert_eq!(unwritten_share(16 << 30, 2), 1 << 30);
         assert_eq!(unwritten_share(1 << 40, 4), 2 << 30, "a stop has to write it");
-        assert_eq!(unwritten_share(64 << 20, 16), 4 << 20, "what a partition has in any case");
+        assert_eq!(unwritten_share(64 << 20, 16), 4 << 20, "a core gets at least the minimum of one partition");
     }
 
-    /// Lets each user in turn take one byte more until all are refused.
+    /// Lets the users take turns reserving one more byte until all are rejected. Returns the bytes that each holds.
     fn shared_by(users: usize, budget: &Budget) -> Vec<u64> {
         let mut holds: Vec<Hold> = (0..users).map(|_| budget.nothing()).collect();
         while holds.iter_mut().map(|hold| hold.try_share(1, 0)).filter(|took| *took).count() > 0 {}

@@ -1,10 +1,10 @@
-//! The checkpoint: what spares a restart the scan of everything, and the list of damages.
+//! The recovery checkpoint, which lets a restart skip a full scan, and the list of corrupt ranges.
 //!
-//! A checkpoint is advisory but for one thing: what it says was synced *was* synced, because it is
-//! written after the sync. It holds the closed segments with their ends, where a scan has to start in
-//! the newest one, the sessions, and where the last recovery opened its incarnation. Missing or
-//! wrong, everything is scanned. The list of damages is a file of its own, because it has to stay
-//! when a checkpoint is thrown away.
+//! A recovery checkpoint is advisory, with one guarantee: everything that it reports as synced *was* synced, because it
+//! is written after the sync. It stores the closed segments with their ends, the position in the newest segment
+//! at which a scan must start, the producer sessions, and the position at which the last recovery began its
+//! incarnation. If it is missing or invalid, recovery scans everything. The list of corrupt ranges is a separate file,
+//! because it must survive when a checkpoint is discarded.
 
 use crate::ids::{LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
@@ -17,43 +17,43 @@ use crate::segment::FilePosition;
 use crate::sessions::Sessions;
 use crate::transactions::Transactions;
 
-/// Name of the checkpoint file in the directory of a partition.
+/// Name of the recovery checkpoint file in a partition's directory.
 pub const CHECKPOINT_NAME: &str = "checkpoint";
 
-/// Name of the list of damages in the directory of a partition.
+/// Name of the file that lists corrupt ranges, in a partition's directory.
 pub const DAMAGED_NAME: &str = "damaged";
 
 const CHECKPOINT_MAGIC: [u8; 8] = *b"PYCHK001";
 const DAMAGED_MAGIC: [u8; 8] = *b"PYDMG001";
 const VERSION: u32 = 3;
-/// The version of logs without transactions. It is still read.
+/// The older format version, which has no transaction state. It can still be read.
 const VERSION_WITHOUT_TRANSACTIONS: u32 = 2;
 const DAMAGED_VERSION: u32 = 1;
 const CLOSED_BYTES: usize = 48;
 const DAMAGE_BYTES: usize = 40;
 
-/// The content of a checkpoint file.
+/// The contents of a recovery checkpoint file.
 #[derive(Clone, Debug)]
 pub(crate) struct Checkpoint {
     pub(crate) log: LogId,
     pub(crate) partition: PartitionId,
     pub(crate) incarnation: Incarnation,
-    /// Where the incarnation begins.
+    /// The position at which the incarnation begins.
     pub(crate) opening: Opening,
-    /// The partition was closed; a clean mark ends the newest segment.
+    /// Whether the partition was closed cleanly, in which case the newest segment ends with a clean mark.
     pub(crate) clean: bool,
     /// Append time of the last record.
     pub(crate) append_time: Timestamp,
-    /// Generation of the newest segment, whose base is `start.segment`.
+    /// The generation of the newest segment, whose base offset is `start.segment`.
     pub(crate) generation: u64,
     pub(crate) start: Start,
-    /// The segments before the newest, in order: see [`Self::closed_of`].
+    /// The segments before the newest segment, in order. See [`Self::closed_of`].
     pub(crate) closed: Vec<Closed>,
     pub(crate) sessions: Sessions,
     pub(crate) transactions: Transactions,
 }
 
-/// Where a scan starts: everything before it was on stable storage.
+/// The point at which a recovery scan starts. Everything before it was on stable storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Start {
     pub(crate) segment: Offset,
@@ -62,8 +62,8 @@ pub(crate) struct Start {
 }
 
 impl Checkpoint {
-    /// What a checkpoint says of these closed segments. With replicas not those that are in the object store only: they may be of another
-    /// replica, and overlap those that are here.
+    /// Returns the closed segments that a checkpoint lists. A replicated partition omits segments that are only in the
+    /// object store, because they may come from another replica and overlap the local segments.
     pub(crate) fn closed_of(manifest: &Manifest, closed: &[Closed]) -> Vec<Closed> {
         let is_here = |closed: &&Closed| {
             let remote = manifest.remote_at(closed.base);
@@ -73,40 +73,41 @@ impl Checkpoint {
         closed.iter().filter(is_here).copied().collect()
     }
 
-    /// The sessions as they were where a scan starts. What they had sent since is in the log, and the scan finds it; or it was
-    /// taken back for want of space, and its offsets may be those of others now.
+    /// Returns the producer sessions as they were at the start of the scan. The scan finds their later batches in the
+    /// log, unless those were rolled back for lack of disk space, in which case other batches may now have their
+    /// offsets.
     pub(crate) fn sessions_at_start(&self) -> Sessions {
         let mut sessions = self.sessions.clone();
         sessions.roll_back(self.start.offset);
         sessions
     }
 
-    /// As [`Self::sessions_at_start`].
+    /// Returns the transactions as they were at the start of the scan. See [`Self::sessions_at_start`].
     pub(crate) fn transactions_at_start(&self) -> Transactions {
         let mut transactions = self.transactions.clone();
         transactions.roll_back(self.start.offset);
         transactions
     }
 
-    /// The generation of the segment at `base`, if it is one that this speaks of.
+    /// Returns the generation of the segment at `base`, if the checkpoint lists that segment.
     pub(crate) fn generation_of(&self, base: Offset) -> Option<u64> {
         let newest = (self.start.segment == base).then_some(self.generation);
         self.closed_at(base).map(|closed| closed.generation).or(newest)
     }
 
-    /// The closed segment at `base`.
+    /// Returns the closed segment whose base offset is `base`.
     pub(crate) fn closed_at(&self, base: Offset) -> Option<&Closed> {
         self.closed.iter().find(|closed| closed.base == base)
     }
 
-    /// Whether a closed segment covers the offsets of a file that begins at `base`. Compaction has merged the two and removed the
-    /// file, so an operator must have put it back.
+    /// Returns whether `base` is inside a closed segment that starts earlier. Compaction has then merged the segment at
+    /// `base` into that segment and deleted its file, so an operator must have restored any such file.
     pub(crate) fn covers(&self, base: Offset) -> bool {
         let after = self.closed.partition_point(|closed| closed.base < base);
         self.closed[..after].last().is_some_and(|closed| base < closed.end)
     }
 
-    /// The file.
+    /// Encodes the contents of the file.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut builder = Builder::new(CHECKPOINT_MAGIC, VERSION);
         builder.u64(self.log.get()).u32(self.partition.get()).u32(self.incarnation.get());
@@ -125,10 +126,10 @@ impl Checkpoint {
         builder.finish()
     }
 
-    /// Reads the file.
+    /// Decodes the contents of the file.
     ///
     /// # Errors
-    /// Why it cannot be used.
+    /// Fails if the file is corrupt, invalid or has an unsupported version.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let (mut fields, has_transactions) = match Fields::open(bytes, CHECKPOINT_MAGIC, VERSION) {
             Err(FormatError::Version { found: VERSION_WITHOUT_TRANSACTIONS }) => {
@@ -195,7 +196,7 @@ impl Checkpoint {
         }
     }
 
-    /// Segments follow each other, and the scan starts within the newest.
+    /// Returns whether the segments are in order without overlap, and the scan starts within the newest segment.
     fn is_sound(&self) -> bool {
         let rising = self.closed.windows(2).all(|pair| pair[0].end <= pair[1].base);
         let last = self.closed.last();
@@ -208,7 +209,7 @@ impl Checkpoint {
     }
 }
 
-/// The file that lists `damages`.
+/// Encodes the file that lists the corrupt ranges in `damages`.
 pub(crate) fn encode_damages(damages: &[Damage]) -> Vec<u8> {
     let mut builder = Builder::new(DAMAGED_MAGIC, DAMAGED_VERSION);
     builder.u64(damages.len() as u64);
@@ -220,10 +221,10 @@ pub(crate) fn encode_damages(damages: &[Damage]) -> Vec<u8> {
     builder.finish()
 }
 
-/// Reads the list of damages.
+/// Decodes the list of corrupt ranges.
 ///
 /// # Errors
-/// Why it cannot be used; a scan of everything finds them again.
+/// Fails if the file is invalid. A full scan then finds the corrupt ranges again.
 pub(crate) fn decode_damages(bytes: &[u8]) -> Result<Vec<Damage>, FormatError> {
     let mut fields = Fields::open(bytes, DAMAGED_MAGIC, DAMAGED_VERSION)?;
     let count = fields.count(DAMAGE_BYTES)?;

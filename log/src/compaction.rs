@@ -1,13 +1,15 @@
-//! Compaction: of the records with a key, the newest stays.
+//! Log compaction, which keeps only the newest record for each key.
 //!
-//! Pure: [`plan`] says which segments a run looks at, [`map`] knows the newest offset of each key of what is new, [`sift`] says
-//! which records of a batch stay. `partition_file::compaction` reads, writes and swaps for them.
+//! This module does no I/O. [`plan`] selects the segments for a run, [`map`] stores the newest offset of each key in
+//! the dirty part, and [`sift`] decides which records of a batch to keep. `partition_file::compaction` reads, writes
+//! and swaps the segments.
 //!
-//! A run works through the closed segments from the first on. The part that no run has seen is *dirty*. The map takes the keys
-//! of the dirty part, as many as fit its memory; then all segments up to there are gone through, and what the map knows a
-//! later record of goes. If the map was full before the end, the next pass goes on behind it. So memory does not depend on
-//! the number of keys, and each further pass costs one more reading. Kafka's log cleaner works like this; rejected was a sort
-//! of all keys on disk, which reads and writes more than a second pass for all that fits a core's memory.
+//! A run processes the closed segments, starting with the first. The part that no run has processed yet is *dirty*. The
+//! map is filled with as many keys of the dirty part as fit in its memory. Then all segments up to that point are
+//! scanned, and every record for which the map has a newer offset is removed. If the map filled up early, the next pass
+//! continues from there. Memory use is therefore independent of the number of keys, and each extra pass costs one more
+//! read of the segments. Kafka's log cleaner works the same way. Sorting all keys on disk was rejected because, for any
+//! key count that fits in a core's memory, it reads and writes more than a second pass.
 
 pub(crate) mod map;
 pub(crate) mod plan;
@@ -20,25 +22,27 @@ use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::{COMPACTION_DIRTY_PERCENT_DEFAULT, COMPACTION_MEMORY_BYTES_DEFAULT};
 use plan::{Left, Progress};
 
-/// Name of the file, in the directory of a partition, that says how far compaction has come. Advisory: without it all is
-/// dirty.
+/// Name of the file in a partition's directory that stores the progress of compaction. The file is advisory: without
+/// it, the whole log is dirty.
 pub const PROGRESS_NAME: &str = "compaction";
 
 const MAGIC: [u8; 8] = *b"PYCMP001";
 const VERSION: u32 = 2;
-/// The version that did not count records. It is still read.
+/// The older format version, which has no record count. It can still be read.
 const VERSION_WITHOUT_COUNT: u32 = 1;
 
-/// How a partition is compacted.
+/// The compaction settings of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// For how long after its append a record is not touched.
+    /// The minimum time after its append before a record can be compacted.
     pub lag: Duration,
-    /// For how long after its append a tombstone stays at least. It goes at the next run, at the latest after as long again.
+    /// The minimum time after its append that a tombstone is retained. The next run after that removes it, at the
+    /// latest when the same time has passed again.
     pub tombstones: Duration,
-    /// How much of the bytes must be new to make a run worth it.
+    /// The minimum percentage of bytes that must be dirty for a run to start.
     pub dirty_percent: u32,
-    /// Memory for the newest offset of each key: 32 bytes a key when it is full. What does not fit is done in further passes.
+    /// Memory in bytes for the map of each key's newest offset. A full map uses 32 bytes per key. Keys that do not fit
+    /// are handled in further passes.
     pub memory_bytes: usize,
 }
 
@@ -53,32 +57,32 @@ impl Default for Policy {
     }
 }
 
-/// What compaction has done to a partition since it was opened, and what there is to do.
+/// Compaction statistics of a partition since it was opened, and the work that remains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionStats {
-    /// Passes over the segments.
+    /// The number of passes over the segments.
     pub passes: u64,
     /// Bytes of batches read.
     pub read_bytes: u64,
     /// Bytes of segments written.
     pub written_bytes: u64,
-    /// Segments that others took the place of.
+    /// The number of segments that were replaced.
     pub replaced_segments: u64,
-    /// Records removed because there were later ones.
+    /// The number of records removed because a newer record has the same key.
     pub removed_records: u64,
     /// Tombstones removed.
     pub removed_tombstones: u64,
-    /// When the last run ended; zero before the first.
+    /// The time at which the last run ended, or zero before the first run.
     pub ran: Timestamp,
-    /// The records below it are compacted.
+    /// The offset below which records are compacted.
     pub clean: Offset,
-    /// Bytes of the closed segments that may be compacted, as of the last look.
+    /// The size in bytes of the closed segments that are eligible for compaction, as of the last check.
     pub bytes: u64,
-    /// Bytes of those that are new since the last run.
+    /// The size in bytes of the eligible segments that are new since the last run.
     pub dirty_bytes: u64,
 }
 
-/// The file that says how far it has come.
+/// Encodes the compaction progress file.
 pub(crate) fn encode(log: LogId, partition: PartitionId, progress: &Progress) -> Vec<u8> {
     let mut builder = Builder::new(MAGIC, VERSION);
     builder.u64(log.get()).u32(partition.get());
@@ -89,10 +93,10 @@ pub(crate) fn encode(log: LogId, partition: PartitionId, progress: &Progress) ->
     builder.finish()
 }
 
-/// Reads the file of the partition.
+/// Decodes the partition's compaction progress file.
 ///
 /// # Errors
-/// Why it cannot be used; then everything is dirty.
+/// Fails if the file is invalid. The whole log is then treated as dirty.
 pub(crate) fn decode(
     bytes: &[u8],
     log: LogId,

@@ -1,5 +1,5 @@
-//! Bytes of the formats around batches, kept for good. `UPDATE_GOLDEN=1 cargo test -p pyralog-log
-//! golden` rewrites the files in `tests/golden`; read the diff.
+//! Golden files that permanently pin the storage formats other than the batch format.
+//! `UPDATE_GOLDEN=1 cargo test -p pyralog-log golden` rewrites the files in `tests/golden`. Review the diff afterwards.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -94,7 +94,7 @@ fn golden_pphm() {
     }
 }
 
-/// An open transaction, an aborted one, and one of which the outcome is not certain.
+/// Returns a state with one open transaction, one aborted transaction, and one whose outcome is not yet certain.
 fn transactions() -> Transactions {
     let mut transactions = Transactions::default();
     for (at, id, outcome) in

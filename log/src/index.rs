@@ -1,10 +1,10 @@
-//! The sparse index of a segment: where batches lie, by offset and by time.
+//! The sparse index of a segment, which locates batches by offset and by time.
 //!
-//! One entry per [`INDEX_INTERVAL_BYTES`] of stream, so that a read walks at most that many bytes of
-//! batch headers. Create times come from producers and need not rise, so an entry holds the largest
-//! create time *before* it: these rise, and the first batch that reaches a time lies between the
-//! last entry below that time and the next. The index is kept up by appends and by recovery alike;
-//! its file is advisory and is made again from the segment when it is missing or wrong.
+//! The index has one entry per [`INDEX_INTERVAL_BYTES`] of the stream, so a read scans batch headers over at most that
+//! many bytes. Producers set create times, which need not increase, so each entry stores the largest create time
+//! *before* it. These maxima never decrease, so the first batch that reaches a given time is between the last entry
+//! below that time and the next entry. Both appends and recovery update the index. Its file is advisory, and is rebuilt
+//! from the segment if it is missing or invalid.
 
 pub(crate) mod key_table;
 pub mod pphm;
@@ -23,35 +23,35 @@ pub const INDEX_VERSION: u32 = 1;
 
 const ENTRY_BYTES: usize = 24;
 
-/// A batch that the index points to.
+/// An index entry, which points to a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Where the offsets begin that it covers.
+    /// The first offset that the batch covers.
     pub offset: Offset,
-    /// Where it starts.
+    /// The file position at which the batch starts.
     pub position: FilePosition,
-    /// Largest create time of all records of the segment before it.
+    /// The largest create time of all earlier records in the segment.
     pub time_before: Timestamp,
 }
 
 impl Entry {
-    /// Where a walk from here starts.
+    /// Returns the starting point for a scan from this entry.
     #[must_use]
     pub const fn start(&self) -> Start {
         Start { position: self.position, offset: self.offset }
     }
 }
 
-/// Where a walk through a segment starts: a batch, or the mark of its group, lies there.
+/// The starting point for a scan of a segment. It points to a batch, or to the commit mark of a write group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Start {
-    /// The place.
+    /// The position in the segment file.
     pub position: FilePosition,
-    /// Offset of the first record at or behind it.
+    /// The offset of the first record at or after the position.
     pub offset: Offset,
 }
 
-/// The index of one segment. Invariant: entries rise in all three fields, the first two strictly.
+/// The sparse index of one segment. Invariant: offsets and positions strictly increase, and times never decrease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Index {
     base: Offset,
@@ -62,7 +62,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// The index of an empty segment.
+    /// Creates the index of an empty segment.
     #[must_use]
     pub const fn new(base: Offset) -> Self {
         Self {
@@ -74,14 +74,14 @@ impl Index {
         }
     }
 
-    /// Takes note of the batch at `position`, the next one of the segment.
+    /// Adds the segment's next batch, which is at `position`, to the index.
     ///
     /// # Panics
-    /// If it lies before the end of what was noted: the caller lost track of its file.
+    /// Panics if the batch starts before the end of the previous batch, which indicates a bug in the caller.
     pub fn observe(&mut self, header: &BatchHeader, position: FilePosition) {
         let offset = header.covered_from();
-        assert!(offset >= self.end_offset, "batch at {offset} after {}", self.end_offset);
-        assert!(position >= self.end_position, "batch at {position} after {}", self.end_position);
+        assert!(offset >= self.end_offset, "the batch at offset {offset} starts before the indexed end offset {}", self.end_offset);
+        assert!(position >= self.end_position, "the batch at position {position} starts before the indexed end position {}", self.end_position);
         let due = self
             .entries
             .last()
@@ -94,31 +94,32 @@ impl Index {
         self.time_max = self.time_max.max(header.max_create_time);
     }
 
-    /// Offset of the first record of the segment.
+    /// Returns the offset of the first record in the segment.
     #[must_use]
     pub const fn base(&self) -> Offset {
         self.base
     }
 
-    /// Offset after the last record noted.
+    /// Returns the offset after the last indexed record.
     #[must_use]
     pub const fn end_offset(&self) -> Offset {
         self.end_offset
     }
 
-    /// End of the last batch noted.
+    /// Returns the file position after the last indexed batch.
     #[must_use]
     pub const fn end_position(&self) -> FilePosition {
         self.end_position
     }
 
-    /// Largest create time noted; [`Timestamp::MIN`] if there is no record.
+    /// Returns the largest create time in the segment, or [`Timestamp::MIN`] if there are no records.
     #[must_use]
     pub const fn time_max(&self) -> Timestamp {
         self.time_max
     }
 
-    /// Where to start walking to reach the batch that contains `offset`: at or before that batch.
+    /// Returns the starting point for a scan that finds `offset`. It is at or before the batch that contains the
+    /// offset.
     #[must_use]
     pub fn start_of(&self, offset: Offset) -> Start {
         let after = self.entries.partition_point(|entry| entry.offset <= offset);
@@ -126,8 +127,8 @@ impl Index {
         after.checked_sub(1).map_or(beginning, |at| self.entries[at].start())
     }
 
-    /// Where to start walking to reach the first batch with a record created at or after `time`, or
-    /// `None` if the segment has none.
+    /// Returns the entry from which to scan for the first batch with a record created at or after `time`, or `None` if
+    /// the segment has no such record.
     #[must_use]
     pub fn entry_of_time(&self, time: Timestamp) -> Option<Entry> {
         if self.time_max < time || self.entries.is_empty() {
@@ -137,23 +138,24 @@ impl Index {
         Some(self.entries[after.saturating_sub(1)])
     }
 
-    /// The first entry beyond `position`: where a reader that met damage can go on.
+    /// Returns the first entry after `position`. A reader that found corruption can resume there.
     #[must_use]
     pub fn entry_after(&self, position: FilePosition) -> Option<Entry> {
         let after = self.entries.partition_point(|entry| entry.position <= position);
         self.entries.get(after).copied()
     }
 
-    /// The last entry before `position`.
+    /// Returns the last entry before `position`.
     #[must_use]
     pub fn entry_before(&self, position: FilePosition) -> Option<Entry> {
         let from = self.entries.partition_point(|entry| entry.position < position);
         from.checked_sub(1).map(|at| self.entries[at])
     }
 
-    /// Forgets every batch at or above `offset`, which ends at `position` from now on.
+    /// Truncates the index by removing every batch at or after `offset`. The segment now ends at `position`.
     ///
-    /// The largest create time stays: too large only makes a search by time look once in vain.
+    /// The largest create time is not lowered. A value that is too large only causes one unnecessary scan in a search
+    /// by time.
     pub fn cut(&mut self, offset: Offset, position: FilePosition) {
         let kept = self.entries.partition_point(|entry| entry.offset < offset);
         self.entries.truncate(kept);
@@ -163,7 +165,7 @@ impl Index {
         }
     }
 
-    /// The index file of a segment of `generation`.
+    /// Encodes the index file for the segment that has this `generation`.
     #[must_use]
     pub fn encode(&self, generation: u64) -> Vec<u8> {
         let mut builder = Builder::new(INDEX_MAGIC, INDEX_VERSION);
@@ -176,10 +178,10 @@ impl Index {
         builder.finish()
     }
 
-    /// Reads the index file of the segment of `generation` that starts at `base`.
+    /// Decodes the index file of the segment that has this `generation` and starts at `base`.
     ///
     /// # Errors
-    /// Why it cannot be used; the index is then made from the segment.
+    /// Fails if the file is invalid or belongs to another segment. The index is then rebuilt from the segment.
     pub fn decode(bytes: &[u8], generation: u64, base: Offset) -> Result<Self, FormatError> {
         let mut fields = Fields::open(bytes, INDEX_MAGIC, INDEX_VERSION)?;
         if (fields.u64()?, fields.u64()?) != (generation, base.get()) {
@@ -202,7 +204,8 @@ impl Index {
         if index.is_sound() { Ok(index) } else { Err(FormatError::Field { field: "entry" }) }
     }
 
-    /// Whether both point to the same batches and end at the same place. Create times may differ: see [`Self::cut`].
+    /// Returns whether both indexes point to the same batches and have the same end. Create times may differ, as
+    /// explained at [`Self::cut`].
     #[must_use]
     pub fn agrees_with(&self, other: &Self) -> bool {
         let places =
@@ -211,13 +214,13 @@ impl Index {
         ends(self) == ends(other) && places(self) == places(other)
     }
 
-    /// Number of entries.
+    /// Returns the number of entries.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is no entry: the segment has no batch.
+    /// Returns whether the index has no entries, which means that the segment has no batches.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -248,7 +251,7 @@ mod tests {
     use super::*;
     use crate::testing::header;
 
-    /// A segment of batches with these (body lengths, create times), and its index.
+    /// Returns the index and the batches of a segment, given each batch's body length and create time.
     fn segment(batches: &[(u16, u16)]) -> (Index, Vec<(BatchHeader, FilePosition)>) {
         let (mut index, mut all) = (Index::new(Offset::new(100)), Vec::new());
         let (mut offset, mut position) = (Offset::new(100), FilePosition::STREAM_START);

@@ -1,14 +1,14 @@
-//! Looks at the files of a partition from outside, with the eyes of the next recovery, and changes nothing.
+//! Read-only inspection of a partition's files, which reports what the next recovery would find.
 //!
-//! Recovery needs a core, the lock of the data directory, and leave to write. Whoever only wants to know has none of
-//! these: `pyralog inspect` runs beside a server, on a copy, on a disk that may only be read. So this is the walk of
-//! recovery ([`recovery`](crate::recovery)) without its shell: [`PartitionFacts`] holds what the small files say,
-//! [`SegmentScan`] says which bytes of a segment it wants next and takes them. Where they come from is the caller's
-//! business. The same table decides, so what is called damage here is what a recovery that reads everything would
-//! quarantine, and what is called cut is what it would cut.
+//! Recovery needs a core, the lock on the data directory, and write access. `pyralog inspect` has none of these,
+//! because it runs next to a server, on a copy, or on a read-only disk. This module therefore runs the scan of
+//! [`recovery`](crate::recovery) without its I/O layer. [`PartitionFacts`] holds the contents of the small files.
+//! [`SegmentScan`] requests the next bytes of a segment, and the caller supplies them from any source. The decision
+//! table is the same as in recovery, so the reported corruption and truncation are exactly what a full recovery would
+//! quarantine and truncate.
 //!
-//! Rejected: a walk of its own over marks and batches. It would be shorter, and it would be a second opinion about
-//! what a segment is.
+//! A separate scan over marks and batches was rejected. It would be shorter, but it could disagree with recovery
+//! about what a valid segment is.
 
 use std::ops::Range;
 
@@ -23,7 +23,8 @@ use crate::recovery::scan::{Event, Scan, Subject};
 use crate::recovery::{Cut, Damage, FileRow, HeaderFound, decide_file};
 use crate::segment::{FilePosition, SegmentHeader};
 
-/// What the small files of a partition's directory say.
+/// The decoded small files of a partition's directory: the recovery checkpoint, the list of corrupt ranges and the
+/// manifest.
 #[derive(Debug)]
 pub struct PartitionFacts {
     checkpoint: Result<Option<Checkpoint>, FormatError>,
@@ -31,44 +32,44 @@ pub struct PartitionFacts {
     manifest: Result<Option<Manifest>, FormatError>,
 }
 
-/// What a checkpoint says, for people.
+/// The contents of a recovery checkpoint, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointFacts {
-    /// Whose it is.
+    /// The log that the checkpoint belongs to.
     pub log: LogId,
-    /// Whose it is.
+    /// The partition that the checkpoint belongs to.
     pub partition: PartitionId,
-    /// The life of the partition that wrote it.
+    /// The incarnation of the partition at the time of writing.
     pub incarnation: Incarnation,
-    /// The partition was closed; nothing has to be scanned.
+    /// Whether the partition was closed cleanly, in which case no scan is needed.
     pub clean: bool,
-    /// Append time of the last record; [`Timestamp::MIN`] if there was none.
+    /// The append time of the last record, or [`Timestamp::MIN`] if there was none.
     pub append_time: Timestamp,
     /// Base offset of the newest segment.
     pub segment: Offset,
-    /// Everything before this place of the newest segment was on stable storage: a scan starts here.
+    /// The position in the newest segment at which a scan starts. Everything before it was on stable storage.
     pub position: FilePosition,
-    /// The offset at that place.
+    /// The offset at `position`.
     pub offset: Offset,
-    /// Segments before the newest that it vouches for: base offset, offset and position of the end. In order.
+    /// The closed segments that the checkpoint lists, in order, each as its base offset, end offset and end position.
     pub closed: Vec<(Offset, Offset, FilePosition)>,
-    /// Producer sessions that it knows.
+    /// The number of producer sessions in the checkpoint.
     pub sessions: usize,
 }
 
-/// A segment file of the directory.
+/// A segment file in a partition's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentFound {
-    /// The base offset in its name.
+    /// The base offset in the file name.
     pub base: Offset,
-    /// Its length.
+    /// The length of the file in bytes.
     pub len: u64,
-    /// Base offset of the segment after it; `None` for the newest.
+    /// The base offset of the next segment, or `None` for the newest segment.
     pub next: Option<Offset>,
 }
 
 impl PartitionFacts {
-    /// Reads the files; `None` stands for one that is missing.
+    /// Decodes the small files. Pass `None` for a file that is missing.
     #[must_use]
     pub fn read(
         checkpoint: Option<&[u8]>,
@@ -83,18 +84,19 @@ impl PartitionFacts {
         }
     }
 
-    /// The manifest; `None` if there is none, as in a young partition.
+    /// Returns the manifest, or `None` if there is none, as in a new partition.
     ///
     /// # Errors
-    /// Why it cannot be used; the partition does not open then.
+    /// Fails if the manifest is invalid. The partition then cannot be opened.
     pub fn manifest(&self) -> Result<Option<&Manifest>, FormatError> {
         self.manifest.as_ref().map(Option::as_ref).map_err(|error| *error)
     }
 
-    /// The records before the `first` segment that is there, if some should be: the manifest says from where on.
+    /// Returns the records that are missing between the manifest's low watermark and `first`, the base offset of the
+    /// first existing segment.
     #[must_use]
     pub fn missing_front(&self, first: Offset) -> Option<Damage> {
-        // A segment without anything beside it was put there by hand.
+        // Without a checkpoint, the segment was copied here by hand, so nothing counts as missing.
         self.usable()?;
         let manifest = self.manifest().ok()?;
         let low = manifest.map_or(Offset::ZERO, |manifest| manifest.low);
@@ -107,18 +109,18 @@ impl PartitionFacts {
         })
     }
 
-    /// Where the segment at `base` ends at the latest, if `next` is the next one that is there: those between them may be
-    /// in the object store.
+    /// Returns an upper bound on the end offset of the segment at `base`, given that `next` is the next local segment.
+    /// Segments between the two may be in the object store.
     fn end_at_most(&self, base: Offset, next: Offset) -> Offset {
         let remote = self.manifest().ok().flatten().map_or(&[][..], |manifest| &manifest.remote);
         let between = remote.iter().map(|remote| remote.base).filter(|remote| *remote > base);
         between.min().map_or(next, |remote| remote.min(next))
     }
 
-    /// The checkpoint; `None` if there is none.
+    /// Returns the recovery checkpoint, or `None` if there is none.
     ///
     /// # Errors
-    /// Why it cannot be used; everything is scanned then.
+    /// Fails if the checkpoint is invalid. Recovery then scans everything.
     pub fn checkpoint(&self) -> Result<Option<CheckpointFacts>, FormatError> {
         let checkpoint = self.checkpoint.as_ref().map_err(|error| *error)?.as_ref();
         Ok(checkpoint.map(|found| CheckpointFacts {
@@ -139,10 +141,10 @@ impl PartitionFacts {
         }))
     }
 
-    /// The damages that are known, in order of offset; none if there is no list.
+    /// Returns the known corrupt ranges in offset order. The result is empty if the list file does not exist.
     ///
     /// # Errors
-    /// Why the list cannot be used.
+    /// Fails if the list file is invalid.
     pub fn damages(&self) -> Result<&[Damage], FormatError> {
         self.damages.as_deref().map_err(|error| *error)
     }
@@ -151,8 +153,9 @@ impl PartitionFacts {
         self.checkpoint.as_ref().ok().and_then(Option::as_ref)
     }
 
-    /// Whether the file of a closed segment is another than the checkpoint knows: an older one, say, that was put back. `block`
-    /// is its header. Beside a running server a compaction may have replaced it since the checkpoint was read.
+    /// Returns whether the file of a closed segment differs from the file that the checkpoint lists, for example
+    /// because an older file was restored. `block` is the file's header block. If a server is running, compaction may
+    /// have replaced the file since the checkpoint was read.
     #[must_use]
     pub fn is_replaced(&self, base: Offset, block: &[u8]) -> bool {
         let Some(header) = SegmentHeader::decode(block) else { return false };
@@ -162,7 +165,8 @@ impl PartitionFacts {
             && swap.is_none_or(|swap| swap.generation != header.generation)
     }
 
-    /// Whether compaction has merged the segment at `base` into another one, so that a file of it is a leftover or was put back.
+    /// Returns whether compaction has merged the segment at `base` into another segment. A file for it is then a
+    /// leftover or was restored by hand.
     #[must_use]
     pub fn is_merged(&self, base: Offset) -> bool {
         let swap = self.manifest().ok().flatten().and_then(|manifest| manifest.swap);
@@ -170,8 +174,8 @@ impl PartitionFacts {
         !is_going && self.usable().is_some_and(|known| known.covers(base))
     }
 
-    /// Starts the walk through a segment, of whose file `block` is the first [`SEGMENT_HEADER_BYTES`]. It must be of
-    /// `owner` if that is known.
+    /// Starts a scan of a segment. `block` is the first [`SEGMENT_HEADER_BYTES`] of its file. If `owner` is given, the
+    /// segment must belong to that log and partition.
     ///
     /// [`SEGMENT_HEADER_BYTES`]: crate::segment::SEGMENT_HEADER_BYTES
     #[must_use]
@@ -225,7 +229,7 @@ impl PartitionFacts {
     }
 }
 
-/// What a header is for the segment at `base`.
+/// Classifies the header of the segment at `base`.
 fn judge(
     header: Option<&SegmentHeader>,
     base: Offset,
@@ -240,36 +244,36 @@ fn judge(
     }
 }
 
-/// What a walk through a segment came to.
+/// The result of scanning a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Survey {
-    /// The file.
+    /// The segment file.
     pub found: SegmentFound,
-    /// Its header; `None` if neither copy of it is sound.
+    /// The segment header, or `None` if neither copy is intact.
     pub header: Option<SegmentHeader>,
-    /// What the header is.
+    /// The classification of the header.
     pub state: HeaderFound,
-    /// What recovery would do with the file.
+    /// The action that recovery would take for the file.
     pub row: FileRow,
-    /// Sound batches.
+    /// The number of intact batches.
     pub batches: u64,
-    /// Records in them.
+    /// The number of records in the batches read.
     pub records: u64,
-    /// Bytes of them.
+    /// The total size of the intact batches, in bytes.
     pub batch_bytes: u64,
-    /// Smallest and largest append time, if there is a batch.
+    /// The smallest and largest append time, if there is a batch.
     pub appended: Option<(Timestamp, Timestamp)>,
-    /// Largest create time, if there is a batch.
+    /// The largest create time, if there is a batch.
     pub created_max: Option<Timestamp>,
-    /// Epochs of the first and last batch, if there is one.
+    /// The epochs of the first and last batch, if there is a batch.
     pub epochs: Option<(Epoch, Epoch)>,
     /// Offset after the last record.
     pub end: Offset,
-    /// Where the stream ends.
+    /// The file position at which the stream ends.
     pub end_position: FilePosition,
-    /// Promised records that cannot be read, in order; at most [`DAMAGES_MAX`].
+    /// The ranges of records that should be durable but cannot be read, in order. There are at most [`DAMAGES_MAX`].
     pub damages: Vec<Damage>,
-    /// Where recovery would end the log before unfinished writes.
+    /// The point at which recovery would truncate the log to remove incomplete writes.
     pub cut: Option<Cut>,
 }
 
@@ -296,26 +300,27 @@ impl Survey {
     }
 }
 
-/// Something that the walk met, in file order.
+/// An item that a scan found. Items are reported in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// A batch whose checksums are right.
+    /// A batch with valid checksums.
     Batch {
-        /// Its header.
+        /// The batch header.
         header: BatchHeader,
-        /// Where it lies.
+        /// The position of the batch in the file.
         position: FilePosition,
     },
-    /// Promised records that cannot be read.
+    /// Records that should be durable but cannot be read.
     Damage(Damage),
 }
 
-/// A walk through a segment. Wants bytes with [`Self::need`], takes them with [`Self::supply`], and ends with
-/// [`Self::survey`].
+/// A scan of a segment. The caller reads the bytes that [`Self::need`] requests, passes them to [`Self::supply`], and
+/// finally calls [`Self::survey`].
 #[derive(Debug)]
 pub struct SegmentScan {
     survey: Survey,
-    /// `None` if nothing in the file can be told from a former life.
+    /// The recovery scan, or `None` if the file's current data cannot be distinguished from data left by an earlier
+    /// use.
     scan: Option<Scan>,
     events: Vec<Event>,
 }
@@ -352,8 +357,8 @@ impl SegmentScan {
         Self { survey, scan, events: Vec::new() }
     }
 
-    /// The bytes to supply next, as positions in the file; `None` at the end of the walk. Fewer may be supplied only
-    /// where the file ends.
+    /// Returns the byte range of the file to supply next, or `None` when the scan is complete. The caller may supply
+    /// fewer bytes only at the end of the file.
     #[must_use]
     pub fn need(&self) -> Option<Range<u64>> {
         let need = self.scan.as_ref()?.need().ok()?;
@@ -361,7 +366,7 @@ impl SegmentScan {
         Some(start..start + need.len as u64)
     }
 
-    /// Takes the bytes that [`Self::need`] asked for, and tells `visit` what they show.
+    /// Processes the bytes that [`Self::need`] requested, and calls `visit` for each item found.
     pub fn supply(&mut self, bytes: &[u8], visit: &mut dyn FnMut(&Seen)) {
         let Some(scan) = &mut self.scan else { return };
         scan.supply(bytes, &mut self.events);
@@ -383,7 +388,7 @@ impl SegmentScan {
         }
     }
 
-    /// What the walk came to so far.
+    /// Returns the result of the scan so far.
     #[must_use]
     pub fn survey(self) -> Survey {
         self.survey

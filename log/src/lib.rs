@@ -1,4 +1,4 @@
-//! The log of a partition: segments, indexes, recovery and the memory-only log.
+//! The storage of a partition: segments, indexes, recovery and the in-memory log.
 #![forbid(unsafe_code)]
 
 pub mod budget;

@@ -1,4 +1,4 @@
-//! Every maximum of this crate, with its unit and derivation.
+//! All limits of this crate, each with its unit and derivation.
 
 mod merkle;
 mod partition;
@@ -10,7 +10,7 @@ pub use merkle::*;
 pub use partition::*;
 pub use tier::*;
 
-/// The limits that this crate adds to those of the formats, in the order in which they are printed.
+/// Returns the limits that this crate adds to those of the formats crate, in the order in which they are printed.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     [partition::PARTITION, tier::TIER, merkle::MERKLE].concat()

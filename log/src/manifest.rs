@@ -1,28 +1,28 @@
-//! The manifest of a partition: where its log begins, which swap of segments is under way, and what
-//! lies in the object store.
+//! The manifest of a partition. It records the log's start offset, any segment swap in progress, and the segments in
+//! the object store.
 //!
-//! It is the one small file that is not advisory: what it says is true, whatever files lie beside it.
-//! A partition without one is young: nothing was ever taken from its front. It is replaced as a whole,
-//! and holds its content twice, each copy in blocks of its own, so that one bad sector costs nothing;
-//! with neither copy sound the partition does not open.
+//! The manifest is the only small file that is not advisory: it is authoritative regardless of the other files in the
+//! directory. A partition without a manifest has never had records removed from its start. The file is replaced as a
+//! whole. It holds two copies of its contents in separate blocks, so that one bad sector loses nothing. If neither copy
+//! is intact, the partition does not open.
 //!
 //! ```text
 //!   | copy, zeros to a multiple of 4096 | the same again |
 //! ```
 //!
-//! The order of things is always the same: first the manifest says that something is gone, or is in the
-//! store; when that is durable the files go. A recovery removes what the manifest says is gone, so it
-//! may crash anywhere.
+//! Changes always happen in the same order. First the manifest records that data is deleted or is in the object store.
+//! The files are deleted only after that is durable. Recovery deletes any files that the manifest marks as deleted, so
+//! a crash at any point is safe.
 //!
-//! A partition with several replicas writes version 2, which also has what they agreed on: epochs, and the cut of
-//! records that this replica had and the others do not. Its file has two states, and the newer one counts:
+//! A replicated partition writes version 2, which adds the state that the replicas agreed on: the epochs, and the
+//! truncation of records that only this replica had. The file then holds two states, and the newer state applies:
 //!
 //! ```text
 //!   | copy | the same again | older copy | the same again |
 //! ```
 //!
-//! After a failover many replicas change their manifests at once, so each writes over the older state: one write that is on stable
-//! storage when it is done, in place of two syncs and a new name.
+//! After a failover, many replicas change their manifests at once, so each overwrites its older state in place. That
+//! takes one synchronous write instead of two syncs and a rename.
 
 use crate::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
@@ -30,86 +30,92 @@ use crate::limits::{EPOCHS_MAX, REMOTE_SEGMENTS_MAX};
 use crate::mark::Incarnation;
 use crate::segment::BLOCK_BYTES;
 
-/// Name of the manifest in the directory of a partition.
+/// Name of the manifest file in a partition's directory.
 pub const MANIFEST_NAME: &str = "manifest";
 
-/// Name of a segment that is complete and is to take the place of others.
+/// File name of a complete segment that is about to replace other segments.
 pub const SWAP_NAME: &str = "swap.tmp";
 
 const MAGIC: [u8; 8] = *b"PYMAN001";
 const VERSION: u32 = 1;
 
-/// Of a partition with several replicas.
+/// The format version for replicated partitions.
 const VERSION_REPLICA: u32 = 2;
 
-/// Bytes of a [`RemoteSegment`] in a copy. With replicas there is the epoch, too.
+/// Size in bytes of an encoded [`RemoteSegment`]. A replicated partition also stores the epoch.
 const REMOTE_BYTES: usize = 88;
 
-/// Bytes of an [`EpochStart`] in a copy.
+/// Size in bytes of an encoded [`EpochStart`].
 const EPOCH_BYTES: usize = 16;
 
-/// The content of a manifest. Invariant: the low watermark only moves forward; remote segments rise and do not
-/// overlap.
+/// The contents of a manifest. Invariants: the low watermark only moves forward, and remote segments are in offset
+/// order. They can overlap only in a replicated partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
-    /// First offset that can be read. It may lie inside a segment.
+    /// The low watermark: the first offset that can be read. It may be in the middle of a segment.
     pub low: Offset,
-    /// The swap of segments that is under way.
+    /// The segment swap in progress, if any.
     pub swap: Option<Swap>,
-    /// What lies in the object store, by base offset.
+    /// The segments in the object store, ordered by base offset.
     pub remote: Vec<RemoteSegment>,
-    /// What it agreed on with other replicas; `None` if it never had any.
+    /// The state agreed with the other replicas, or `None` if the partition has never been replicated.
     pub replica: Option<ReplicaState>,
 }
 
-/// What a replica must not forget.
+/// The state that a replica must persist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaState {
-    /// How many changes of the manifest there were: of the two states in the file, the newer one has more.
+    /// The number of changes made to the manifest. Of the two states in the file, the newer state has the higher
+    /// number.
     pub changes: u64,
-    /// The replica takes no records from leaders of epochs up to this one, and leads none of them.
+    /// The highest sealed epoch. The replica accepts no records from the leader of this or any earlier epoch, and does
+    /// not lead these epochs.
     pub sealed: Epoch,
-    /// Every record below it is final. The replica may have known of more before it was restarted.
+    /// Every record below this offset is committed. The replica may have known a higher commit point before it
+    /// restarted.
     pub committed: Offset,
-    /// The epochs of the log that it leads or follows, and where each began. Rising in both.
+    /// The epochs of the log that the replica leads or follows, each with its start offset. Both are in ascending
+    /// order.
     pub epochs: Vec<EpochStart>,
-    /// The records that are being cut.
+    /// The truncation in progress, if any.
     pub cut: Option<EndCut>,
-    /// When the partition was closed, it lacked records that it had once said to have.
+    /// Whether, when the partition was closed, it was missing records that it had previously acknowledged.
     pub lacks_records: bool,
-    /// The segment files that ended at or before it have gone, because the object store has their records.
+    /// Segment files that end at or before this offset have been deleted, because the object store has their records.
     pub local: Offset,
 }
 
-/// Where an epoch began.
+/// The offset at which an epoch began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochStart {
     /// The epoch.
     pub epoch: Epoch,
-    /// Offset of its first record, or of the first one after it if it had none.
+    /// The offset of the epoch's first record, or of the next record after the epoch if it had none.
     pub start: Offset,
 }
 
-/// A cut of records that were synced. From the moment that the manifest names it, they are gone.
+/// A truncation of synced records from the end of the log. The records count as deleted as soon as the manifest
+/// contains this value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndCut {
-    /// The log ends here.
+    /// The new end offset of the log.
     pub at: Offset,
-    /// The life that cut. The next one has a higher number than every mark behind the cut, also without a checkpoint.
+    /// The incarnation that truncated the log. It ensures that the next incarnation is higher than that of every mark
+    /// after the truncation point, even without a checkpoint.
     pub incarnation: Incarnation,
 }
 
-/// A swap: the segment of `generation`, until then called [`SWAP_NAME`], takes the place of all that begin in
-/// `first..end`. From the moment that the manifest says so the new one counts.
+/// A segment swap. The segment with `generation`, which is named [`SWAP_NAME`] until the swap, replaces all segments
+/// that start in `first..end`. The swap takes effect as soon as the manifest contains it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Swap {
-    /// Base offset of the first segment that is replaced, and of the one that replaces it.
+    /// The base offset of the first replaced segment, which is also the base offset of the new segment.
     pub first: Offset,
-    /// End offset of the last segment that is replaced.
+    /// The end offset of the last replaced segment.
     pub end: Offset,
     /// Generation of the new segment.
     pub generation: u64,
@@ -118,42 +124,42 @@ pub struct Swap {
 /// A segment in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemoteSegment {
-    /// Offset of its first record.
+    /// The offset of the segment's first record.
     pub base: Offset,
-    /// Offset after its last record.
+    /// The offset after the last record.
     pub end: Offset,
-    /// Its generation.
+    /// The generation of the segment.
     pub generation: u64,
-    /// Length of the object.
+    /// The length of the object in bytes.
     pub bytes: u64,
     /// Largest append time.
     pub append_max: Timestamp,
     /// Largest create time.
     pub create_max: Timestamp,
-    /// BLAKE3 of the object.
+    /// The BLAKE3 hash of the object.
     pub hash: [u8; 32],
-    /// The segment file is in the directory too.
+    /// Whether the segment also exists as a local file.
     pub is_local: bool,
-    /// The epoch of the leader that uploaded it; zero if the partition had no replicas then.
+    /// The epoch of the leader that uploaded the segment, or zero if the partition was not replicated at the time.
     pub epoch: Epoch,
 }
 
-/// What a manifest file is.
+/// A decoded manifest file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Decoded {
     pub(crate) manifest: Manifest,
-    /// One copy is damaged.
+    /// Whether at least one copy in the file is corrupt.
     pub(crate) is_hurt: bool,
 }
 
 impl Manifest {
-    /// Of a partition of which nothing is gone and nothing is in the store.
+    /// Creates the manifest of a partition that has no deleted records and no segments in the object store.
     #[must_use]
     pub const fn new(log: LogId, partition: PartitionId) -> Self {
         Self { log, partition, low: Offset::ZERO, swap: None, remote: Vec::new(), replica: None }
     }
 
-    /// The file.
+    /// Encodes the contents of the file.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut file = self.encode_state();
         if self.replica.is_some() {
@@ -162,8 +168,9 @@ impl Manifest {
         file
     }
 
-    /// What to write over the older state in the file of a replica, which says `before`, and where. `None` if the file has to be
-    /// replaced: it is not there, of version 1, or of another length.
+    /// Returns the position and bytes that overwrite the older state in a replica's file, whose current manifest is
+    /// `before`. Returns `None` if the file must be replaced because it does not exist, has version 1, or has a
+    /// different length.
     pub(crate) fn encode_over(&self, before: &Self) -> Option<(u64, Vec<u8>)> {
         let changes = self.replica.as_ref()?.changes;
         let is_there = before.replica.as_ref()?.changes > 0;
@@ -172,7 +179,7 @@ impl Manifest {
         fits.then(|| (changes % 2 * state.len() as u64, state))
     }
 
-    /// Two equal copies.
+    /// Encodes the state as two identical copies.
     fn encode_state(&self) -> Vec<u8> {
         let version = if self.replica.is_some() { VERSION_REPLICA } else { VERSION };
         let mut builder = Builder::new(MAGIC, version);
@@ -198,8 +205,8 @@ impl Manifest {
         state
     }
 
-    /// Forgets the objects whose segments a swap has replaced, and returns them. An upload may have come to an end while the new
-    /// segment was written.
+    /// Removes and returns the remote segments that `swap` replaces. An upload may have completed while the new segment
+    /// was being written.
     pub(crate) fn forget_replaced(&mut self, swap: &Swap) -> Vec<RemoteSegment> {
         let is_replaced = |remote: &mut RemoteSegment| {
             remote.base < swap.end
@@ -209,10 +216,10 @@ impl Manifest {
         self.remote.extract_if(.., is_replaced).collect()
     }
 
-    /// Reads the file: the newest state of which a copy is sound.
+    /// Decodes the file and returns the newest state that has an intact copy.
     ///
     /// # Errors
-    /// What is wrong with the first copy, if all are damaged.
+    /// Returns the error of the first copy if all copies are corrupt.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Decoded, FormatError> {
         let (first, second) = bytes.split_at(bytes.len() / 2);
         let states = [first, second].map(|state| Self::decode_state(state, VERSION_REPLICA));
@@ -234,13 +241,13 @@ impl Manifest {
         }
     }
 
-    /// What a file says, to a reader that changes nothing; `None` if all of its copies are damaged.
+    /// Decodes a manifest file for read-only use. Returns `None` if all copies are corrupt.
     #[must_use]
     pub fn read(file: &[u8]) -> Option<Self> {
         Self::decode(file).ok().map(|decoded| decoded.manifest)
     }
 
-    /// Whether all copies in a file are sound, to a reader that changes nothing.
+    /// Returns whether all copies in a manifest file are intact. Does not repair the file.
     #[must_use]
     pub fn is_whole(file: &[u8]) -> bool {
         Self::decode(file).is_ok_and(|decoded| !decoded.is_hurt)
@@ -280,9 +287,10 @@ impl Manifest {
         manifest.check().map(|()| manifest)
     }
 
-    /// Whether it contradicts itself.
+    /// Checks that the manifest is internally consistent.
     pub(crate) fn check(&self) -> Result<(), FormatError> {
-        // Leaders begin their segments at different offsets.
+        // Remote segments of a replicated partition can overlap, because different leaders start their segments at
+        // different offsets.
         let may_overlap = self.replica.is_some();
         let rising = self.remote.windows(2).all(|pair| {
             let rises = pair[0].base < pair[1].base && pair[0].end < pair[1].end;
@@ -304,18 +312,19 @@ impl Manifest {
         }
     }
 
-    /// Where the newest epoch began; zero without one.
+    /// Returns the offset at which the newest epoch began, or zero if there is no epoch.
     pub(crate) fn epoch_began(&self) -> Offset {
         let last = self.replica.as_ref().and_then(|replica| replica.epochs.last());
         last.map_or(Offset::ZERO, |last| last.start)
     }
 
-    /// The cut that is under way.
+    /// Returns the truncation in progress, if any.
     pub(crate) fn cut(&self) -> Option<EndCut> {
         self.replica.as_ref()?.cut
     }
 
-    /// Notes as final what cannot be taken back: what was removed, or replaced by compaction.
+    /// Advances the stored commit point past records whose changes cannot be undone, because they were deleted or
+    /// replaced by compaction.
     pub(crate) fn note_final(&mut self) {
         let swapped = self.swap.map_or(Offset::ZERO, |swap| swap.end);
         if let Some(replica) = &mut self.replica {
@@ -323,7 +332,7 @@ impl Manifest {
         }
     }
 
-    /// The segment in the store that has the record at `offset`.
+    /// Returns the remote segment that contains `offset`.
     #[must_use]
     pub fn remote_at(&self, offset: Offset) -> Option<&RemoteSegment> {
         let after = self.remote.partition_point(|remote| remote.base <= offset);

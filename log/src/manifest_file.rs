@@ -9,11 +9,11 @@ use crate::limits::SMALL_FILE_BYTES_MAX;
 use crate::manifest::{MANIFEST_NAME, Manifest};
 use crate::partition::{OpenError, PartitionConfig};
 
-/// The manifest of the partition in `dir`; a young one if there is none. What it says is on stable storage when this resolves. A copy
-/// that is damaged is written again.
+/// Reads the manifest of the partition in `dir`, or returns an empty manifest if there is none. The result is on stable
+/// storage when the future completes. A corrupt copy is rewritten.
 ///
 /// # Errors
-/// If it cannot be read, no copy is sound, or it is of another partition.
+/// Fails if the file cannot be read, has no intact copy, or belongs to another partition.
 pub(crate) async fn read(dir: &Path, config: &PartitionConfig) -> Result<Manifest, OpenError> {
     let path = dir.join(MANIFEST_NAME);
     let bytes = match file::read_small(&path, SMALL_FILE_BYTES_MAX).await {
@@ -30,21 +30,21 @@ pub(crate) async fn read(dir: &Path, config: &PartitionConfig) -> Result<Manifes
         return Err(OpenError::Foreign { dir: dir.to_owned() });
     }
     if decoded.is_hurt {
-        tracing::warn!(path = %path.display(), "one copy of the manifest is damaged, written again");
+        tracing::warn!(path = %path.display(), "one copy of the manifest is corrupt; rewriting it");
         file::write_small_atomic(&path, manifest.encode()).await?;
     } else if manifest.replica.is_some() {
-        // The process may have ended while it wrote over the older state. A loss of power must not take that back any more once
-        // other replicas rely on it.
+        // The process may have exited while it was overwriting the older state. Write the state again, so that a power
+        // failure cannot undo it after other replicas rely on it.
         let before = manifest.clone();
         change(&path, &before, &mut manifest).await?;
     }
     Ok(manifest)
 }
 
-/// Makes the manifest at `path`, which says `before`, say `next`. Durable when it resolves.
+/// Changes the manifest at `path` from `before` to `next`. The change is durable when the future completes.
 ///
 /// # Errors
-/// If it cannot be written; then it says either.
+/// Fails if the file cannot be written. It then holds either `before` or `next`.
 pub(crate) async fn change(
     path: &Path,
     before: &Manifest,
@@ -56,8 +56,8 @@ pub(crate) async fn change(
     if let Some((position, state)) = next.encode_over(before) {
         match file::write_over(path, position, state).await {
             Ok(()) => return Ok(()),
-            // What the file holds is not known any more. Another one takes its place.
-            Err(error) => tracing::warn!(%error, "the manifest is replaced"),
+            // The contents of the file are now unknown, so replace the whole file.
+            Err(error) => tracing::warn!(%error, "could not update the manifest in place; replacing the file"),
         }
     }
     file::write_small_atomic(path, next.encode()).await

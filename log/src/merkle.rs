@@ -1,4 +1,5 @@
-//! The Merkle tree of a partition (`pyralog_formats::merkle`), and the files that hold its state and the roots of segments.
+//! The Merkle tree of a partition (`pyralog_formats::merkle`), and the files that store its state and the segment
+//! roots.
 
 mod segment_root;
 mod state;

@@ -1,18 +1,18 @@
-//! The pace of the background: how many bytes a second it may read and write on a core.
+//! The rate limit for background work: the bytes per second that it may read and write on a core.
 //!
-//! A token bucket, kept as the moment at which it will be full again: taking bytes moves that moment on, and
-//! whoever moved it beyond now waits until it has come. So a large piece may be taken at any time, and the
-//! pieces after it wait for it; over any second at most the rate and a tenth of it is taken.
+//! The limiter is a token bucket, stored as the time at which it will be full again. Taking bytes advances that time,
+//! and the caller waits if it is too far in the future. A request of any size can therefore be made at any time, and
+//! later requests wait for it. At most 1.1 times the rate is consumed in any one second.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use pyralog_runtime::time::{self, Monotonic};
 
-/// What may be taken at once after a rest: this long of the rate.
+/// The burst allowed after an idle period, expressed as time at the full rate.
 const BURST: Duration = Duration::from_millis(100);
 
-/// The bucket. Invariant: everything taken is paid for at `paid_at`.
+/// A token bucket. Invariant: all bytes taken so far are paid for at the time `paid_at`.
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     bytes_per_second: u64,
@@ -20,7 +20,7 @@ struct Bucket {
 }
 
 impl Bucket {
-    /// Takes `bytes`; returns how long to wait before they are used.
+    /// Takes `bytes` from the bucket, and returns how long to wait before using them.
     fn take(&mut self, now: Monotonic, bytes: u64) -> Duration {
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
         let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
@@ -29,25 +29,25 @@ impl Bucket {
     }
 }
 
-/// The pace of all background work of one core.
+/// The rate limiter for all background work on one core.
 #[derive(Debug)]
 pub struct Pace {
     bucket: Cell<Bucket>,
 }
 
 impl Pace {
-    /// At most `bytes_per_second`, but for a tenth of a second at once.
+    /// Creates a limiter that allows `bytes_per_second`, with a burst of a tenth of a second.
     ///
     /// # Panics
-    /// If that is zero.
+    /// Panics if `bytes_per_second` is zero.
     #[must_use]
     pub const fn new(bytes_per_second: u64) -> Self {
-        assert!(bytes_per_second > 0, "a pace of nothing never ends");
+        assert!(bytes_per_second > 0, "the rate must be greater than zero");
         Self { bucket: Cell::new(Bucket { bytes_per_second, paid_at: Monotonic::ZERO }) }
     }
 
-    /// Takes `bytes`, which are about to be read or written; resolves when it is their turn. Whoever drops it has taken
-    /// them all the same.
+    /// Waits until `bytes` may be read or written. The bytes count against the limit even if the future is dropped
+    /// while waiting.
     pub async fn take(&self, bytes: u64) {
         let mut bucket = self.bucket.get();
         let wait = bucket.take(time::now(), bytes);
@@ -80,7 +80,7 @@ mod tests {
                 for (at, bytes) in &used[first..] {
                     sum += bytes;
                     let micros = at.since(used[first].0).as_micros();
-                    // The last piece may be longer than what was left, and is paid for afterwards.
+                    // The last request may exceed the remaining tokens, and is paid for afterwards.
                     assert!(
                         u128::from(sum - bytes) <= micros + 100_000 + 65_535,
                         "{sum} in {micros}"

@@ -1,25 +1,26 @@
-//! The partition: decides what is appended, written, acknowledged, seen and evicted. No I/O.
+//! The partition state machine. It decides what is appended, written, acknowledged, visible and evicted, and does no
+//! I/O.
 //!
-//! An append is copied once, into the group that is being gathered, and sealed there. While one
-//! group is in flight the next gathers; when the write is done, everything that gathered goes out
-//! as one write. So one sync serves all that arrived during the last one, and no timer is needed.
+//! An append is copied once, into the write group that is being filled, and is sealed there. While one group is in
+//! flight, the next one fills. When the write completes, everything that has accumulated is submitted as one write. One
+//! sync therefore serves all appends that arrived during the previous sync, and no timer is needed.
 //!
-//! Bytes and copies of an append: one pass of CRC over the incoming bytes, one copy into the
-//! group's buffer, 120 bytes hashed per batch to seal it, 128 to chain it into the mark. Nothing is
-//! allocated per batch but by growth of the queues and the index.
+//! An append costs one CRC pass over the incoming bytes and one copy into the group's buffer. For each batch, sealing
+//! hashes 120 bytes, and chaining it into the commit mark hashes 128. Nothing is allocated per batch, except when the
+//! queues or the index grow.
 //!
-//! Three offsets follow each other: `synced <= written <= end`. The commit point is the one that the
-//! log's level names, unless other replicas are behind it; an acknowledgement waits for the one that the
-//! request names, and for the commit point if there are other replicas.
+//! Three offsets advance in order: `synced <= written <= end`. The commit point is the offset that corresponds to the
+//! log's durability level, unless other replicas lag behind it. An acknowledgement waits for the offset that
+//! corresponds to the request's level, and also for the commit point if there are other replicas.
 //!
-//! A failed write poisons: pending appends are told, none is acknowledged any more. Lack of space
-//! is the one failure after which the file is known (the group is not there in full, and nobody was
-//! told that it is): its appends are refused, offsets and sessions go back to where they were, and
-//! the next append tries again. If something in it was acknowledged in memory, it is kept and
-//! written again instead.
+//! A failed write poisons the partition: pending appends fail, and nothing more is acknowledged. Running out of disk
+//! space is the only failure that leaves the file in a known state, because the group is incomplete and has not been
+//! acknowledged. Its appends are rejected, offsets and producer sessions are rolled back, and the next append tries
+//! again. If part of the group was already acknowledged at `memory` durability, the group is instead kept and written
+//! again.
 //!
-//! The memory-only log is the same machine without a file: a group that is full goes to the tail,
-//! and the tail evicts from its front.
+//! An in-memory log uses the same state machine without a file. A full write group moves to the tail, which evicts its
+//! oldest records.
 
 mod acks;
 mod answer;
@@ -78,36 +79,37 @@ use gathered::Gathered;
 use group::Group;
 use write::GroupInFlight;
 
-/// Both clocks.
+/// The current wall-clock time and monotonic time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
     pub(crate) wall: Timestamp,
     pub(crate) monotonic: Monotonic,
 }
 
-/// What the machine needs to know of its configuration.
+/// The part of the partition's configuration that the state machine needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) epoch: Epoch,
     pub(crate) durability: Durability,
     pub(crate) segment_bytes: u64,
     pub(crate) tail_bytes: u64,
-    /// Most bytes that the tail may have beyond that for what a Merkle tree has not seen; zero without one.
+    /// The extra bytes that the tail may hold, beyond `tail_bytes`, for data that the Merkle tree has not hashed yet.
+    /// Zero if there is no tree.
     pub(crate) unhashed_bytes: u64,
-    /// Byte budget and time to live, if there is no file.
+    /// The memory budget in bytes and the time to live, if this is an in-memory log.
     pub(crate) memory: Option<(u64, Option<Duration>)>,
     pub(crate) life: Life,
     pub(crate) tiering: Tiering,
 }
 
-/// A segment that is no longer written.
+/// A closed segment, which is no longer written to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Closed {
     pub(crate) base: Offset,
     pub(crate) generation: u64,
-    /// Offset after its last record.
+    /// The offset after the last record.
     pub(crate) end: Offset,
-    /// End of its stream.
+    /// The file position at which the segment's stream ends.
     pub(crate) end_position: FilePosition,
     /// Largest create time.
     pub(crate) time_max: Timestamp,
@@ -116,7 +118,7 @@ pub(crate) struct Closed {
 }
 
 impl Closed {
-    /// A segment of which the file is in the object store only.
+    /// Describes a segment whose file is only in the object store.
     pub(crate) const fn of_remote(remote: &RemoteSegment) -> Self {
         Self {
             base: remote.base,
@@ -129,43 +131,43 @@ impl Closed {
     }
 }
 
-/// When the first and the last record of a segment were appended.
+/// The append times of the first and last record in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AppendTimes {
     pub(crate) first: Timestamp,
     pub(crate) last: Timestamp,
 }
 
-/// Where writing goes on in a segment.
+/// The write position in a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Head {
     /// Base offset of the segment.
     pub(crate) segment: Offset,
-    /// Of the next mark.
+    /// The file position of the next commit mark.
     pub(crate) position: FilePosition,
     pub(crate) index: Index,
-    /// The next mark opens the segment or the incarnation.
+    /// Whether the next commit mark is the first of the segment or of the incarnation.
     pub(crate) opens: bool,
-    /// Of its records, if it has any.
+    /// The append times of the segment's records, if it has any.
     pub(crate) times: Option<AppendTimes>,
 }
 
 impl Head {
-    /// At the start of a new segment.
+    /// Returns the write position at the start of a new segment.
     pub(crate) const fn new(segment: Offset) -> Self {
         let index = Index::new(segment);
         Self { segment, position: FilePosition::STREAM_START, index, opens: true, times: None }
     }
 }
 
-/// What recovery hands to the machine.
+/// The state that recovery passes to the state machine.
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) head: Head,
     pub(crate) generation: u64,
     pub(crate) key: StampKey,
     pub(crate) end: Offset,
-    /// The bytes of the block before the head's position.
+    /// The bytes from the start of the current block to the write position.
     pub(crate) carry: Vec<u8>,
     pub(crate) closed: Vec<Closed>,
     pub(crate) damages: Vec<Damage>,
@@ -174,88 +176,90 @@ pub(crate) struct Recovered {
     pub(crate) incarnation: Incarnation,
     /// Append time of the last record.
     pub(crate) append_time: Timestamp,
-    /// The last mark in the file is a clean one, or the file has none.
+    /// Whether the last commit mark in the file is a clean mark, or the file has no marks.
     pub(crate) clean: bool,
     /// First offset that can be read.
     pub(crate) low: Offset,
 }
 
-/// Whether the partition takes appends.
+/// The lifecycle phase of a partition, which determines whether it accepts appends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Open,
-    /// There was no space; the next try is due then.
+    /// The disk was full. The next attempt is due at the given time.
     Starved(Fault, Monotonic),
     Poisoned(Fault),
-    /// No appends; what is pending is finished.
+    /// New appends are rejected while the pending appends complete.
     Closing,
     Closed,
 }
 
-/// An append that waits for its level.
+/// An append that is waiting to reach its durability level.
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
     ticket: Ticket,
     appended: Appended,
 }
 
-/// An answer to deliver.
+/// The result of an append, ready for delivery with its ticket.
 pub(crate) type AppendOutcome = (Ticket, Result<Appended, AppendError>);
 
-/// The machine. Invariant: `low <= synced <= written <= end`, but `low` may pass the others in a
-/// memory-only log.
+/// The state machine of a partition. Invariant: `low <= synced <= written <= end`, except that `low` may exceed the
+/// others in an in-memory log.
 #[derive(Debug)]
 pub(crate) struct Machine {
     settings: Settings,
     phase: Phase,
     role: Role,
-    /// No record at or above it is final, says the leader; the largest offset for the only replica.
+    /// The commit point according to the leader: no record at or above it is committed. `Offset::MAX` if this is the
+    /// only replica.
     final_until: Offset,
-    /// Appends of several batches that are not final yet, if it leads.
+    /// The offset ranges of uncommitted multi-batch appends, if this replica is the leader.
     joined: VecDeque<Range<Offset>>,
-    /// Every replica that keeps up has what is below, says the leader; the largest offset for the only replica.
+    /// According to the leader, every replica that is not lagging has the records below this offset. `Offset::MAX` if
+    /// this is the only replica.
     everywhere_until: Offset,
     low: Offset,
-    /// What readers could see before the level was last changed.
+    /// The offset that was visible to readers when the durability level was last changed.
     seen: Offset,
     end: Offset,
     written: Offset,
     synced: Offset,
-    /// Where the synced part ends in the segment of the head.
+    /// The file position at which the synced part of the active segment ends.
     synced_position: FilePosition,
-    /// The newest mark on disk says that everything below it was synced.
+    /// The newest commit mark on disk records that everything below this offset is synced.
     marked: Offset,
     append_time: Timestamp,
     incarnation: Incarnation,
     generation: u64,
     key: StampKey,
     head: Head,
-    /// Segments that are to follow, of which groups gather already.
+    /// Future segments for which write groups are already queued.
     upcoming: VecDeque<Head>,
-    /// The segment of the head is to be closed although it is not full.
+    /// Whether the active segment should be closed even though it is not full.
     roll_wanted: bool,
-    /// The bytes of the block before the head's position.
+    /// The bytes from the start of the current block to the write position.
     carry: Vec<u8>,
     queue: Gathered,
     flight: Option<GroupInFlight>,
-    /// Where the log and the stream ended when the sync in flight began.
+    /// The end offset and stream position at the time that the in-flight sync began.
     syncing: Option<(Offset, GroupPosition)>,
-    /// Somebody waits for a sync up to here.
+    /// The offset up to which a sync has been requested.
     sync_wanted: Offset,
     unsynced_since: Option<Monotonic>,
     unsynced_bytes: u64,
     last_write: Monotonic,
-    /// Body bytes of the last group.
+    /// The size in bytes of the batches in the last write group.
     recent_group_bytes: u64,
     clean: bool,
-    /// By the numbers of [`Acks`] and [`Durability`].
+    /// The pending appends, indexed by the codes of [`Acks`] and [`Durability`].
     waiting: [[VecDeque<Waiting>; 3]; 3],
     repeats: Vec<Repeat>,
     answers: Vec<AppendOutcome>,
     sessions: Sessions,
     transactions: Transactions,
     tail: Tail,
-    /// Every record below it was hashed for the Merkle tree, if there is one.
+    /// Every record below this offset has been hashed for the Merkle tree, if there is one.
     hashed: Offset,
     closed: Vec<Closed>,
     damages: Vec<Damage>,
@@ -263,10 +267,10 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// A partition that goes on where recovery found its end.
+    /// Creates a partition that resumes at the end offset that recovery found.
     pub(crate) fn new(settings: Settings, recovered: Recovered) -> Self {
         let Recovered { head, generation, key, end, carry, closed, damages, .. } = recovered;
-        assert_eq!(carry.len(), head.position.in_block(), "the block before {}", head.position);
+        assert_eq!(carry.len(), head.position.in_block(), "the carry must be the partial block before position {}", head.position);
         Self {
             settings,
             phase: Phase::Open,
@@ -311,9 +315,9 @@ impl Machine {
         }
     }
 
-    /// An empty memory-only partition.
+    /// Creates an empty in-memory partition.
     pub(crate) fn in_memory(settings: Settings, key: StampKey) -> Self {
-        assert!(settings.memory.is_some(), "a memory-only log has a budget");
+        assert!(settings.memory.is_some(), "an in-memory log must have a memory budget");
         let recovered = Recovered {
             head: Head::new(Offset::ZERO),
             generation: 0,
@@ -332,42 +336,44 @@ impl Machine {
         Self::new(settings, recovered)
     }
 
-    /// Takes the memory for what is acknowledged before it is written from the core's budget.
+    /// Makes the partition use the core's `budget` for records that are acknowledged before they are written.
     pub(crate) fn share(&mut self, budget: &Budget) {
-        assert!(self.queue.is_empty(), "nothing gathers yet");
+        assert!(self.queue.is_empty(), "the write queue must still be empty");
         self.queue = Gathered::new(budget);
     }
 
-    /// How far it has come.
+    /// Returns the low watermark, high watermark and end offset.
     pub(crate) fn watermarks(&self) -> Watermarks {
         let (low, high, end) = (self.low, self.visible(), self.end);
         assert!(low <= high && high <= end, "{low} {high} {end}");
         Watermarks { low, high, end }
     }
 
-    /// What readers see: the commit point, or the first record of a transaction whose outcome is not certain.
+    /// Returns the offset below which readers see records. This is the commit point, or the first record of a
+    /// transaction with an uncertain outcome if that is lower.
     pub(crate) fn visible(&self) -> Offset {
         let committed = self.committed();
         match self.transactions.stop() {
-            // The leader of other replicas may know the outcome already, and have removed what lies before it.
+            // The leader may already know the outcome and have removed the transaction's records, so `stop` can be
+            // below `low`.
             Some(stop) => committed.min(stop.max(self.low)),
             None => committed,
         }
     }
 
-    /// The commit point: every record below it is final. What has reached the log's level is final if this is the only replica;
-    /// otherwise the leader says what is.
+    /// Returns the commit point, below which every record is committed. If this is the only replica, a record is
+    /// committed once it reaches the log's durability level. Otherwise the leader decides.
     pub(crate) fn committed(&self) -> Offset {
         self.reached(self.settings.durability).max(self.seen).min(self.final_until)
     }
 
-    /// What readers see and is synced. Nothing at or above it may be signed, uploaded, compacted or deleted: it may still be lost,
-    /// cut, or aborted.
+    /// Returns the offset below which records are both visible and synced. Later records must not be signed, uploaded,
+    /// compacted or deleted, because they may still be lost, truncated or aborted.
     pub(crate) fn settled(&self) -> Offset {
         self.visible().min(self.synced)
     }
 
-    /// Carries out what batches of transactions say that cannot be taken back any more.
+    /// Applies the effects of the transactional batches that can no longer be rolled back.
     pub(crate) fn settle_transactions(&mut self) {
         let committed = self.committed();
         let until = if self.is_memory() { committed } else { committed.min(self.synced) };
@@ -378,12 +384,13 @@ impl Machine {
         &self.transactions
     }
 
-    /// Where the records end that are final, or will be without any other replica.
+    /// Returns the end of the records that are committed, or that will be committed without waiting for another
+    /// replica.
     pub(crate) fn final_end(&self) -> Offset {
         self.end.min(self.final_until)
     }
 
-    /// The offset below which every record has reached `level`.
+    /// Returns the offset below which every record has reached `level`.
     pub(crate) fn reached(&self, level: Durability) -> Offset {
         match level {
             Durability::Memory => self.end,
@@ -392,7 +399,7 @@ impl Machine {
         }
     }
 
-    /// Offset after the last record that is in the file or on its way there.
+    /// Returns the offset after the last record that is in the file or is being written to it.
     pub(crate) const fn departed(&self) -> Offset {
         self.tail.end()
     }
@@ -413,17 +420,17 @@ impl Machine {
         self.generation
     }
 
-    /// Append time of the last record.
+    /// Returns the append time of the last record.
     pub(crate) const fn append_time(&self) -> Timestamp {
         self.append_time
     }
 
-    /// Body bytes of the last group that was written.
+    /// Returns the size in bytes of the batches in the last write group that was written.
     pub(crate) const fn recent_group_bytes(&self) -> u64 {
         self.recent_group_bytes
     }
 
-    /// A clean mark ends the log on disk, or there is nothing on disk.
+    /// Returns whether the log on disk ends with a clean mark or is empty.
     pub(crate) const fn is_clean(&self) -> bool {
         self.clean
     }
@@ -436,17 +443,17 @@ impl Machine {
         &self.closed
     }
 
-    /// Puts a closed segment in the place of those whose records it has. What of them was in memory goes, and what was before
-    /// it: it has what the new segment has not any more.
+    /// Replaces the closed segments whose offsets `closed` covers. The tail drops all records below the end of
+    /// `closed`, because it may hold records that the new segment no longer has.
     ///
     /// # Panics
-    /// If they do not begin and end where it does.
+    /// Panics if the replaced segments do not start and end at the same offsets as `closed`.
     pub(crate) fn replace_closed(&mut self, closed: Closed) {
         let first = self.closed.partition_point(|found| found.base < closed.base);
         let end = self.closed.partition_point(|found| found.base < closed.end);
         let gone: Vec<Closed> = self.closed.splice(first..end, [closed]).collect();
-        assert_eq!(gone.first().map(|gone| gone.base), Some(closed.base), "where it begins");
-        assert_eq!(gone.last().map(|gone| gone.end), Some(closed.end), "where it ends");
+        assert_eq!(gone.first().map(|gone| gone.base), Some(closed.base), "the replaced segments must start where the new segment starts");
+        assert_eq!(gone.last().map(|gone| gone.end), Some(closed.end), "the replaced segments must end where the new segment ends");
         self.tail.shrink(0, closed.end);
         self.transactions.forget(&(closed.base..closed.end));
     }
@@ -459,12 +466,12 @@ impl Machine {
         &self.sessions
     }
 
-    /// The synced part of the head's segment: where it ends and which offset follows.
+    /// Returns the file position and offset at which the synced part of the active segment ends.
     pub(crate) const fn synced_end(&self) -> (FilePosition, Offset) {
         (self.synced_position, self.synced)
     }
 
-    /// Whether the recent groups call for large buffers.
+    /// Returns whether recent write groups were large enough to justify large buffers.
     const fn gathers_large(&self) -> bool {
         self.recent_group_bytes > GATHER_SMALL_BYTES as u64 / 2
     }
@@ -473,22 +480,22 @@ impl Machine {
         &self.settings
     }
 
-    /// Takes the answers to deliver.
+    /// Moves the append results that are ready for delivery into `answers`.
     pub(crate) fn take_answers(&mut self, answers: &mut Vec<AppendOutcome>) {
         answers.append(&mut self.answers);
     }
 
-    /// Bytes that were written so far in this life.
+    /// Returns the number of bytes written since the partition was opened.
     pub(crate) const fn written_bytes(&self) -> u64 {
         self.stats.written_bytes
     }
 
-    /// Whether it takes no records until there is space on the disk.
+    /// Returns whether appends are rejected until disk space becomes available.
     pub(crate) const fn lacks_space(&self) -> bool {
         matches!(self.phase, Phase::Starved(..))
     }
 
-    /// Counters, and what it holds now.
+    /// Returns the partition's counters and current usage.
     pub(crate) fn stats(&self) -> PartitionStats {
         let gathered: usize = self.queue.iter().map(Group::capacity).sum();
         let closed: u64 = self.closed.iter().map(|closed| closed.end_position.get()).sum();

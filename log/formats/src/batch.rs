@@ -1,10 +1,10 @@
-//! The batch: the unit of append, storage, replication, read and proof.
+//! The record batch format. A batch is the unit of append, storage, replication, read and proof.
 //!
-//! A batch is a 128-byte header and a body, padded with zeros to a multiple of 64 bytes. The header
-//! has two lines of 64 bytes. Line 1 and the body are the producer's, under one CRC32C that nobody
-//! rewrites. Line 0 is the owner's: zero but for the magic until the partition's owner *seals* the
-//! batch by filling it in place, so that sealing hashes 120 bytes and never the body. Rejected: one
-//! checksum over everything, which makes the owner hash every body twice.
+//! A batch is a 128-byte header and a body, zero-padded to a multiple of 64 bytes. The header has two 64-byte lines.
+//! The producer writes line 1 and the body, and covers them with one CRC32C that is never rewritten. Line 0 is zero,
+//! except for the magic, until the partition's owner *seals* the batch by filling in that line in place. Sealing
+//! therefore hashes 120 bytes and never the body. A single checksum over the whole batch was rejected because the owner
+//! would have to hash every body twice.
 //!
 //! ```text
 //!       0        4            8             16      24            32            40           48   64
@@ -17,17 +17,17 @@
 //!       | session_id | first_sequence | session_epoch | removed |
 //! ```
 //!
-//! `header_crc` covers 8..128, `body_crc` covers 68..128 and the stored body. With the checks of the
-//! magic and of the padding, every byte of a sealed batch is protected.
+//! `header_crc` covers bytes 8..128, and `body_crc` covers bytes 68..128 and the stored body. Together with the checks
+//! of the magic and the padding, they protect every byte of a sealed batch.
 //!
-//! Compaction takes records away and leaves offsets as they are. So a batch *covers* offsets from `base_offset - gap_before`
-//! to `base_offset + record_count + removed`; those of the batches of a log follow each other without a hole. A producer
-//! sends neither.
+//! Compaction removes records without renumbering the others. A batch therefore *covers* the offsets from
+//! `base_offset - gap_before` to `base_offset + record_count + removed`, and these ranges are contiguous within a log.
+//! A producer sets neither `gap_before` nor `removed`.
 //!
-//! Bytes, copies and passes. Building: each value byte is copied once, by [`RowsBuilder::push`], those
-//! of keys and headers once more on finish; all are hashed once (a codec reads them once more).
-//! Appending: [`Batch::verify_unsealed`] is one pass, [`seal`] touches two lines. Reading:
-//! [`Rows`] borrows, [`ArrowRows`] shares the buffer; only a compressed body is written anew.
+//! Building a batch copies each value byte once, in [`RowsBuilder::push`]. Keys and headers are copied a second time
+//! when the batch is finished. All bytes are hashed once, and a codec reads them once more. On append,
+//! [`Batch::verify_unsealed`] makes one pass over the batch and [`seal`] touches only the two header lines. On read,
+//! [`Rows`] borrows the buffer and [`ArrowRows`] shares it. Only a compressed body is written to a new buffer.
 
 mod arrow_rows;
 mod builder;
@@ -68,16 +68,16 @@ pub use stream::{Item, Items, MARK_BYTES, MARK_MAGIC, has_body, split_first};
 pub use thinner::Thinner;
 pub use transaction::{Outcome, marker, reflag};
 
-/// Magic at the start of a batch, as a little-endian number: `PYB1`.
+/// The magic at the start of a batch, `PYB1`, as a little-endian number.
 pub const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"PYB1");
 
 /// Version of the batch format.
 pub const BATCH_VERSION: u8 = 1;
 
-/// Length of a batch header.
+/// Length of a batch header in bytes.
 pub const HEADER_BYTES: usize = 128;
 
-/// Batches start at, and are padded to, multiples of this; so do the columns of a body.
+/// Alignment in bytes. Batches, and the columns in a body, start at and are padded to multiples of this value.
 pub const ALIGNMENT: usize = 64;
 
-const _: () = assert!(HEADER_BYTES.is_multiple_of(ALIGNMENT), "bodies start aligned");
+const _: () = assert!(HEADER_BYTES.is_multiple_of(ALIGNMENT), "the body must start at an aligned position");

@@ -1,19 +1,19 @@
-//! What an acknowledgement promises about a record.
+//! The guarantees that an acknowledgement gives for a record.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Where a record is when its append is acknowledged, from weakest to strongest.
+/// The level of storage that a record has reached when its append is acknowledged, from weakest to strongest.
 ///
 /// The numbers are part of formats and protocols and are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Durability {
-    /// In the memory of the replicas: lost with their processes.
+    /// The record is in the replicas' memory, and is lost if their processes exit.
     Memory = 0,
-    /// Written to the replicas' files: survives their processes, not a power cut.
+    /// The record is written to the replicas' files. It survives a process crash but not a power failure.
     Written = 1,
-    /// On stable storage of the replicas: survives a power cut.
+    /// The record is on the replicas' stable storage, and survives a power failure.
     #[default]
     Synced = 2,
 }
@@ -22,7 +22,7 @@ impl Durability {
     /// All levels, weakest first.
     pub const ALL: [Self; 3] = [Self::Memory, Self::Written, Self::Synced];
 
-    /// The name used in settings, output and [`FromStr`].
+    /// Returns the name used in settings, in output and by [`FromStr`].
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -32,13 +32,13 @@ impl Durability {
         }
     }
 
-    /// The number used in formats.
+    /// Returns the number that represents this value in encoded data.
     #[must_use]
     pub const fn code(self) -> u8 {
         self as u8
     }
 
-    /// The level of a number used in formats, or `None` if no level has it.
+    /// Returns the level with this number, or `None` if the number is unknown.
     #[must_use]
     pub const fn from_code(code: u8) -> Option<Self> {
         match code {
@@ -50,32 +50,33 @@ impl Durability {
     }
 }
 
-/// Which replicas have a record when its append is acknowledged; each of them as safely as the [`Durability`] says.
+/// The replicas that must have a record before its append is acknowledged. Each of them stores the record at the
+/// requested [`Durability`].
 ///
 /// The numbers are part of protocols and are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Acks {
-    /// The leader alone: lost if another one takes over before a write quorum has the record.
+    /// Only the leader. The record is lost if another replica becomes leader before a write quorum has the record.
     Leader = 0,
-    /// A write quorum: every later leader has it.
+    /// A write quorum, which guarantees that every later leader has the record.
     #[default]
     Quorum = 1,
-    /// A write quorum, and every other replica that keeps up.
+    /// A write quorum, and every other replica that is not lagging.
     All = 2,
 }
 
 impl Acks {
-    /// All of them, weakest first.
+    /// All values, weakest first.
     pub const ALL: [Self; 3] = [Self::Leader, Self::Quorum, Self::All];
 
-    /// The number used in protocols.
+    /// Returns the number that represents this value in protocols.
     #[must_use]
     pub const fn code(self) -> u8 {
         self as u8
     }
 
-    /// What a number used in protocols stands for, if anything.
+    /// Returns the value with this protocol number, or `None` if the number is unknown.
     #[must_use]
     pub const fn from_code(code: u8) -> Option<Self> {
         match code {
@@ -101,7 +102,7 @@ impl FromStr for Durability {
     }
 }
 
-/// The text names no durability level.
+/// The error for a string that is not the name of a durability level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnknownDurability;
 

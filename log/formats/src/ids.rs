@@ -1,7 +1,7 @@
-//! Identifiers and positions: one newtype each, so that an offset is never taken for an epoch.
+//! Identifiers and positions. Each has its own newtype, so that an offset cannot be mistaken for an epoch.
 //!
-//! None converts into another and none has arithmetic operators: what may be computed has a name
-//! ([`Offset::checked_add`], [`Offset::since`]) and says what happens at the end of its range.
+//! The types do not convert into each other and have no arithmetic operators. Each supported computation is a named
+//! method ([`Offset::checked_add`], [`Offset::since`]) that documents its overflow behavior.
 
 use std::fmt;
 
@@ -9,7 +9,8 @@ use rkyv::primitive::{ArchivedI64, ArchivedU32, ArchivedU64};
 use rkyv::rancor::Fallible;
 use rkyv::{Archive, Deserialize, Place, Serialize};
 
-/// Archives a newtype as the integer inside, so that a message is a row of integers that other languages can read.
+/// Archives a newtype as its inner integer, so that a message is a sequence of plain integers that other languages can
+/// read.
 macro_rules! archive_as_integer {
     ($name:ident($archived:ty)) => {
         impl Archive for $name {
@@ -43,9 +44,9 @@ macro_rules! identifier {
         pub struct $name($raw);
 
         impl $name {
-            /// The smallest one.
+            /// The smallest value.
             pub const ZERO: Self = Self(0);
-            /// The largest one.
+            /// The largest value.
             pub const MAX: Self = Self(<$raw>::MAX);
 
             /// Wraps a raw number.
@@ -54,7 +55,7 @@ macro_rules! identifier {
                 Self(raw)
             }
 
-            /// The raw number.
+            /// Returns the raw number.
             #[must_use]
             pub const fn get(self) -> $raw {
                 self.0
@@ -78,33 +79,33 @@ macro_rules! identifier {
 }
 
 identifier! {
-    /// A log of the cluster. Dealt by the catalog, never reused.
+    /// The id of a log in the cluster. The catalog allocates it and never reuses it.
     LogId(u64, ArchivedU64)
 }
 
 identifier! {
-    /// A partition within its log, counted from zero.
+    /// The index of a partition within its log, starting at zero.
     PartitionId(u32, ArchivedU32)
 }
 
 identifier! {
-    /// The place of a record in its partition: dense, counted from zero, continuing across epochs.
+    /// The position of a record in its partition. Offsets are consecutive, start at zero and continue across epochs.
     Offset(u64, ArchivedU64)
 }
 
 identifier! {
-    /// A term of ownership of a partition. `(epoch, offset)` order equals offset order.
+    /// The number of a partition's ownership term. Ordering by `(epoch, offset)` is the same as ordering by offset.
     Epoch(u64, ArchivedU64)
 }
 
 identifier! {
-    /// A producer's session, the scope of its sequence numbers. Zero stands for "no session" in
-    /// formats and is never dealt.
+    /// The id of a producer session, which is the scope of the producer's sequence numbers. Zero means "no session" in
+    /// encoded data and is never allocated.
     SessionId(u64, ArchivedU64)
 }
 
 impl Offset {
-    /// The offset `count` records further, or `None` beyond the end of the range.
+    /// Returns the offset `count` records later, or `None` on overflow.
     #[must_use]
     pub const fn checked_add(self, count: u64) -> Option<Self> {
         match self.0.checked_add(count) {
@@ -113,13 +114,13 @@ impl Offset {
         }
     }
 
-    /// The next offset, or `None` at the end of the range.
+    /// Returns the next offset, or `None` on overflow.
     #[must_use]
     pub const fn next(self) -> Option<Self> {
         self.checked_add(1)
     }
 
-    /// Records from `earlier` up to this offset; zero if `earlier` is not earlier.
+    /// Returns the number of offsets from `earlier` to this offset, or zero if `earlier` is not smaller.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
@@ -127,7 +128,7 @@ impl Offset {
 }
 
 impl Epoch {
-    /// The next epoch, or `None` at the end of the range.
+    /// Returns the next epoch, or `None` on overflow.
     #[must_use]
     pub const fn next(self) -> Option<Self> {
         match self.0.checked_add(1) {
@@ -137,7 +138,7 @@ impl Epoch {
     }
 }
 
-/// A moment: microseconds since the Unix epoch, negative before it.
+/// A point in time, in microseconds since the Unix epoch. Times before the Unix epoch are negative.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(i64);
 
@@ -146,9 +147,9 @@ archive_as_integer!(Timestamp(ArchivedI64));
 impl Timestamp {
     /// The Unix epoch.
     pub const ZERO: Self = Self(0);
-    /// The earliest moment.
+    /// The earliest representable time.
     pub const MIN: Self = Self(i64::MIN);
-    /// The latest moment.
+    /// The latest representable time.
     pub const MAX: Self = Self(i64::MAX);
 
     /// Wraps microseconds since the Unix epoch.
@@ -157,13 +158,13 @@ impl Timestamp {
         Self(us)
     }
 
-    /// Microseconds since the Unix epoch.
+    /// Returns the microseconds since the Unix epoch.
     #[must_use]
     pub const fn get(self) -> i64 {
         self.0
     }
 
-    /// The moment `us` microseconds later, or `None` beyond the end of the range.
+    /// Returns the time `us` microseconds later, or `None` on overflow.
     #[must_use]
     pub const fn checked_add_us(self, us: i64) -> Option<Self> {
         match self.0.checked_add(us) {
@@ -172,8 +173,8 @@ impl Timestamp {
         }
     }
 
-    /// Microseconds from `earlier` to this moment; zero if `earlier` is later. Cannot overflow:
-    /// the span of all moments is below 2^64.
+    /// Returns the microseconds from `earlier` to this time, or zero if `earlier` is later. Cannot overflow, because
+    /// the difference between any two timestamps is below 2^64.
     #[must_use]
     pub const fn since_us(self, earlier: Self) -> u64 {
         if self.0 <= earlier.0 { 0 } else { self.0.abs_diff(earlier.0) }

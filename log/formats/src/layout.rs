@@ -1,8 +1,8 @@
-//! Little-endian fields of the formats that are read and written by hand, and the frame of a small file.
+//! Little-endian field access for the hand-encoded formats, and the framing of small files.
 
 use std::fmt;
 
-/// The `u32` at `at`.
+/// Reads the `u32` at byte position `at`.
 #[must_use]
 pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut raw = [0; 4];
@@ -10,7 +10,7 @@ pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(raw)
 }
 
-/// The `u64` at `at`.
+/// Reads the `u64` at byte position `at`.
 #[must_use]
 pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
     let mut raw = [0; 8];
@@ -18,68 +18,68 @@ pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(raw)
 }
 
-/// The `i64` at `at`.
+/// Reads the `i64` at byte position `at`.
 #[must_use]
 pub fn i64_at(bytes: &[u8], at: usize) -> i64 {
     u64_at(bytes, at).cast_signed()
 }
 
-/// Writes `raw` at `at`.
+/// Writes `raw` at byte position `at`.
 pub fn put<const LEN: usize>(bytes: &mut [u8], at: usize, raw: [u8; LEN]) {
     bytes[at..at + LEN].copy_from_slice(&raw);
 }
 
-/// Why a small file (index, checkpoint, list of damages) is not used. It is advisory: the log is
-/// scanned instead, so the reason only goes to the operator.
+/// The reason that a small file (an index, a checkpoint or a list of corrupt ranges) is not used. Such files are
+/// advisory: the log is scanned instead, so the error is only reported to the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FormatError {
-    /// The magic is another: not such a file.
+    /// The magic does not match, so the file is not of the expected type.
     Magic,
-    /// A version that this program does not know.
+    /// The format version is not supported by this program.
     Version {
         /// The version of the file.
         found: u32,
     },
     /// The checksum does not match.
     Checksum,
-    /// The file ends within a field, or has bytes after the last.
+    /// The file ends within a field, or has extra bytes after the last field.
     Length,
-    /// A field has a value that it cannot have.
+    /// A field has an invalid value.
     Field {
-        /// Which.
+        /// The name of the field.
         field: &'static str,
     },
-    /// It belongs to another segment, partition or log.
+    /// The file belongs to another segment, partition or log.
     Foreign,
 }
 
 impl fmt::Display for FormatError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Magic => formatter.write_str("the file has another magic"),
+            Self::Magic => formatter.write_str("the file has the wrong magic number"),
             Self::Version { found } => write!(formatter, "version {found} is unknown"),
             Self::Checksum => formatter.write_str("the checksum does not match"),
-            Self::Length => formatter.write_str("the file has another length than its content"),
-            Self::Field { field } => write!(formatter, "{field} has an impossible value"),
-            Self::Foreign => formatter.write_str("it belongs to another segment or partition"),
+            Self::Length => formatter.write_str("the length of the file does not match its content"),
+            Self::Field { field } => write!(formatter, "{field} has an invalid value"),
+            Self::Foreign => formatter.write_str("the file belongs to another segment or partition"),
         }
     }
 }
 
 impl std::error::Error for FormatError {}
 
-/// Reads fields one after another.
+/// Reads the fields of a small file sequentially.
 #[derive(Debug)]
 pub struct Fields<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Fields<'a> {
-    /// Opens a file of `magic`, `version`, CRC32C of the rest, rest.
+    /// Opens a file that consists of `magic`, `version`, the CRC32C of the payload, and the payload.
     ///
     /// # Errors
-    /// Which of these is another one.
+    /// Fails if the file is too short, or if the magic, version or checksum does not match.
     pub fn open(bytes: &'a [u8], magic: [u8; 8], version: u32) -> Result<Self, FormatError> {
         if bytes.len() < 16 {
             return Err(FormatError::Length);
@@ -97,72 +97,72 @@ impl<'a> Fields<'a> {
         Ok(Self { rest: &bytes[16..] })
     }
 
-    /// The next field.
+    /// Reads the next field as a `u64`.
     ///
     /// # Errors
-    /// [`FormatError::Length`] if the file ends within it.
+    /// Returns [`FormatError::Length`] if the file ends within the field.
     pub fn u64(&mut self) -> Result<u64, FormatError> {
         let (field, rest) = self.rest.split_first_chunk::<8>().ok_or(FormatError::Length)?;
         self.rest = rest;
         Ok(u64::from_le_bytes(*field))
     }
 
-    /// The next field, signed.
+    /// Reads the next field as an `i64`.
     ///
     /// # Errors
-    /// [`FormatError::Length`] if the file ends within it.
+    /// Returns [`FormatError::Length`] if the file ends within the field.
     pub fn i64(&mut self) -> Result<i64, FormatError> {
         self.u64().map(u64::cast_signed)
     }
 
-    /// The next field, which is 32 bits wide.
+    /// Reads the next field as a `u32`.
     ///
     /// # Errors
-    /// [`FormatError::Length`] if the file ends within it.
+    /// Returns [`FormatError::Length`] if the file ends within the field.
     pub fn u32(&mut self) -> Result<u32, FormatError> {
         let (field, rest) = self.rest.split_first_chunk::<4>().ok_or(FormatError::Length)?;
         self.rest = rest;
         Ok(u32::from_le_bytes(*field))
     }
 
-    /// The next field, of so many bytes.
+    /// Reads the next `LEN` bytes.
     ///
     /// # Errors
-    /// [`FormatError::Length`] if the file ends within it.
+    /// Returns [`FormatError::Length`] if the file ends within the field.
     pub fn bytes<const LEN: usize>(&mut self) -> Result<[u8; LEN], FormatError> {
         let (field, rest) = self.rest.split_first_chunk::<LEN>().ok_or(FormatError::Length)?;
         self.rest = rest;
         Ok(*field)
     }
 
-    /// The next field, a count of items of at least `item_bytes` each that must still follow.
+    /// Reads the next field as the number of items that follow, each of which is at least `item_bytes` long.
     ///
     /// # Errors
-    /// [`FormatError::Length`] if the file is too short for that many.
+    /// Returns [`FormatError::Length`] if the file is too short for that many items.
     pub fn count(&mut self, item_bytes: usize) -> Result<usize, FormatError> {
         let count = usize::try_from(self.u64()?).map_err(|_| FormatError::Length)?;
         let fits = count.checked_mul(item_bytes).is_some_and(|bytes| bytes <= self.rest.len());
         if fits { Ok(count) } else { Err(FormatError::Length) }
     }
 
-    /// Checks that nothing but zeros follows.
+    /// Checks that all remaining bytes are zero.
     ///
     /// # Errors
-    /// [`FormatError::Length`] if something else follows.
+    /// Returns [`FormatError::Length`] if a remaining byte is not zero.
     pub fn padding(self) -> Result<(), FormatError> {
         if self.rest.iter().all(|byte| *byte == 0) { Ok(()) } else { Err(FormatError::Length) }
     }
 
-    /// Checks that nothing follows.
+    /// Checks that no bytes remain.
     ///
     /// # Errors
-    /// [`FormatError::Length`] if something follows.
+    /// Returns [`FormatError::Length`] if bytes remain.
     pub fn end(self) -> Result<(), FormatError> {
         if self.rest.is_empty() { Ok(()) } else { Err(FormatError::Length) }
     }
 }
 
-/// Collects fields for [`Fields`].
+/// Builds a small file that [`Fields`] can read.
 #[derive(Debug)]
 pub struct Builder {
     bytes: Vec<u8>,
@@ -179,30 +179,30 @@ impl Builder {
         Self { bytes }
     }
 
-    /// Appends a field.
+    /// Appends a `u64` field.
     pub fn u64(&mut self, value: u64) -> &mut Self {
         self.bytes.extend_from_slice(&value.to_le_bytes());
         self
     }
 
-    /// Appends a signed field.
+    /// Appends an `i64` field.
     pub fn i64(&mut self, value: i64) -> &mut Self {
         self.u64(value.cast_unsigned())
     }
 
-    /// Appends a 32-bit field.
+    /// Appends a `u32` field.
     pub fn u32(&mut self, value: u32) -> &mut Self {
         self.bytes.extend_from_slice(&value.to_le_bytes());
         self
     }
 
-    /// Appends bytes as they are.
+    /// Appends raw bytes.
     pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.bytes.extend_from_slice(bytes);
         self
     }
 
-    /// Appends zeros to a multiple of `unit` bytes.
+    /// Pads the file with zeros to a multiple of `unit` bytes.
     #[must_use]
     pub fn pad_to(mut self, unit: usize) -> Self {
         self.bytes.resize(self.bytes.len().next_multiple_of(unit), 0);

@@ -1,7 +1,7 @@
-//! What clients and servers agree on: batches, ids and proofs.
+//! The data formats that clients and servers share: batches, ids and proofs.
 //!
-//! Everything here is a plain value: no file, socket, clock or thread, on any system. The log stores these bytes, the native
-//! protocol carries them, and a client builds, reads and verifies them.
+//! This crate contains only plain values, and uses no file, socket, clock or thread on any platform. The log stores
+//! these formats, the native protocol carries them, and clients build, read and verify them.
 #![forbid(unsafe_code)]
 
 pub mod batch;

@@ -1,21 +1,21 @@
-//! Limits that clients and servers share, with unit and derivation.
+//! Limits that clients and servers share, each with its unit and derivation.
 //!
-//! Sizes are `usize` where code compares lengths with them; all fit `u32`, which formats use.
+//! Sizes are `usize` where code compares them with lengths. They all fit in `u32`, which the formats use.
 
 /// One line of the printed list of limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit {
     /// Name of the constant.
     pub name: &'static str,
-    /// Its value.
+    /// The value of the constant.
     pub value: u64,
-    /// What is counted: `bytes`, `records`, ...
+    /// The unit of the value, such as `bytes` or `records`.
     pub unit: &'static str,
-    /// Where the value comes from.
+    /// The rationale for the value.
     pub why: &'static str,
 }
 
-/// Declares limits, and the list of them that is printed: there, the documentation of a limit is its reason.
+/// Declares limits and a printable list of them. The doc comment of each limit becomes its rationale in the list.
 ///
 /// ```
 /// use std::time::Duration;
@@ -53,100 +53,104 @@ macro_rules! declare_limits {
 pub use crate::declare_limits;
 
 declare_limits! {
-    /// Limits of records and batches that client and server compare in the handshake, in the order of their fingerprint.
+    /// The record and batch limits that client and server compare in the handshake, in fingerprint order.
     pub list COMPARED;
 
-    /// Longest stored batch, header and padding included, and longest uncompressed form of one.
+    /// Maximum length of a batch, including header and padding, both as stored and uncompressed.
     ///
-    /// 8 MiB: twice the largest value, so a record of every legal size fits a batch with all its
-    /// columns; a thousandth of a second at 8 GB/s of checksum, so verifying one never holds a core for
-    /// long; and 2^8 below 2 GiB, so the `i32` offsets of Arrow columns cannot overflow.
+    /// 8 MiB is twice the maximum value size, so any valid record fits in a batch with all its columns. Checksumming it
+    /// takes 1 ms at 8 GB/s, so verification never blocks a core for long. It is 2^8 times smaller than 2 GiB, so the
+    /// `i32` offsets of Arrow columns cannot overflow.
     pub const BATCH_BYTES_MAX: usize = 8 << 20, "bytes";
 
-    /// Most records in a batch.
+    /// Maximum number of records in a batch.
     ///
-    /// 2^20: records that carry anything besides an offset and a create time, 8 bytes, fill a batch
-    /// before they are so many; the limit bounds the work of opening a batch of empty ones.
+    /// Records that store more than an offset and a create time (8 bytes) fill a batch before they number 2^20. The
+    /// limit bounds the cost of opening a batch of empty records.
     pub const RECORDS_PER_BATCH_MAX: usize = 1 << 20, "records";
 
-    /// Longest key.
+    /// Maximum length of a record key.
     ///
-    /// 64 KiB: keys are hashed, indexed and compared by compaction; what is larger is a value.
+    /// Keys are hashed, indexed and compared by compaction, so data larger than 64 KiB belongs in the value.
     pub const KEY_BYTES_MAX: usize = 64 << 10, "bytes";
 
-    /// Longest value.
+    /// Maximum length of a record value.
     ///
-    /// 4 MiB: half a batch; larger objects belong into external files that a record refers to.
+    /// 4 MiB is half the maximum batch size. Larger objects belong in external files that a record refers to.
     pub const VALUE_BYTES_MAX: usize = 4 << 20, "bytes";
 
-    /// Most headers of one record. Tracing and routing use a handful; 64 leaves room without letting a
-    /// record become a table.
+    /// Maximum number of headers in a record. Tracing and routing use only a few. 64 leaves headroom, but prevents
+    /// using a record as a table.
     pub const HEADERS_PER_RECORD_MAX: usize = 64, "headers";
 
-    /// Bytes of all header keys and values of one record together.
+    /// Maximum total size of all header keys and values in a record.
     ///
-    /// 256 KiB: four of the largest keys; [`BATCH_BYTES_MAX`] has room for it beside the largest value.
+    /// 256 KiB is four times the maximum key size, and fits in [`BATCH_BYTES_MAX`] together with the largest value.
     pub const HEADER_BYTES_PER_RECORD_MAX: usize = 256 << 10, "bytes";
 }
 
 declare_limits! {
-    /// The limits that follow from them, and those of proofs.
+    /// The limits derived from the compared limits, and the limits of proofs.
     list OTHERS;
 
-    /// Longest archived directory of a rows body.
+    /// Maximum length of the archived directory of a rows body.
     ///
-    /// 124 bytes: what stays of the two lines that a builder reserves for it after its 4-byte length;
-    /// all 14 columns take 122.
+    /// A builder reserves two 64-byte lines, and 124 bytes remain after the 4-byte length. A directory with all 14
+    /// columns needs 122.
     pub const DIRECTORY_BYTES_MAX: usize = 124, "bytes";
 
-    /// Bytes of payload after which a builder calls a batch full unless configured otherwise.
+    /// Default payload size at which a builder considers a batch full.
     ///
-    /// 1 MiB: large enough that per-batch work is noise (measured sync of 1 MiB: 420 us), small enough
-    /// that eight in flight per partition stay below 8 MiB.
+    /// 1 MiB is large enough to make per-batch overhead negligible (a measured sync of 1 MiB takes 420 us), and small
+    /// enough that eight batches in flight per partition stay below 8 MiB.
     pub const BATCH_BYTES_DEFAULT: usize = 1 << 20, "bytes";
 
-    /// Most bytes that one record can take in the body of a batch of its own: largest key, value and headers, and the columns of a lone record.
+    /// Maximum size of one record in the body of a single-record batch: the largest key, value and headers, plus the
+    /// column overhead.
     pub const RECORD_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + HEADER_BYTES_PER_RECORD_MAX + RECORD_OVERHEAD_BYTES_MAX, "bytes";
 
-    /// Most runs of chunks that a slice discloses.
+    /// Maximum number of chunk runs that a slice discloses.
     ///
-    /// 32: one record needs one for header and directory and at most one for each of the 14 columns; the rest is room for
-    /// formats to come.
+    /// A record needs one run for the header and directory, and at most one for each of the 14 columns. The rest of the
+    /// 32 is reserved for future formats.
     pub const SLICE_RUNS_MAX: usize = 32, "runs";
 
-    /// Longest proof of a record.
+    /// Maximum length of a record proof.
     ///
-    /// The largest batch, which is disclosed as a whole if it is compressed, and 32 KiB: 32 runs have two edges of at most 13
-    /// chaining values each, 26 KiB; a way of 64 steps of 40 bytes; lengths.
+    /// A compressed batch is disclosed in full, so this is the maximum batch size plus 32 KiB. The 32 KiB hold 26 KiB
+    /// of chaining values (32 runs with two edges of at most 13 values each), a Merkle path of 64 steps of 40 bytes,
+    /// and the length fields.
     pub const RECORD_PROOF_BYTES_MAX: usize = BATCH_BYTES_MAX + (32 << 10), "bytes";
 
-    /// Most leaves of a tree, which are batches.
+    /// Maximum number of leaves (batches) in a Merkle tree.
     ///
-    /// 2^62: nodes are numbered with 64 bits, and there are two per leaf; at a million batches a second 146,000 years.
+    /// Node numbers have 64 bits, and there are two nodes per leaf. At a million batches per second, 2^62 leaves last
+    /// 146,000 years.
     pub const MERKLE_LEAVES_MAX: u64 = 1 << 62, "batches";
 
-    /// Most steps of an inclusion proof, or nodes of a consistency proof.
+    /// Maximum number of steps in an inclusion proof, or of nodes in a consistency proof.
     ///
-    /// 63: a tree of 2^62 leaves has a way of 62 steps; a consistency proof has the node below as well. 2.5 KiB.
+    /// A path in a tree of 2^62 leaves has 62 steps, and a consistency proof also includes the node at the bottom. 63
+    /// nodes take 2.5 KiB.
     pub const MERKLE_STEPS_MAX: usize = 63, "hashes";
 
-    /// Nodes in one read of the file with the nodes, and in one answer.
+    /// Maximum number of Merkle nodes in one read of the node file, and in one response.
     ///
-    /// 2^14: 640 KiB, the nodes of 8,192 batches.
+    /// 2^14 nodes take 640 KiB and cover 8,192 batches.
     pub const MERKLE_NODES_READ_MAX: usize = 1 << 14, "nodes";
 }
 
-/// What [`RECORD_BYTES_MAX`] adds to the payload of a record: offsets, validity, create time of a
-/// lone record, the offsets of its headers, and the padding of every column.
+/// The overhead in bytes that [`RECORD_BYTES_MAX`] adds to a record's payload: the offsets, validity bits and create
+/// time of a single record, its header offsets, and the padding of every column.
 const RECORD_OVERHEAD_BYTES_MAX: usize = 14 * 64 + 4 + 64 + HEADERS_PER_RECORD_MAX * 9;
 
-const _: () = assert!(RECORD_BYTES_MAX + 256 <= BATCH_BYTES_MAX, "a legal record fits a batch");
+const _: () = assert!(RECORD_BYTES_MAX + 256 <= BATCH_BYTES_MAX, "every valid record must fit in a batch");
 const _: () = assert!(BATCH_BYTES_MAX <= i32::MAX as usize, "Arrow offsets are i32");
 const _: () = assert!(BATCH_BYTES_MAX.is_multiple_of(64), "batches are padded to 64 bytes");
 const _: () = assert!(BATCH_BYTES_DEFAULT <= BATCH_BYTES_MAX);
 const _: () = assert!(MERKLE_LEAVES_MAX.ilog2() as usize + 1 == MERKLE_STEPS_MAX);
 
-/// All limits, in the order in which they are printed.
+/// Returns all limits, in the order in which they are printed.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     [COMPARED, OTHERS].concat()

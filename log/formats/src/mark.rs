@@ -1,9 +1,9 @@
-//! The commit mark: 64 bytes at the start of every group, by which recovery knows its own.
+//! The commit mark: 64 bytes at the start of every write group, by which recovery recognizes the partition's own
+//! writes.
 //!
-//! One group is one disk write. Its mark tells how long it is, what its batches must be, which
-//! records were on stable storage when it was written, and in whose life of the file it was
-//! written. A mark is taken for ours only if all of these agree: the magic, its checksum, its own
-//! position, and the *stamp*.
+//! A write group is one disk write. Its mark records the length of the group, a checksum of its batch headers, which
+//! records were on stable storage at the time, and the incarnation that wrote it. A mark is accepted only if its magic,
+//! checksum, position and *stamp* are all correct.
 //!
 //! ```text
 //!   0       4     8       16         24          28            32            40
@@ -12,12 +12,12 @@
 //!   | incarnation | flags | time |
 //! ```
 //!
-//! The stamp is SipHash-2-4 of (position, incarnation) under the generation of the segment file, a
-//! random number of its header that never leaves the node. Content of an earlier life of the file
-//! has another generation, so its stamps are wrong; and a producer, who sees the marks of what was
-//! written but no key, cannot put a record on disk that recovery would take for a mark.
-//! Rejected: the bare generation in the mark. Fetched streams hold marks, so every reader would
-//! learn it, and could then append records full of marks for positions to come.
+//! The stamp is the SipHash-2-4 of (position, incarnation), keyed with the generation of the segment file. The
+//! generation is a random number in the segment header that never leaves the node. Data left from an earlier use of the
+//! file has a different generation, so its stamps are invalid. A producer can see marks but not the key, so it cannot
+//! write a record that recovery would mistake for a mark. Storing the plain generation in the mark was rejected:
+//! fetched streams contain marks, so any reader would learn the generation and could append records that contain valid
+//! marks for future positions.
 
 use std::fmt;
 
@@ -37,8 +37,8 @@ const INCARNATION: usize = 48;
 const FLAGS: usize = 52;
 const TIME: usize = 56;
 
-/// A life of a partition, from one recovery to the next. Marks of an earlier life that lie beyond
-/// the point where it was cut have a lower one than the mark at the cut.
+/// The number of a partition's run, from one recovery to the next. Stale marks beyond the point where recovery
+/// truncated the log have a lower incarnation than the mark at that point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(u32);
 
@@ -49,19 +49,19 @@ impl Incarnation {
         Self(raw)
     }
 
-    /// The raw number.
+    /// Returns the raw number.
     #[must_use]
     pub const fn get(self) -> u32 {
         self.0
     }
 
-    /// The incarnation of the next recovery.
+    /// Returns the incarnation for the next recovery.
     ///
     /// # Panics
-    /// After 2^32 recoveries: one a second takes 136 years.
+    /// Panics after 2^32 recoveries, which would take 136 years at one per second.
     #[must_use]
     pub const fn next(self) -> Self {
-        Self(self.0.checked_add(1).expect("2^32 recoveries of one partition"))
+        Self(self.0.checked_add(1).expect("a partition has fewer than 2^32 recoveries"))
     }
 }
 
@@ -71,46 +71,46 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// A set of the flags of a mark.
+/// A set of commit mark flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MarkFlags(u32);
 
 impl MarkFlags {
-    /// An ordinary group.
+    /// No flags: the mark of an ordinary write group.
     pub const NONE: Self = Self(0);
-    /// First mark of an incarnation or of a segment: the incarnation may rise here and only here.
+    /// The first mark of an incarnation or of a segment. The incarnation may increase only at such a mark.
     pub const OPENING: Self = Self(1);
-    /// The partition was closed after this mark, with everything below it on stable storage.
+    /// The partition was closed after this mark, with all earlier data on stable storage.
     pub const CLEAN: Self = Self(2);
-    /// Written because nothing else was: it says how far the records before it were synced.
+    /// The mark was written while the partition was idle, to record how far the earlier records are synced.
     pub const IDLE: Self = Self(4);
 
-    /// The bits used in the format.
+    /// Returns the encoded flag bits.
     #[must_use]
     pub const fn bits(self) -> u32 {
         self.0
     }
 
-    /// The flags of bits used in the format, or `None` if a bit stands for nothing.
+    /// Returns the flags that `bits` encodes, or `None` if an unknown bit is set.
     #[must_use]
     pub const fn from_bits(bits: u32) -> Option<Self> {
         if bits <= 7 { Some(Self(bits)) } else { None }
     }
 
-    /// These flags and those.
+    /// Returns the union of these flags and `other`.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Whether all of `other` are among these.
+    /// Returns whether every flag in `other` is set.
     #[must_use]
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 }
 
-/// The key that stamps the marks of one life of a segment file.
+/// The key for the stamps of the commit marks in one generation of a segment file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct StampKey {
     generation: u64,
@@ -118,21 +118,21 @@ pub struct StampKey {
 }
 
 impl StampKey {
-    /// The key of a file's generation in a partition.
+    /// Creates the key for a generation of one of the partition's segment files.
     #[must_use]
     pub const fn new(generation: u64, log: LogId, partition: PartitionId) -> Self {
         let owner = log.get().rotate_left(32) ^ partition.get() as u64;
         Self { generation, owner }
     }
 
-    /// What tells this life of the file from all others, for programs that can read the file. Others learn nothing of the key from it:
-    /// it is the stamp of a place where no mark lies.
+    /// Returns an id that distinguishes this generation of the file from all others, for programs that can read the
+    /// file. The id is the stamp of a position that never holds a mark, so it reveals nothing about the key.
     #[must_use]
     pub fn name(self) -> u64 {
         self.stamp(FilePosition::new(0), Incarnation::new(0))
     }
 
-    /// The stamp of a mark.
+    /// Computes the stamp of a mark.
     fn stamp(self, position: FilePosition, incarnation: Incarnation) -> u64 {
         sip_2_4([self.generation, self.owner], position.get(), u64::from(incarnation.get()))
     }
@@ -140,58 +140,59 @@ impl StampKey {
 
 impl fmt::Debug for StampKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("StampKey(..)") // Logs are read by more people than disks.
+        formatter.write_str("StampKey(..)") // The key is hidden because diagnostic logs have more readers than disks.
     }
 }
 
 /// A commit mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
-    /// Where it lies in its file, a multiple of 64.
+    /// The byte position of the mark in its file, a multiple of 64.
     pub position: FilePosition,
-    /// Bytes of the group after the mark, a multiple of 64; zero for a mark alone.
+    /// The length in bytes of the write group after the mark, a multiple of 64. Zero if the mark has no batches.
     pub group_len: u32,
     /// CRC32C over the 128-byte headers of the group's batches, in order.
     pub batches_crc: u32,
-    /// Offset of the group's first record, or of the next one if the group is empty.
+    /// The offset of the write group's first record, or of the next record if the group is empty.
     pub base_offset: Offset,
-    /// Every record below it was on stable storage when this mark was written.
+    /// Every record below this offset was on stable storage when the mark was written.
     pub synced_offset: Offset,
-    /// The life of the partition that wrote it.
+    /// The incarnation of the partition at the time of writing.
     pub incarnation: Incarnation,
-    /// Opening, clean, idle.
+    /// The flags of the mark (opening, clean, idle).
     pub flags: MarkFlags,
-    /// When it was written.
+    /// The time at which the mark was written.
     pub time: Timestamp,
 }
 
-/// Why 64 bytes are not a mark of ours.
+/// The reason that 64 bytes are not a valid commit mark for this file and position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotOurs {
-    /// No mark: zeros, the middle of something, or a damaged magic.
+    /// The magic is missing. The bytes are zeros, part of another item, or a mark with a corrupt magic.
     Magic,
     /// The checksum does not match.
     Checksum,
-    /// A sound mark of another position: the medium misplaced it, or a record contains it.
+    /// The mark is intact but belongs at another position. Either the disk misdirected a write, or a record contains
+    /// the mark.
     Position,
-    /// A sound mark of another life of the file, or of another file.
+    /// The mark is intact but belongs to another file, or to another generation of this file.
     Stamp,
-    /// A sound mark with flags or offsets that no mark has.
+    /// The mark is intact but has invalid flags or offsets.
     Fields,
 }
 
 impl Mark {
-    /// The mark as stored.
+    /// Encodes the mark for storage.
     ///
     /// # Panics
-    /// If the mark claims that records at or above its own were synced, or lengths or positions
-    /// are not multiples of 64: the caller miscounted.
+    /// Panics if `synced_offset` is greater than `base_offset`, or if the position or length is not a multiple of 64.
+    /// Both indicate a bug in the caller.
     #[must_use]
     pub fn encode(&self, key: StampKey) -> [u8; MARK_BYTES] {
         let (synced, base) = (self.synced_offset, self.base_offset);
-        assert!(synced <= base, "synced {synced} above the mark's own {base}");
-        assert!(self.position.get().is_multiple_of(64), "mark at {}", self.position);
-        assert!(self.group_len.is_multiple_of(64), "group of {} bytes", self.group_len);
+        assert!(synced <= base, "the synced offset {synced} exceeds the mark's base offset {base}");
+        assert!(self.position.get().is_multiple_of(64), "the mark position {} is not a multiple of 64", self.position);
+        assert!(self.group_len.is_multiple_of(64), "the write group length {} is not a multiple of 64", self.group_len);
         let mut bytes = [0; MARK_BYTES];
         put(&mut bytes, 0, MARK_MAGIC.to_le_bytes());
         put(&mut bytes, STAMP, key.stamp(self.position, self.incarnation).to_le_bytes());
@@ -208,10 +209,10 @@ impl Mark {
         bytes
     }
 
-    /// The mark at the start of `bytes`, which lie at `position` of the file that `key` stamps.
+    /// Decodes the mark at the start of `bytes`, which were read from `position` in the file whose stamp key is `key`.
     ///
     /// # Errors
-    /// Why it is not a mark of ours at that place.
+    /// Returns the reason that the bytes are not a valid mark for this file and position.
     pub fn decode(bytes: &[u8], position: FilePosition, key: StampKey) -> Result<Self, NotOurs> {
         let bytes: &[u8; MARK_BYTES] = bytes.first_chunk().ok_or(NotOurs::Magic)?;
         if u32_at(bytes, 0) != MARK_MAGIC {
@@ -241,15 +242,15 @@ impl Mark {
         if sound { Ok(mark) } else { Err(NotOurs::Fields) }
     }
 
-    /// Where the next mark lies.
+    /// Returns the position of the next mark.
     #[must_use]
     pub fn next_position(&self) -> FilePosition {
         self.position.plus(MARK_BYTES as u64 + u64::from(self.group_len))
     }
 }
 
-/// SipHash-2-4 (Aumasson and Bernstein, 2012) of two words: a keyed function that nobody without
-/// the key predicts, which a checksum is not.
+/// Computes SipHash-2-4 (Aumasson and Bernstein, 2012) of two words. Unlike a checksum, its result cannot be predicted
+/// without the key.
 fn sip_2_4(key: [u64; 2], first: u64, second: u64) -> u64 {
     let mut state = [
         key[0] ^ 0x736f_6d65_7073_6575,

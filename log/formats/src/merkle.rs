@@ -1,12 +1,12 @@
-//! The Merkle tree of a partition: a leaf per batch, append-only, in which every node also knows how many records lie
-//! below it.
+//! The append-only Merkle tree of a partition. It has one leaf per batch, and every node also stores the number of
+//! records below it.
 //!
-//! The shape is that of RFC 9162: the left part of a tree of *n* leaves is the largest complete one with fewer than *n*.
-//! A node commits to the *record counts* of both children beside their hashes, so the tree is also a map from offsets to
-//! batches: who checks a proof for an offset walks down by the counts, and so computes which leaf it must be and which
-//! offsets that leaf holds. Nothing about the position is believed; a server cannot answer "offset 7" with a proof for
-//! offset 9. A leaf per record would give the same at fifty times the hashes; a leaf per batch without counts would leave
-//! the way from an offset to a leaf to trust.
+//! The shape follows RFC 9162: the left subtree of a tree with *n* leaves is the largest complete tree with fewer than
+//! *n* leaves. A node commits to the *record counts* of both children as well as their hashes, so the tree also maps
+//! offsets to batches. A verifier descends by the counts, and so computes which leaf must hold an offset and which
+//! offsets that leaf covers. The verifier trusts no claim about the position, so a server cannot pass off a proof for
+//! offset 9 as a proof for offset 7. One leaf per record would give the same guarantee with fifty times as many hashes.
+//! One leaf per batch without counts would require trusting the server's mapping from offsets to leaves.
 //!
 //! ```text
 //!              root: 5 batches, 11 records
@@ -18,11 +18,11 @@
 //!   0..3  3..5    5..6  6..8                 8..11   offsets, computed from the counts
 //! ```
 //!
-//! A batch hash is the plain BLAKE3 of the batch as stored, without its padding; so it is itself the root of a tree over
-//! 1 KiB chunks, and a record can be shown without the rest of its batch. Leaves and nodes are BLAKE3 in its key derivation
-//! mode with a context each: neither is ever taken for the other, nor for a batch.
+//! A batch hash is the plain BLAKE3 hash of the stored batch, without padding. It is therefore itself the root of a
+//! tree over 1 KiB chunks, which allows proving a record without the rest of its batch. Leaves and inner nodes are
+//! hashed in BLAKE3's key derivation mode with separate contexts, so leaf, node and batch hashes cannot be confused.
 //!
-//! Everything here is a plain value. `pyralog_formats::partition_file::tree` stores the nodes.
+//! This module contains only plain values. The `partition_file::tree` module of `pyralog-log` stores the nodes.
 
 mod consistency;
 mod descent;
@@ -42,5 +42,5 @@ pub use numbering::{NodeId, cover, nodes_before};
 pub use proof_error::ProofError;
 pub use regrowth::{GrownLeaf, Regrowth};
 
-/// Bytes of one step of an inclusion proof, or of one node of a consistency proof.
+/// Size in bytes of one step of an inclusion proof, or of one node of a consistency proof.
 const STEP_BYTES: usize = NODE_BYTES;

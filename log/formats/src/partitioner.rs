@@ -1,12 +1,12 @@
-//! Which partition the records of a key go to.
+//! Maps record keys to partitions.
 
 use crate::ids::PartitionId;
 
-/// The partition of a key: `crc32c(key) * partitions / 2^32`.
+/// Returns the partition for a key: `crc32c(key) * partitions / 2^32`.
 ///
-/// Frozen: clients in every language compute the same, or records of one key would part. CRC32C
-/// because every client has it for batches. The product instead of a remainder uses the high bits;
-/// both spread evenly.
+/// This function must never change. Clients in every language must compute the same result, or records with the same
+/// key would go to different partitions. It uses CRC32C because every client already needs that for batches.
+/// Multiplying uses the high bits of the hash, unlike a remainder, and both methods spread keys evenly.
 ///
 /// ```
 /// use pyralog_formats::partitioner::partition_of_key;
@@ -15,12 +15,12 @@ use crate::ids::PartitionId;
 /// ```
 ///
 /// # Panics
-/// If `partitions` is zero: no log has none.
+/// Panics if `partitions` is zero. Every log has at least one partition.
 #[must_use]
 pub fn partition_of_key(key: &[u8], partitions: u32) -> PartitionId {
     assert!(partitions > 0, "a log has at least one partition");
     let scaled = (u64::from(crc32c::crc32c(key)) * u64::from(partitions)) >> 32;
-    PartitionId::new(u32::try_from(scaled).expect("below the number of partitions"))
+    PartitionId::new(u32::try_from(scaled).expect("the result is below the number of partitions"))
 }
 
 #[cfg(test)]
@@ -31,7 +31,7 @@ mod tests {
     fn the_hash_is_frozen() {
         let keys: [&[u8]; 4] = [b"", b"a", b"user-17", b"123456789"];
         let found = keys.map(|key| partition_of_key(key, 1024).get());
-        // The last is the check value of CRC-32C, 0xe3069283, shifted by 22.
+        // The last value is the CRC-32C check value, 0xe3069283, shifted right by 22.
         assert_eq!(found, [0, 775, 357, 0xe306_9283_u32 >> 22]);
     }
 

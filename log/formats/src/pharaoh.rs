@@ -1,8 +1,9 @@
-//! The Pharaoh network's terms: which slots a core owns, what a node is for, and blocks of ids that others mint from.
+//! Types of the Pharaoh network: the slots that a core owns, the role of a node, and the blocks from which other
+//! programs generate ids.
 //!
-//! Uniqueness needs one fact: at any time a slot has one owner, and an owner never goes back in its ticks. So whoever holds
-//! slots, or a block cut from one, mints without talking to anybody. Until slots are leased they are assigned by the
-//! operator: no two servers of a cluster may be given the same one.
+//! Ids are unique because a slot has one owner at a time, and an owner's ticks never go backwards. The holder of a
+//! slot, or of a block from a slot, can therefore generate ids without coordination. Slots are not leased yet, so the
+//! operator assigns them and must not give the same slot to two servers of a cluster.
 
 use std::fmt;
 use std::num::ParseIntError;
@@ -12,7 +13,7 @@ use crate::scarab::{SLOTS, ScarabId, Slot, Tick};
 
 const WORDS: usize = SLOTS as usize / 64;
 
-/// A set of slots. As text: `0-1023`, `0-15,32`.
+/// A set of slots. Its text form is, for example, `0-1023` or `0-15,32`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotSet {
     /// Bit `n % 64` of word `n / 64` is slot `n`.
@@ -20,12 +21,12 @@ pub struct SlotSet {
 }
 
 impl SlotSet {
-    /// No slot.
+    /// The empty set.
     pub const EMPTY: Self = Self { words: [0; WORDS] };
-    /// Every slot of a cluster: for a cluster of one server.
+    /// All slots of a cluster, for use in a single-server cluster.
     pub const ALL: Self = Self { words: [u64::MAX; WORDS] };
 
-    /// Whether it holds `slot`.
+    /// Returns whether the set contains `slot`.
     #[must_use]
     pub const fn contains(&self, slot: Slot) -> bool {
         self.words[slot.get() as usize / 64] >> (slot.get() % 64) & 1 == 1
@@ -36,32 +37,33 @@ impl SlotSet {
         self.words[slot.get() as usize / 64] |= 1 << (slot.get() % 64);
     }
 
-    /// How many there are.
+    /// Returns the number of slots in the set.
     #[must_use]
     pub fn len(&self) -> usize {
         self.words.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Whether there is none.
+    /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::EMPTY
     }
 
-    /// The slots in rising order.
+    /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
         (0..SLOTS).filter_map(Slot::new).filter(|slot| self.contains(*slot))
     }
 
-    /// The part of each of `shards` shards: neighbours in this set, and no two parts differ by more than one slot.
+    /// Splits the set into one part per shard. Each part has slots that are consecutive in this set, and the sizes of
+    /// the parts differ by at most one.
     ///
     /// # Errors
-    /// If some shard would have none.
+    /// Fails if there are fewer slots than shards.
     ///
     /// # Panics
-    /// If `shards` is zero.
+    /// Panics if `shards` is zero.
     pub fn split(&self, shards: usize) -> Result<Vec<Self>, TooFewSlots> {
-        assert!(shards > 0, "no shards");
+        assert!(shards > 0, "there must be at least one shard");
         let slots = self.len();
         if slots < shards {
             return Err(TooFewSlots { slots, shards });
@@ -102,7 +104,7 @@ impl fmt::Display for SlotSet {
     }
 }
 
-/// Reads numbers and ranges between commas, in any order. A slot that is named twice is a mistake.
+/// Parses comma-separated numbers and ranges, in any order. Listing a slot twice is an error.
 impl FromStr for SlotSet {
     type Err = ParseSlotsError;
 
@@ -123,7 +125,7 @@ impl FromStr for SlotSet {
     }
 }
 
-/// First and last of `7` or `7-9`.
+/// Parses `7` or `7-9` into the first and last number.
 fn range(part: &str) -> Result<(u16, u16), ParseIntError> {
     match part.split_once('-') {
         Some((first, last)) => Ok((first.trim().parse()?, last.trim().parse()?)),
@@ -131,10 +133,10 @@ fn range(part: &str) -> Result<(u16, u16), ParseIntError> {
     }
 }
 
-/// Why a text is no set of slots.
+/// The error for a string that is not a valid set of slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseSlotsError {
-    /// The part between commas that is wrong.
+    /// The comma-separated part that is invalid.
     part: String,
 }
 
@@ -142,7 +144,7 @@ impl fmt::Display for ParseSlotsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:?} is no slot and no range of slots: name each of 0 to {} at most once, as in 0-15,32",
+            "{:?} is not a valid slot or slot range: list slots from 0 to {}, each at most once, as in 0-15,32",
             self.part,
             SLOTS - 1
         )
@@ -151,44 +153,45 @@ impl fmt::Display for ParseSlotsError {
 
 impl std::error::Error for ParseSlotsError {}
 
-/// There are more shards than slots, and each needs one.
+/// The error for having fewer slots than shards. Each shard needs at least one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooFewSlots {
-    /// Slots there are.
+    /// The number of slots.
     pub slots: usize,
-    /// Shards there are.
+    /// The number of shards.
     pub shards: usize,
 }
 
 impl fmt::Display for TooFewSlots {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { slots, shards } = self;
-        write!(f, "{slots} slots for {shards} shards: each needs one, give this server more slots")
+        write!(f, "{slots} slots for {shards} shards: each shard needs a slot, so give this server more \
+             slots")
     }
 }
 
 impl std::error::Error for TooFewSlots {}
 
-/// What a node is for.
+/// The role of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Stores records. Mints ids for them, for nobody else.
+    /// Stores records, and generates ids only for those records.
     Pyramid,
-    /// Serves ids and counters, stores no records.
+    /// Serves ids and counters, and stores no records.
     Obelisk,
-    /// Both.
+    /// Stores records, and serves ids and counters.
     #[default]
     All,
 }
 
 impl Role {
-    /// Whether it stores records.
+    /// Returns whether a node with this role stores records.
     #[must_use]
     pub const fn stores_records(self) -> bool {
         matches!(self, Self::Pyramid | Self::All)
     }
 
-    /// Whether it serves ids and counters to others.
+    /// Returns whether a node with this role serves ids and counters to clients.
     #[must_use]
     pub const fn serves_ids(self) -> bool {
         matches!(self, Self::Obelisk | Self::All)
@@ -205,7 +208,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// Why a text is no role.
+/// The error for a string that is not the name of a role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParseRoleError;
 
@@ -230,10 +233,11 @@ impl FromStr for Role {
     }
 }
 
-/// Consecutive ids of one slot that belong to whoever holds this value, who may mint them.
+/// A range of consecutive ids in one slot. Only the holder of this value may issue them.
 ///
-/// Deliberately neither `Clone` nor `Copy`: two holders would mint the same ids. A block never expires, since what was dealt
-/// is not dealt again. The price is that its ids say when the block was leased, not when they were minted.
+/// The type is deliberately neither `Clone` nor `Copy`, because two holders would issue the same ids. A block never
+/// expires, because its ids are never allocated again. As a result, the time in an id is when the block was leased, not
+/// when the id was issued.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Block {
     slot: Slot,
@@ -242,8 +246,8 @@ pub struct Block {
 }
 
 impl Block {
-    /// The block of `count` ids from `first` on; `None` if ticks end before it does. For those who deal ids, and for those who
-    /// have received a block: nobody else may make one.
+    /// Creates a block of `count` ids that starts at `first`. Returns `None` if the ticks would overflow. Only an id
+    /// allocator, or a program that has received this block from one, may call this function.
     #[must_use]
     pub const fn new(slot: Slot, first: Tick, count: u32) -> Option<Self> {
         match first.checked_add((count as u64).saturating_sub(1)) {
@@ -252,37 +256,37 @@ impl Block {
         }
     }
 
-    /// The slot of all of its ids.
+    /// Returns the slot of all ids in the block.
     #[must_use]
     pub const fn slot(&self) -> Slot {
         self.slot
     }
 
-    /// The tick of its next id.
+    /// Returns the tick of the next id.
     #[must_use]
     pub const fn first(&self) -> Tick {
         self.first
     }
 
-    /// How many ids are left.
+    /// Returns the number of remaining ids.
     #[must_use]
     pub const fn count(&self) -> u32 {
         self.count
     }
 
-    /// Mints its next id; `None` once all are.
-    #[expect(clippy::should_implement_trait, reason = "to count an iterator is to use it up")]
+    /// Issues the next id. Returns `None` if the block is exhausted.
+    #[expect(clippy::should_implement_trait, reason = "`Iterator::count` would consume the block")]
     pub fn next(&mut self) -> Option<ScarabId> {
         let one = self.cut(1)?;
         Some(ScarabId::new(one.slot, one.first))
     }
 
-    /// Cuts the first `count` ids off as a block of their own; `None` if fewer are left.
+    /// Splits off the first `count` ids as a separate block. Returns `None` if fewer ids remain.
     #[must_use]
     pub fn cut(&mut self, count: u32) -> Option<Self> {
         let left = self.count.checked_sub(count)?;
         let first = self.first;
-        // After the last tick there is none, and no id is left that would need it.
+        // Overflow means that the block is exhausted, so the saturated tick is never used.
         self.first = first.checked_add(u64::from(count)).unwrap_or(Tick::MAX);
         self.count = left;
         Some(Self { slot: self.slot, first, count })

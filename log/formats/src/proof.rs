@@ -1,14 +1,16 @@
-//! What a client needs that does not trust the server: signed checkpoints, chunk slices, proofs of single records.
+//! Verification for clients that do not trust the server: signed checkpoints, chunk slices and proofs of single
+//! records.
 //!
-//! A *signed checkpoint* ([`checkpoint`]) says: this partition has a tree of so many batches and so many records with this
-//! root. The tree is `crate::merkle`'s, its leaves are the hashes of batches. A hash of a batch is BLAKE3's, which is a tree
-//! itself, over chunks of 1 KiB; a *slice* ([`slice`]) discloses some chunks of a batch and what is needed to compute its hash.
-//! A record proof ([`record`]) puts the three together: chunks that hold the record, the path from the batch to the root, the
-//! signature. On them stand [`trust`] (which checkpoint a client believes), [`equivocation`] (evidence for others),
-//! [`notary`] (receipts) and [`auditor`], which names what has changed by what [`audit`] remembers.
+//! A *signed checkpoint* ([`checkpoint`]) states the batch count, record count and root of a partition's Merkle tree.
+//! The tree is defined in `crate::merkle`, and its leaves commit to batch hashes. A batch hash is a BLAKE3 hash, which
+//! is itself a tree over 1 KiB chunks. A *slice* ([`slice`]) discloses some chunks of a batch, together with the data
+//! needed to compute the batch hash. A record proof ([`record`]) combines all three: the chunks that hold the record,
+//! the path from the batch to the root, and the signature. The other modules build on these: [`trust`] decides which
+//! checkpoints a client accepts, [`equivocation`] holds evidence for third parties, [`notary`] verifies receipts, and
+//! [`auditor`] uses the entries of [`audit`] to classify changes.
 //!
-//! All of it is pure: bytes in, a value or an error out. Whoever verifies needs no server, no clock and no file. What is
-//! proven, and what is not, stands in `docs/concepts/proofs.md`.
+//! All functions here are pure: they take bytes and return a value or an error. Verification needs no server, clock or
+//! file. `docs/concepts/proofs.md` describes what is and is not proven.
 
 pub mod audit;
 pub mod auditor;

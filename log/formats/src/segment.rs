@@ -1,9 +1,9 @@
-//! The segment: one file of a partition, a header block and then the stream of groups.
+//! The segment file format. A segment is one file of a partition: a header block, followed by a stream of write groups.
 //!
-//! The header is one 4 KiB block, written twice within it (at 0 and at 2048), so that a rotten
-//! sector does not take the generation with it, without which no mark of the file can be told from
-//! what the file held in its former life. A file that is prepared before it is needed has no base
-//! offset yet; it gets one, and its name, when the partition rolls into it.
+//! The header is one 4 KiB block that holds two copies (at bytes 0 and 2048), so that one bad sector does not destroy
+//! the generation. Without the generation, the file's commit marks cannot be distinguished from data left by an earlier
+//! use of the file. A file that is prepared in advance has no base offset. It gets its base offset and its name when
+//! the partition rolls to it.
 
 use std::fmt;
 
@@ -11,10 +11,10 @@ use crate::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{i64_at, put, u32_at, u64_at};
 use crate::mark::StampKey;
 
-/// Unit of direct I/O: every write starts and ends at a multiple of it.
+/// The block size for direct I/O, in bytes. Every write starts and ends at a multiple of it.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// The block before the stream.
+/// Length in bytes of the header block that precedes the stream.
 pub const SEGMENT_HEADER_BYTES: usize = BLOCK_BYTES;
 
 /// Magic at the start of a segment file.
@@ -36,54 +36,54 @@ const CREATED: usize = 56;
 const SEGMENT_BYTES: usize = 64;
 const NO_BASE: u64 = u64::MAX;
 
-/// A place in a segment file, in bytes from its start.
+/// A byte position in a segment file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FilePosition(u64);
 
 impl FilePosition {
-    /// Where the stream starts.
+    /// The position at which the stream starts.
     pub const STREAM_START: Self = Self(SEGMENT_HEADER_BYTES as u64);
 
-    /// Wraps a number of bytes.
+    /// Creates a position from a byte count.
     #[must_use]
     pub const fn new(bytes: u64) -> Self {
         Self(bytes)
     }
 
-    /// Bytes from the start of the file.
+    /// Returns the number of bytes from the start of the file.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The place `bytes` further on.
+    /// Returns the position `bytes` bytes later.
     ///
     /// # Panics
-    /// Beyond 2^64 bytes: no file is that long.
+    /// Panics if the result overflows `u64`. No file is that long.
     #[must_use]
     pub const fn plus(self, bytes: u64) -> Self {
-        Self(self.0.checked_add(bytes).expect("a file position below 2^64"))
+        Self(self.0.checked_add(bytes).expect("a file position is below 2^64"))
     }
 
-    /// Bytes from `earlier` to here, zero if it is not earlier.
+    /// Returns the number of bytes from `earlier` to this position, or zero if `earlier` is not smaller.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// Start of the block that contains this place.
+    /// Returns the start of the block that contains this position.
     #[must_use]
     pub const fn block_start(self) -> Self {
         Self(self.0 - self.0 % BLOCK_BYTES as u64)
     }
 
-    /// The first block boundary at or after this place.
+    /// Returns the first block boundary at or after this position.
     #[must_use]
     pub const fn block_end(self) -> Self {
         Self(self.0.next_multiple_of(BLOCK_BYTES as u64))
     }
 
-    /// Bytes from the start of the block to here.
+    /// Returns the number of bytes from the start of the block to this position.
     #[must_use]
     #[expect(clippy::cast_possible_truncation, reason = "the remainder is below 4096")]
     pub const fn in_block(self) -> usize {
@@ -97,27 +97,27 @@ impl fmt::Display for FilePosition {
     }
 }
 
-/// What the header block of a segment says.
+/// The contents of a segment's header block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// Random number of this life of the file; secret to the node.
+    /// A random number that identifies the current use of the file. It never leaves the node.
     pub generation: u64,
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition.
+    /// The partition id.
     pub partition: PartitionId,
-    /// Offset of the first record; `None` in a file that is prepared but not yet in use.
+    /// The offset of the first record, or `None` if the file is prepared but not yet in use.
     pub base_offset: Option<Offset>,
-    /// Epoch of the partition when the segment was begun.
+    /// The partition's epoch when the segment was started.
     pub epoch: Epoch,
-    /// When the file was prepared.
+    /// The time at which the file was prepared.
     pub created: Timestamp,
-    /// Length at which the partition rolls to the next segment.
+    /// The length in bytes at which the partition rolls to the next segment.
     pub segment_bytes: u64,
 }
 
 impl SegmentHeader {
-    /// The header block.
+    /// Encodes the header block.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut block = vec![0; SEGMENT_HEADER_BYTES];
@@ -140,7 +140,7 @@ impl SegmentHeader {
         block
     }
 
-    /// The header in `block`, from whichever copy is sound; `None` if neither is.
+    /// Decodes the first intact copy of the header in `block`. Returns `None` if neither copy is intact.
     #[must_use]
     pub fn decode(block: &[u8]) -> Option<Self> {
         COPIES.iter().find_map(|at| Self::decode_copy(block.get(*at..at + COPY_BYTES)?))
@@ -165,44 +165,44 @@ impl SegmentHeader {
         })
     }
 
-    /// The key that stamps the marks of this life of the file.
+    /// Returns the key that stamps the commit marks of this generation of the file.
     #[must_use]
     pub const fn key(&self) -> StampKey {
         StampKey::new(self.generation, self.log, self.partition)
     }
 }
 
-/// File name of the segment that starts at `base`.
+/// Returns the file name of the segment that starts at `base`.
 #[must_use]
 pub fn segment_name(base: Offset) -> String {
     format!("{base:020}.seg")
 }
 
-/// File name of the index of the segment that starts at `base`.
+/// Returns the file name of the sparse index of the segment that starts at `base`.
 #[must_use]
 pub fn index_name(base: Offset) -> String {
     format!("{base:020}.idx")
 }
 
-/// File name of the index of keys of the segment that starts at `base`.
+/// Returns the file name of the key index of the segment that starts at `base`.
 #[must_use]
 pub fn keys_name(base: Offset) -> String {
     format!("{base:020}.keys")
 }
 
-/// File name of the root of the segment that starts at `base`.
+/// Returns the file name of the Merkle root of the segment that starts at `base`.
 #[must_use]
 pub fn root_name(base: Offset) -> String {
     format!("{base:020}.root")
 }
 
-/// The names of what is made of the segment that starts at `base`, and can be made again.
+/// Returns the names of the files that are derived from the segment at `base`, and can be rebuilt from it.
 #[must_use]
 pub fn advisory_names(base: Offset) -> [String; 3] {
     [index_name(base), keys_name(base), root_name(base)]
 }
 
-/// The base offset in the name of a segment file, or `None` if it is no such name.
+/// Parses the base offset from the name of a segment file. Returns `None` for any other name.
 #[must_use]
 pub fn parse_segment_name(name: &str) -> Option<Offset> {
     let digits = name.strip_suffix(".seg")?;
@@ -210,7 +210,7 @@ pub fn parse_segment_name(name: &str) -> Option<Offset> {
     if all_digits { digits.parse().ok().map(Offset::new) } else { None }
 }
 
-/// The base offset in the name of a file that was made of a segment, or `None` if it is no such name.
+/// Parses the base offset from the name of a file that is derived from a segment. Returns `None` for any other name.
 #[must_use]
 pub fn parse_advisory_name(name: &str) -> Option<Offset> {
     let suffixes = [".idx", ".keys", ".root"];

@@ -1,22 +1,23 @@
-//! The newest offset of each key, in memory of a fixed size.
+//! A fixed-size map from each key to its newest offset.
 //!
-//! An open table of hashes with linear probing, at most three quarters full. Keys come from strangers, so the hash is BLAKE3
-//! keyed with a random key of the run, cut to 128 bits: two of 2^32 keys agree with a chance of 2^-65, and nobody can make
-//! two that do. 24 bytes a slot, so 32 bytes a key when it is full.
+//! The map is an open-addressing table of key hashes with linear probing, at most three quarters full. Keys are
+//! untrusted, so the hash is BLAKE3 with a random key for each run, truncated to 128 bits. The probability of a
+//! collision among 2^32 keys is 2^-65, and an attacker cannot construct one. A slot has 24 bytes, so a full map uses 32
+//! bytes per key.
 
 use crate::ids::Offset;
 
-/// Bytes of a slot.
+/// Size of a slot in bytes.
 const SLOT_BYTES: usize = 16 + 8;
 
-/// A slot without a key.
+/// The offset value that marks an empty slot.
 const FREE: Offset = Offset::MAX;
 
-/// Hash of a key.
+/// The 128-bit hash of a record key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct KeyHash(u128);
 
-/// The map. Invariant: an offset in it is that of a record with the key, and no later record was offered with it.
+/// A map from key hashes to offsets. Invariant: each offset belongs to the newest inserted record with that key.
 pub(crate) struct OffsetMap {
     key: [u8; 32],
     hashes: Vec<u128>,
@@ -26,7 +27,8 @@ pub(crate) struct OffsetMap {
 }
 
 impl OffsetMap {
-    /// An empty map in at most `bytes_max` bytes, no larger than `keys` keys need, and with room for one key at least. `key`: random, of this run.
+    /// Creates an empty map that uses at most `bytes_max` bytes, is no larger than `keys` keys need, and has room for
+    /// at least one key. `key` is the random hash key for this run.
     pub(crate) fn new(key: [u8; 32], bytes_max: usize, keys: u64) -> Self {
         let keys = usize::try_from(keys).unwrap_or(usize::MAX).max(1);
         let slots = (bytes_max / SLOT_BYTES).min(keys.saturating_mul(4) / 3 + 4).max(4);
@@ -34,7 +36,7 @@ impl OffsetMap {
         Self { key, hashes, offsets, len: 0, len_max: slots / 4 * 3 }
     }
 
-    /// The hash of a key.
+    /// Hashes a record key.
     pub(crate) fn hash(&self, key: &[u8]) -> KeyHash {
         let hash = blake3::keyed_hash(&self.key, key);
         let mut cut = [0; 16];
@@ -42,19 +44,20 @@ impl OffsetMap {
         KeyHash(u128::from_le_bytes(cut))
     }
 
-    /// Keys in it.
+    /// Returns the number of keys in the map.
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
-    /// Most keys that it takes.
+    /// Returns the maximum number of keys.
     pub(crate) const fn len_max(&self) -> usize {
         self.len_max
     }
 
-    /// Takes note of a record; those of a key come in order. False if there is no room: nothing changed.
+    /// Stores the offset of a record. Records with the same key must be inserted in offset order. Returns false, and
+    /// changes nothing, if the key is new and the map is full.
     pub(crate) fn insert(&mut self, hash: KeyHash, offset: Offset) -> bool {
-        assert_ne!(offset, FREE, "an offset that no record has");
+        assert_ne!(offset, FREE, "the maximum offset is reserved for empty slots");
         let slot = self.slot_of(hash);
         if self.offsets[slot] == FREE {
             if self.len == self.len_max {
@@ -67,13 +70,13 @@ impl OffsetMap {
         true
     }
 
-    /// Offset of the newest record with the key that was noted.
+    /// Returns the offset of the newest inserted record with this key.
     pub(crate) fn newest(&self, hash: KeyHash) -> Option<Offset> {
         let newest = self.offsets[self.slot_of(hash)];
         (newest != FREE).then_some(newest)
     }
 
-    /// The slot of the key, or the free one where it goes.
+    /// Returns the slot that holds the key, or the free slot in which it would be inserted.
     #[expect(
         clippy::cast_possible_truncation,
         reason = "the product is below slots * 2^64, and its upper half below slots"
@@ -108,7 +111,7 @@ mod tests {
                 if map.insert(hash, offset) {
                     model.insert(*key, offset);
                 } else {
-                    assert!(!model.contains_key(key), "a key that is there has room");
+                    assert!(!model.contains_key(key), "updating an existing key must always succeed");
                     assert_eq!(map.len(), map.len_max());
                 }
             }

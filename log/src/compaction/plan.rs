@@ -1,4 +1,5 @@
-//! What a run of compaction does: which segments it looks at, from where on the keys are new, and whether it is worth it.
+//! Compaction planning: the segments that a run processes, the offset at which the dirty part starts, and whether the
+//! run is worthwhile.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -7,71 +8,73 @@ use super::Policy;
 use crate::ids::{Offset, Timestamp};
 use crate::partition::Closed;
 
-/// What compaction remembers of a partition from run to run. Below `clean` every older record of a key that has a newer one
-/// below `clean` is gone, but for those that had to stay.
+/// The compaction state of a partition that persists between runs. Below `clean`, every record that is superseded by
+/// another record below `clean` has been removed, except for records that had to be kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// The records below it were compacted.
+    /// The offset below which records have been compacted.
     pub(crate) clean: Offset,
-    /// Append time of the oldest tombstone below it, if one is left.
+    /// The append time of the oldest remaining tombstone below `clean`, if there is one.
     pub(crate) oldest_tombstone: Option<Timestamp>,
-    /// When the last run ended.
+    /// The time at which the last run ended.
     pub(crate) ran: Timestamp,
-    /// The records that it left.
+    /// The number of records that the last run kept.
     pub(crate) left: Left,
 }
 
-/// How many records a run of compaction left in the offsets that it went through.
+/// The number of records that a compaction run kept in the offset range that it processed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Left {
-    /// Where these offsets begin: the oldest that could be read then.
+    /// The start of the range, which was the low watermark at the time of the run.
     pub(crate) from: Offset,
-    /// Where they end.
+    /// The end of the range.
     pub(crate) until: Offset,
-    /// The records.
+    /// The number of records kept.
     pub(crate) records: u64,
 }
 
-/// What a plan is made from.
+/// The inputs to a compaction plan.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts<'a> {
     /// The closed segments, in order.
     pub(crate) closed: &'a [Closed],
     /// First offset that can be read.
     pub(crate) low: Offset,
-    /// Segments that begin before it are not touched: they lie in the object store.
+    /// Segments that start before this offset are skipped, because they are in the object store.
     pub(crate) from: Offset,
-    /// Segments that end behind it are not touched: it is not on stable storage, or damaged.
+    /// Segments that end after this offset are skipped, because the data from here on is not on stable storage or is
+    /// corrupt.
     pub(crate) until: Offset,
-    /// What is done.
+    /// The progress of earlier runs.
     pub(crate) progress: Progress,
-    /// Now.
+    /// The current time.
     pub(crate) now: Timestamp,
 }
 
-/// What to do.
+/// The plan for one compaction run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// The segments, in order.
+    /// The segments to process, in order.
     pub(crate) segments: Vec<Closed>,
-    /// Of which the map has to know the keys: the rest of the segments is clean.
+    /// The offsets whose keys must be loaded into the map. The rest of the segments is already compacted.
     pub(crate) dirty: Range<Offset>,
-    /// Tombstones below the dirty part may go, too.
+    /// Whether tombstones before the dirty part may also be removed.
     pub(crate) clears_tombstones: bool,
-    /// Tombstones that were appended before it may go.
+    /// Tombstones that were appended before this time may be removed.
     pub(crate) expires: Timestamp,
 }
 
-/// What there is to do, in bytes.
+/// The amount of pending compaction work, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Work {
-    /// Bytes of the segments that may be touched.
+    /// The size of the segments that are eligible for compaction.
     pub(crate) bytes: u64,
-    /// Bytes of those with records that were not compacted yet.
+    /// The size of the eligible segments that contain uncompacted records.
     pub(crate) dirty_bytes: u64,
 }
 
-/// The segments that may be touched: the first ones, up to the first that is too young or must not.
+/// Returns the segments that are eligible for compaction: those from `facts.from` up to the first segment that is too
+/// recent or ends after `facts.until`.
 fn eligible<'a>(policy: &Policy, facts: &Facts<'a>) -> &'a [Closed] {
     let young = before(facts.now, policy.lag);
     let first = facts.closed.partition_point(|closed| closed.base < facts.from);
@@ -80,7 +83,7 @@ fn eligible<'a>(policy: &Policy, facts: &Facts<'a>) -> &'a [Closed] {
     &rest[..rest.iter().take_while(is_eligible).count()]
 }
 
-/// What there is to do.
+/// Returns the amount of pending work.
 pub(crate) fn work(policy: &Policy, facts: &Facts<'_>) -> Work {
     let eligible = eligible(policy, facts);
     let dirty = eligible.iter().filter(|closed| closed.end > facts.progress.clean);
@@ -88,8 +91,8 @@ pub(crate) fn work(policy: &Policy, facts: &Facts<'_>) -> Work {
     Work { bytes: eligible.iter().map(bytes).sum(), dirty_bytes: dirty.map(bytes).sum() }
 }
 
-/// The plan, or `None` if it is not worth it yet: the dirty part is small beside the clean one, and no tombstone has waited for
-/// twice its time.
+/// Returns the plan, or `None` if a run is not yet worthwhile. That is the case if the dirty part is small relative to
+/// the clean part, and no tombstone has waited for twice its retention time.
 pub(crate) fn plan(policy: &Policy, facts: &Facts<'_>) -> Option<Plan> {
     let segments = eligible(policy, facts);
     let (first, last) = (segments.first()?, segments.last()?);
@@ -105,13 +108,13 @@ pub(crate) fn plan(policy: &Policy, facts: &Facts<'_>) -> Option<Plan> {
         return None;
     }
     let start = facts.progress.clean.max(facts.low).max(first.base).min(last.end);
-    // An older value in the object store would come to light again.
+    // Removing a tombstone would expose an older value in the object store.
     let expires = if facts.from > Offset::ZERO { Timestamp::MIN } else { expires };
     let (segments, dirty) = (segments.to_vec(), start..last.end);
     Some(Plan { segments, dirty, clears_tombstones, expires })
 }
 
-/// Neighbours that together are no longer than a segment, by the index of their first and behind their last.
+/// Groups adjacent segments whose combined size is at most `segment_bytes`. Returns each group as a range of indexes.
 pub(crate) fn groups(segments: &[Closed], segment_bytes: u64) -> Vec<Range<usize>> {
     let (mut groups, mut bytes): (Vec<Range<usize>>, u64) = (Vec::new(), 0);
     for (at, closed) in segments.iter().enumerate() {
@@ -130,7 +133,7 @@ pub(crate) fn groups(segments: &[Closed], segment_bytes: u64) -> Vec<Range<usize
     groups
 }
 
-/// The moment so long before another.
+/// Returns the time that is `span` before `now`.
 fn before(now: Timestamp, span: Duration) -> Timestamp {
     let us = i64::try_from(span.as_micros()).unwrap_or(i64::MAX);
     Timestamp::new(now.get().saturating_sub(us))
@@ -141,7 +144,7 @@ mod tests {
     use super::*;
     use crate::segment::FilePosition;
 
-    /// Segments of ten records and these bytes each, appended at their number.
+    /// Returns segments with ten records each and these sizes in bytes. Each segment's append time is its index.
     fn segments(bytes: &[u64]) -> Vec<Closed> {
         let segment = |(at, bytes): (usize, &u64)| Closed {
             base: Offset::new(at as u64 * 10),

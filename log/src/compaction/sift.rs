@@ -1,9 +1,10 @@
-//! Which records of a batch stay.
+//! Decides which records of a batch compaction keeps.
 //!
-//! A record goes if the map knows a later one of its key. A tombstone goes if its time is over, the map knows it as the newest
-//! of its key, and no older value of the key stays. The batches of the prefix are shown from its start, each once and in
-//! order, so when a tombstone comes every older record of its key was judged in this run, by the same map: those that went are
-//! gone for good before the tombstone goes, and those that had to stay are remembered as lingering.
+//! A record is removed if the map has a newer record for its key. A tombstone is removed if it has expired, the map
+//! lists it as the newest record for its key, and no older value for the key is kept. The batches of the compacted
+//! prefix are processed once each, in order from the start. When a tombstone is reached, every older record with its
+//! key has therefore been checked in this run against the same map. The removed records are permanently gone before the
+//! tombstone is, and the keys of records that had to be kept are tracked as *lingering*.
 
 use hashbrown::HashSet;
 
@@ -13,49 +14,48 @@ use crate::ids::{Offset, Timestamp};
 use crate::limits::COMPACTION_LINGERING_MAX;
 use crate::transactions::{Readers, Transactions};
 
-/// What one pass over the prefix judges by.
+/// The record filter for one compaction pass over the prefix.
 pub(crate) struct Sift<'a> {
     map: &'a OffsetMap,
-    /// The map knows of nothing from here on.
+    /// The map has no information about this offset and later offsets.
     end: Offset,
-    /// Tombstones that were appended before it may go.
+    /// Tombstones that were appended before this time may be removed.
     expires: Timestamp,
-    /// Where the batches start that sessions remember: of each a record stays.
+    /// The base offsets of the batches that producer sessions still track. Each of these batches must keep one record.
     remembered: &'a HashSet<Offset>,
     transactions: &'a Transactions,
     lingering: Lingering,
     keep: Vec<bool>,
-    /// What was found so far.
+    /// The counts for this pass so far.
     pub(crate) tally: Tally,
 }
 
-/// What a pass has found.
+/// The counts for one compaction pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
-    /// Records that went because there are later ones.
+    /// The number of records removed because a newer record has the same key.
     pub(crate) superseded: u64,
-    /// Tombstones that went.
+    /// The number of tombstones removed.
     pub(crate) tombstones: u64,
-    /// Append time of the oldest tombstone that stays.
+    /// The append time of the oldest tombstone that was kept.
     pub(crate) oldest_tombstone: Option<Timestamp>,
 }
 
-/// Keys of which a value stays that is not the newest.
+/// The keys for which a superseded value had to be kept.
 #[derive(Debug, Default)]
 struct Lingering {
     keys: HashSet<KeyHash>,
-    /// There were more than are remembered: any key may be one.
+    /// Whether the set overflowed, in which case every key is treated as lingering.
     any: bool,
 }
 
-/// What stays of a batch.
+/// The part of a batch that compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stays<'a> {
-    /// All of it.
+    /// The whole batch is kept.
     Whole,
-    /// The rows that are true.
+    /// The rows whose entry is `true` are kept.
     Some(&'a [bool]),
-    /// Nothing.
     Nothing,
 }
 
@@ -74,7 +74,7 @@ impl Lingering {
 }
 
 impl<'a> Sift<'a> {
-    /// A pass with a map that knows what lies below `end`.
+    /// Creates the filter for a pass whose map covers the offsets below `end`.
     pub(crate) fn new(
         map: &'a OffsetMap,
         end: Offset,
@@ -87,12 +87,13 @@ impl<'a> Sift<'a> {
         Self { map, end, expires, remembered, transactions, lingering, keep, tally }
     }
 
-    /// Who reads the records of a batch.
+    /// Returns the audience of a batch's records: clients, the log itself, or nobody.
     pub(crate) fn readers(&self, header: &BatchHeader) -> Readers {
         self.transactions.readers(header)
     }
 
-    /// What stays of the next batch, in order of offset. `last`: the record that has to, because the segment ends with it.
+    /// Decides which rows of the next batch to keep. Batches must be passed in offset order. `last` is the offset of
+    /// the segment's last record, which is always kept.
     pub(crate) fn judge(
         &mut self,
         header: &BatchHeader,
@@ -105,7 +106,7 @@ impl<'a> Sift<'a> {
             return Stays::Whole;
         }
         if header.outcome().is_some() && header.owner.append_time >= self.expires {
-            // A replica that was away may have yet to hear of it.
+            // Keep the transaction marker, because a replica that was offline may not have received it yet.
             self.note_tombstone(header);
             return Stays::Whole;
         }
@@ -136,7 +137,7 @@ impl<'a> Sift<'a> {
         }
     }
 
-    /// Notes that a batch stays as it is, with values that should have gone.
+    /// Records that a batch is kept unchanged, even though it may contain superseded values.
     pub(crate) fn stays_whole(&mut self, header: &BatchHeader, rows: &Rows<'_>) {
         for row in rows.iter() {
             if let Some(key) = row.key {
@@ -145,7 +146,7 @@ impl<'a> Sift<'a> {
         }
     }
 
-    /// Whether a record stays for its own sake.
+    /// Returns whether a record must be kept because of its own key and value, and updates the counts.
     fn stays(&mut self, header: &BatchHeader, row: &RecordView<'_>) -> bool {
         let Some(key) = row.key.filter(|_| row.offset < self.end) else { return true };
         let hash = self.map.hash(key);
@@ -166,7 +167,7 @@ impl<'a> Sift<'a> {
         !goes
     }
 
-    /// Counts what goes once more, after a row was kept that should have gone.
+    /// Recounts the removed rows of a batch after a removable row had to be kept.
     fn count_again(&mut self, header: &BatchHeader, rows: &Rows<'_>) {
         for (index, row) in rows.iter().enumerate() {
             let Some(key) = row.key else { continue };
@@ -180,7 +181,7 @@ impl<'a> Sift<'a> {
         }
     }
 
-    /// A record with a key stays: a value that is not the newest lingers.
+    /// Tracks a keyed record that is kept. If it is a superseded value, its key becomes lingering.
     fn note_kept(&mut self, header: &BatchHeader, row: &RecordView<'_>, hash: KeyHash) {
         if row.value.is_none() {
             self.note_tombstone(header);

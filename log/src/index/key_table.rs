@@ -1,14 +1,13 @@
-//! The latest offset of each key of one segment, in memory, by hash.
+//! An in-memory table from key hashes to the latest offset of each key in one segment.
 //!
-//! Keys are known by their 64-bit hash alone: whoever finds an offset here looks at the record. If two
-//! keys have the same hash, the table has the newer one, and whoever looks for the older one finds
-//! another key at the record and scans the segment.
+//! The table stores only the 64-bit hash of each key, so a lookup must check the key of the record that it finds. If
+//! two keys have the same hash, the table holds the newer record. A lookup of the other key then finds a mismatch and
+//! falls back to scanning the segment.
 //!
-//! The table is cut into 256 shards by the high bits of the hash. Each grows by itself, so no insertion
-//! moves more than a 256th of it, and each is sorted by itself when the table becomes a file. A table
-//! that is full gives up the upper half of the shards that it covers, which is the same half whatever
-//! the order of the keys: a file of more keys than fit is made in several passes over the segment,
-//! each of which takes the shards from where the one before gave up.
+//! The high bits of the hash divide the table into 256 shards. Each shard grows independently, so an insertion moves at
+//! most 1/256 of the table, and each is sorted separately when the table is written to a file. A full table drops the
+//! upper half of the shards that it covers, which does not depend on the order of the keys. If a segment has more keys
+//! than fit, its file is built in several passes, each starting at the first shard that the previous pass dropped.
 
 use std::ops::Range;
 
@@ -17,22 +16,22 @@ use hashbrown::hash_map::Entry;
 
 use crate::ids::Offset;
 
-/// Number of shards: a power of two.
+/// The number of shards in a table. It must be a power of two.
 pub(crate) const SHARDS: usize = 256;
 
-/// What a table knows of a key.
+/// The result of looking up a key in a `KeyTable`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
-    /// Its latest record is here, or that of another key with the same hash.
+    /// The offset of the latest record with this key, or with another key that has the same hash.
     At(Offset),
-    /// It has no record.
+    /// The segment has no record with this key.
     Absent,
-    /// Nothing: only the segment tells.
+    /// The table does not cover this key, so the segment must be scanned.
     Unknown,
 }
 
-/// The table. Invariant: of every key of the records from `segment` to `end`, but for those in `unread`,
-/// whose hash falls into a covered shard, that shard has the latest offset.
+/// The key table of one segment. Invariant: each covered shard has the latest offset of every key that hashes to it,
+/// among the records from `segment` to `end` except those in `unread`.
 #[derive(Debug)]
 pub(crate) struct KeyTable {
     segment: Offset,
@@ -41,14 +40,14 @@ pub(crate) struct KeyTable {
     covered: Range<usize>,
     len: usize,
     keys_max: usize,
-    /// The last records that could not be read.
+    /// The most recent range of records that could not be read.
     unread: Option<Range<Offset>>,
 }
 
 impl KeyTable {
-    /// An empty table of the segment at `segment`, for keys of the shards from `first` on.
+    /// Creates an empty table for the segment at `segment`. It covers the shards from `first` on.
     pub(crate) fn new(segment: Offset, first: usize, keys_max: usize) -> Self {
-        assert!(first < SHARDS, "shard {first} of {SHARDS}");
+        assert!(first < SHARDS, "shard {first} is out of range for {SHARDS} shards");
         let shards = vec![HashMap::new(); SHARDS];
         Self {
             segment,
@@ -61,37 +60,37 @@ impl KeyTable {
         }
     }
 
-    /// Base offset of the segment.
+    /// Returns the base offset of the segment.
     pub(crate) const fn segment(&self) -> Offset {
         self.segment
     }
 
-    /// Offset after the last record noted.
+    /// Returns the offset after the last processed record.
     pub(crate) const fn end(&self) -> Offset {
         self.end
     }
 
-    /// The shards of which it knows all keys.
+    /// Returns the shards for which the table has all keys.
     pub(crate) fn covered(&self) -> Range<usize> {
         self.covered.clone()
     }
 
-    /// Number of keys held.
+    /// Returns the number of keys in the table.
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
-    /// The last records that could not be read.
+    /// Returns the most recent range of records that could not be read.
     pub(crate) const fn unread(&self) -> Option<&Range<Offset>> {
         self.unread.as_ref()
     }
 
-    /// Whether it knows every key of the segment.
+    /// Returns whether the table has every key of the segment.
     pub(crate) fn is_whole(&self) -> bool {
         self.covered == (0..SHARDS) && self.unread.is_none()
     }
 
-    /// Notes a record.
+    /// Stores the offset of a record whose key has this hash.
     pub(crate) fn insert(&mut self, hash: u64, offset: Offset) {
         let shard = shard_of(hash);
         if !self.covered.contains(&shard) {
@@ -113,23 +112,23 @@ impl KeyTable {
         }
     }
 
-    /// Everything before `end` is noted.
+    /// Marks all records before `end` as processed.
     pub(crate) fn advance(&mut self, end: Offset) {
         self.end = self.end.max(end);
     }
 
-    /// The records in `offsets` cannot be read: what keys they have is not known.
+    /// Marks the records in `offsets` as unreadable, so their keys are unknown.
     pub(crate) fn skip(&mut self, offsets: Range<Offset>) {
         self.advance(offsets.end);
         self.unread = Some(offsets);
     }
 
-    /// Whether there is no room for a key that is not in it.
+    /// Returns whether the table has no room for a new key.
     pub(crate) const fn is_full(&self) -> bool {
         self.len >= self.keys_max
     }
 
-    /// Forgets records below `low`, which nobody can read any more.
+    /// Removes the entries for offsets below `low`, which can no longer be read.
     pub(crate) fn forget_below(&mut self, low: Offset) {
         for shard in &mut self.shards[self.covered.clone()] {
             let before = shard.len();
@@ -138,7 +137,7 @@ impl KeyTable {
         }
     }
 
-    /// Gives up the upper half of the covered shards, or the only one.
+    /// Drops the upper half of the covered shards, or the last shard if only one remains.
     pub(crate) fn narrow(&mut self) {
         let kept = self.covered.start..self.covered.start + self.covered.len() / 2;
         for shard in &mut self.shards[kept.end..self.covered.end] {
@@ -148,7 +147,7 @@ impl KeyTable {
         self.covered = kept;
     }
 
-    /// What it knows of the key with this hash.
+    /// Looks up the key that has this hash.
     pub(crate) fn find(&self, hash: u64) -> Found {
         let shard = shard_of(hash);
         if !self.covered.contains(&shard) {
@@ -157,7 +156,7 @@ impl KeyTable {
         self.shards[shard].get(&hash).map_or(Found::Absent, |offset| Found::At(*offset))
     }
 
-    /// Hashes and offsets of some shards, in order of the hashes.
+    /// Returns the hashes and offsets in `shards`, sorted by hash.
     pub(crate) fn sorted(&self, shards: Range<usize>) -> Vec<(u64, Offset)> {
         let mut all: Vec<_> = self.shards[shards].iter().flatten().map(|(h, o)| (*h, *o)).collect();
         all.sort_unstable();
@@ -165,8 +164,8 @@ impl KeyTable {
     }
 }
 
-/// The shard of a hash: its high bits.
-#[expect(clippy::cast_possible_truncation, reason = "8 bits are left")]
+/// Returns the shard for a hash, which is given by its high bits.
+#[expect(clippy::cast_possible_truncation, reason = "only 8 bits remain after the shift")]
 const fn shard_of(hash: u64) -> usize {
     (hash >> (u64::BITS - SHARDS.ilog2())) as usize
 }
@@ -262,7 +261,7 @@ mod tests {
             table.insert(pphm::hash(1, &u64::to_le_bytes(at)), Offset::new(at));
         }
         assert_eq!((table.len(), table.covered()), (1 << 18, 0..SHARDS));
-        // Seven of eight buckets are used at most; each has 16 bytes and one of control.
+        // At most 7 of 8 buckets are used. Each bucket has 16 bytes of data and one control byte.
         let buckets: usize = table.shards.iter().map(|shard| shard.capacity() / 7 * 8).sum();
         let bytes = buckets * 17 / table.len();
         assert!((19..=39).contains(&bytes), "{bytes} bytes per key");

@@ -1,16 +1,15 @@
-//! PPHM, a partitioned perfect hash map: an immutable map from byte strings to `u64`, in one file.
+//! PPHM, a partitioned perfect hash map: an immutable single-file map from byte strings to `u64`.
 //!
-//! Every key is hashed once, by XXH3-64 with the seed of the file. The high bits of the hash choose
-//! one of 2^k partitions of about a thousand keys. Within one, a minimal perfect hash function of the
-//! kind of `PTHash` (Pibiri and Trani, SIGIR 2021) gives each key a slot of its own: keys fall into
-//! buckets of four, and each bucket has a *pilot*, the first number that sends all of its keys to slots
-//! that are free. The function works on a second hash, which is the first one mixed with another
-//! seed: high bits and slots are independent.
+//! Each key is hashed once, with XXH3-64 and the file's seed. The high bits of the hash select one of 2^k partitions of
+//! about a thousand keys each. Within a partition, a minimal perfect hash function in the style of `PTHash` (Pibiri and
+//! Trani, SIGIR 2021) gives each key its own slot. Keys are grouped into buckets of four, and each bucket has a
+//! *pilot*: the first number that maps all its keys to free slots. The function uses a second hash, which is the first
+//! hash mixed with another seed, so that slots are independent of the high bits.
 //!
-//! A perfect hash function sends a key that is not in the set to the slot of one that is. So a slot
-//! says whose it is: the whole key ([`Mode::Exact`], absent keys are never found) or its 64-bit hash
-//! ([`Mode::Fingerprint`], an absent key is taken for another once in 2^64 lookups per key of the
-//! map, and the caller has to look at what the value points to).
+//! A perfect hash function maps an absent key to the slot of some present key, so each slot must identify its key. With
+//! [`Mode::Exact`], a slot stores the whole key, and absent keys are never found. With [`Mode::Fingerprint`], a slot
+//! stores the 64-bit hash. An absent key then matches a given key once in 2^64 lookups, so the caller must check the
+//! data that the value points to.
 //!
 //! ```text
 //! header 64 | partition 0 | partition 1 | ... | directory, 16 per partition | trailer 48
@@ -19,22 +18,23 @@
 //!            exact mode has, instead of hashes, the ends of the keys, 4 per key, and the keys at the end
 //! ```
 //!
-//! **Bytes per key.** Half a byte of pilots, 8 of hash or 4 and the key, as many for the value as the
-//! largest difference of values in a partition needs, and of head and directory 32 per partition of 512
-//! to 1024 keys, at most 0.07: 8.57 and the value by fingerprint, 4.57 and the value and the key itself
-//! if exact. Offsets of a segment of 16 million records take 3 bytes: **11.6 bytes per key**. The 2 to
-//! 4 bits that papers on perfect hashing speak of are the pilots alone.
+//! **Bytes per key.** Each key needs 0.5 bytes of pilots, and either an 8-byte hash or 4 bytes plus the key. Its value
+//! takes as many bytes as the largest difference between values in the partition. The head and directory entry add 32
+//! bytes per partition of 512 to 1024 keys, or at most 0.07 per key. The total is 8.57 bytes plus the value in
+//! fingerprint mode, and 4.57 plus the value and the key in exact mode. The offsets of a segment with 16 million
+//! records take 3 bytes, which gives **11.6 bytes per key**. The 2 to 4 bits per key in papers on perfect hashing count
+//! only the pilots.
 //!
-//! Bytes come from a set of entries and options alone: neither order of arrival nor time, memory or
-//! machine reaches them. Whoever reads one partition needs the 64 bytes in front, the directory and
-//! that partition; each has a checksum (XXH3-64), and the file as a whole has one that no rot and no
-//! mistake outwits (BLAKE3). Nothing here panics or allocates beyond the file, whatever the bytes are.
+//! The file depends only on the entries and the options, not on arrival order, time, memory or host. Reading one
+//! partition requires the 64-byte header, the directory and that partition, each of which has an XXH3-64 checksum. The
+//! whole file also has a BLAKE3 hash, which detects any corruption or mistake. No input can cause a panic or an
+//! allocation larger than the file.
 //!
-//! Rejected: `ptr_hash`, `boomphf` and `ph`, the crates for this. Each makes the function alone; they
-//! bring rayon, random seeds and ways of storing that belong to a version of the crate and decode
-//! without checks (`epserde` maps memory, `serde` rebuilds private fields). Here the function is a
-//! hundred lines, and the format is what counts. Rejected, too: `RecSplit`, half the bits of pilots for
-//! ten times the work, of which a file with hashes saves two hundredths.
+//! The crates `ptr_hash`, `boomphf` and `ph` were rejected. They provide only the hash function, and they bring in
+//! rayon, random seeds, and serialization formats that are tied to a crate version and decoded without validation
+//! (`epserde` maps memory, and `serde` rebuilds private fields). The function here is a hundred lines, and the format
+//! is the important part. `RecSplit` was also rejected: it halves the pilot bits at ten times the work, which saves
+//! only 2% of a file with hashes.
 
 mod blob;
 mod builder;
@@ -50,43 +50,44 @@ pub use writer::{BuildError, Entry, Writer};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Keys per partition that the number of partitions is chosen for: between half of it and all of it.
+/// The target number of keys per partition. The partition count is chosen so that the average is between half of this
+/// and this value.
 ///
-/// 1024: a lookup reads one partition, 12 KiB of offsets, at the price of one block; its function is
-/// built within the time that a background task may run.
+/// With 1024 keys, a lookup reads one 12 KiB partition of offsets, which costs about as much as reading one block. The
+/// partition's hash function can be built within the time slice of a background task.
 pub const PARTITION_KEYS: u64 = 1024;
 
-/// Most keys in a partition.
+/// The maximum number of keys in a partition.
 ///
-/// 4096: four times what is aimed at, ninety standard deviations off. More are no accident, and the
-/// function of so many may need pilots beyond 16 bits.
+/// 4096 is four times the target, or ninety standard deviations above it, so more keys cannot occur by chance. A larger
+/// partition may also need pilots of more than 16 bits.
 pub const PARTITION_KEYS_MAX: usize = 4096;
 
-/// Most bits that choose a partition: 2^20 partitions, so a thousand million keys, whose directory has
-/// 16 MiB.
+/// The maximum number of hash bits that select a partition. 2^20 partitions hold a billion keys and need a 16 MiB
+/// directory.
 pub const PARTITION_BITS_MAX: u8 = 20;
 
-/// Most seeds tried, of the file and of each function, before a build fails. One in a million needs a
-/// second; sixteen in a row are a defect.
+/// The maximum number of seeds to try, for the file and for each partition's function, before a build fails. One build
+/// in a million needs a second seed, so sixteen consecutive failures indicate a bug.
 pub const ATTEMPTS_MAX: u32 = 16;
 
-/// The hash of a key that everything else is computed from.
+/// Returns the primary hash of a key, from which its partition and slot are computed.
 #[must_use]
 pub fn hash(seed: u64, key: &[u8]) -> u64 {
     xxh3_64_with_seed(key, seed)
 }
 
-/// The partition of a hash among 2^`bits`.
+/// Returns the partition for a hash, out of 2^`bits` partitions.
 #[must_use]
-#[expect(clippy::cast_possible_truncation, reason = "at most 20 bits are left")]
+#[expect(clippy::cast_possible_truncation, reason = "at most 20 bits remain after the shift")]
 pub const fn partition_of(hash: u64, bits: u8) -> usize {
-    // Shifting by 64 would overflow: no bit chooses the only partition.
+    // With a single partition, `bits` is zero, and a plain shift by 64 would overflow.
     hash.unbounded_shr(u64::BITS - bits as u32) as usize
 }
 
-/// Bits that choose among so many partitions that `keys` keys are about [`PARTITION_KEYS`] in each.
+/// Returns the number of partition bits that gives about [`PARTITION_KEYS`] keys per partition for `keys` keys.
 #[must_use]
-#[expect(clippy::cast_possible_truncation, reason = "at most 64")]
+#[expect(clippy::cast_possible_truncation, reason = "the value is at most 64")]
 pub const fn partition_bits(keys: u64) -> u8 {
     let partitions = keys.div_ceil(PARTITION_KEYS);
     let bits = if partitions == 0 { 0 } else { partitions.next_power_of_two().ilog2() };

@@ -1,4 +1,4 @@
-//! The walk from outside over segments in memory: it finds what recovery would, and says where.
+//! Tests that inspecting in-memory segments finds the same problems as recovery, and reports their positions.
 
 use super::*;
 use crate::checkpoint::encode_damages;
@@ -8,7 +8,8 @@ use crate::testing::{SegmentBytes, unsealed};
 
 const BASE: Offset = Offset::new(1000);
 
-/// Groups of two batches of one record each, all synced before the next is written.
+/// Builds a segment of write groups with two single-record batches each. Each group is synced before the next is
+/// written.
 fn segment(groups: u64) -> SegmentBytes {
     let mut segment = SegmentBytes::new(5, BASE, vec![0; 64 << 10]);
     for group in 0..groups {
@@ -50,7 +51,7 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_position() {
     let segment = segment(5);
     let (start, _) = segment.groups[2];
     let mut file = segment.file.clone();
-    // Behind the mark and the header of the first batch of the third group: its body.
+    // Skip the mark and the first batch header of the third write group, to reach the body of that batch.
     let flipped = usize::try_from(start.get()).unwrap() + 64 + 128 + 5;
     file[flipped] ^= 1;
     let (survey, seen) = survey(&file, Some(segment.offset));

@@ -1,46 +1,48 @@
-//! The limits of the Merkle tree of a partition.
+//! The limits of a partition's Merkle tree.
 
 use std::time::Duration;
 
 use super::declare_limits;
 
 declare_limits! {
-    /// The limits of trees, in the order in which they are printed.
+    /// The Merkle tree limits, in the order in which they are printed.
     pub(super) list MERKLE;
 
-    /// Bytes of a batch that are hashed before others may run.
+    /// Bytes of a batch that are hashed before yielding to other tasks.
     ///
-    /// 128 KiB: 30 to 60 us, as long as an append of a group that size.
+    /// Hashing 128 KiB takes 30 to 60 us, about as long as appending a write group of that size.
     pub const MERKLE_HASH_BYTES: usize = 128 << 10, "bytes";
 
-    /// Bytes that must be there to be hashed for a thread to be asked to.
+    /// Minimum number of unhashed bytes for which hashing is offloaded to a thread.
     ///
-    /// 64 KiB: 15 us of hashing; asking a thread and hearing from it takes the core about as long.
+    /// Hashing 64 KiB takes 15 us, about as much core time as the round trip to a thread.
     pub const MERKLE_AWAY_BYTES_MIN: u64 = 64 << 10, "bytes";
 
-    /// Bytes that gather for a thread before it is asked to hash, unless a checkpoint is due.
+    /// Bytes that accumulate before they are sent to a thread for hashing, unless a checkpoint is due.
     ///
-    /// 4 MiB: 3 ms at 1.4 GB/s, hashed in one. A trip costs the core the same whatever is hashed on it.
+    /// 4 MiB are hashed in one job, in 3 ms at 1.4 GB/s. A round trip costs the core the same time regardless of its
+    /// size.
     pub const MERKLE_TRIP_BYTES: u64 = 4 << 20, "bytes";
 
-    /// Memory of the tail that a partition keeps beyond its share for what is not hashed yet.
+    /// Extra tail cache memory that a partition may use, beyond its share, for data that is not hashed yet.
     ///
-    /// 16 MiB: one trip under way and one that gathers, in buffers that may be half empty. What lags further behind is given up and
-    /// read back from the file, and under pressure of memory all of it is.
+    /// 16 MiB hold one hashing job in flight and one that is accumulating, in buffers that may be half empty. Older
+    /// unhashed data is evicted and read back from the file. Under memory pressure, all of it is evicted.
     pub const MERKLE_KEPT_BYTES: u64 = 4 * MERKLE_TRIP_BYTES, "bytes";
 
-    /// Nodes that are kept in memory before they go to their file without waiting for a checkpoint.
+    /// Maximum number of nodes kept in memory before they are written to their file without waiting for a checkpoint.
     ///
-    /// 2^16: 2.5 MiB, the nodes of 32,768 batches.
+    /// 2^16 nodes take 2.5 MiB and cover 32,768 batches.
     pub const MERKLE_PENDING_NODES_MAX: usize = 1 << 16, "nodes";
 
-    /// Bytes of nodes in one write, at most.
+    /// Maximum size of the nodes in one write.
     ///
-    /// 255 KiB: 6,528 nodes; with what is left of a block before them, a buffer of 256 KiB.
+    /// 255 KiB are 6,528 nodes. Together with the preceding partial block, they fit in a 256 KiB buffer.
     pub const MERKLE_WRITE_BYTES: usize = 255 << 10, "bytes";
 
-    /// How often a checkpoint is made by default, if the tree has grown.
+    /// Default interval between checkpoints of a Merkle tree, if the tree has grown.
     ///
-    /// 1 s: two syncs and a signature (20 us) per partition and second; who waits for a final receipt waits half a second.
+    /// An interval of 1 s costs two syncs and a signature (20 us) per partition per second. A client that needs a final
+    /// receipt waits half a second on average.
     pub const CHECKPOINT_INTERVAL_DEFAULT: Duration = Duration::from_secs(1), "ms";
 }

@@ -1,287 +1,298 @@
-//! The limits of partitions: groups, segments, caches, sessions.
+//! The limits of partitions: write groups, segments, caches and producer sessions.
 
 use std::time::Duration;
 
 use super::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX, declare_limits};
 
 declare_limits! {
-    /// The limits of partitions, in the order in which they are printed.
+    /// The partition limits, in the order in which they are printed.
     pub(super) list PARTITION;
 
-    /// Smallest length at which a partition may be told to roll.
+    /// Smallest configurable segment size.
     ///
-    /// 1 MiB: below it the header, the preparation and the index of a segment cost more than the data.
+    /// Below 1 MiB, the header, preparation and index of a segment cost more than its data.
     pub const SEGMENT_BYTES_MIN: u64 = 1 << 20, "bytes";
 
-    /// Length at which a partition rolls unless configured otherwise.
+    /// Default size at which a partition rolls to a new segment.
     ///
-    /// 1 GiB: at 1 GB/s one roll a second, and one segment is scanned by a recovery in half a second.
+    /// 1 GiB gives one roll per second at 1 GB/s, and recovery scans one such segment in half a second.
     pub const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30, "bytes";
 
-    /// Largest length at which a partition may be told to roll.
+    /// Largest configurable segment size.
     ///
-    /// 64 GiB: a recovery without checkpoint then reads for half a minute; ext4 and xfs take far more.
+    /// Without a checkpoint, recovery reads 64 GiB in half a minute. ext4 and XFS support far larger files.
     pub const SEGMENT_BYTES_MAX: u64 = 64 << 30, "bytes";
 
-    /// Most bytes in one append, all batches together.
+    /// Maximum total size of the batches in one append.
     ///
-    /// 16 MiB: two of the largest batches, and the largest payload of a frame.
+    /// 16 MiB is twice the maximum batch size, and equals the maximum payload of a frame.
     pub const APPEND_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX, "bytes";
 
-    /// Most records in one append, all batches together: what is compressed could otherwise be any number.
+    /// Maximum total number of records in one append. Without this limit, compressed batches could hold any number.
     ///
-    /// 2^21: two of the largest batches.
+    /// 2^21 is twice the maximum for one batch.
     pub const APPEND_RECORDS_MAX: u64 = 2 * RECORDS_PER_BATCH_MAX as u64, "records";
 
-    /// Capacity of the first buffer of a gather while the recent groups are small.
+    /// Initial capacity of a write group's buffer while recent groups are small.
     ///
-    /// 64 KiB: room for 64 records of 1 KiB, which is more than arrives during one sync of 100 us
-    /// unless load is high; a thousand partitions with a trickle each then hold 64 MiB.
+    /// 64 KiB hold 64 records of 1 KiB, which is more than arrives during one 100 us sync unless the load is high. A
+    /// thousand partitions with light traffic then use 64 MiB.
     pub const GATHER_SMALL_BYTES: usize = 64 << 10, "bytes";
 
-    /// Capacity of a gather under load: the longest group, unless one append is longer.
+    /// Capacity of a write group's buffer under load. This is the maximum group size, unless a single append is larger.
     ///
-    /// 2 MiB: measured, a synced write of 1 MiB takes 420 us at 2.2 GB/s; twice that holds two batches of
-    /// a thousand 1 KiB records and still answers within a millisecond.
+    /// A measured synced write of 1 MiB takes 420 us at 2.2 GB/s. 2 MiB hold two batches of a thousand 1 KiB records,
+    /// and are still acknowledged within a millisecond.
     pub const GATHER_LARGE_BYTES: usize = 2 << 20, "bytes";
 
-    /// Most bytes that gather behind the group in flight and whose producers wait for the disk; further appends are answered
-    /// `Busy`.
+    /// Maximum bytes queued after the write group in flight, for appends that wait for the disk. Further appends
+    /// receive `Busy`.
     ///
-    /// 16 MiB: one largest append, or 7 ms of a disk that takes 2.2 GB/s. More would only be latency.
+    /// 16 MiB is one append of the maximum size, or 7 ms of a 2.2 GB/s disk. A longer queue would only add latency.
     pub const GATHERED_BYTES_MAX: usize = 16 << 20, "bytes";
 
-    /// Part of a machine's memory for records that were acknowledged from memory and are not written yet, unless settings say
-    /// otherwise, as a divisor.
+    /// Default fraction of a host's memory, as a divisor, for records that are acknowledged at `memory` durability and
+    /// not yet written.
     ///
-    /// 8: what the kernel lets its page cache owe a disk lies between a tenth and a fifth.
+    /// 1/8 is within the range that the kernel allows for dirty pages in the page cache, which is 1/10 to 1/5.
     pub const UNWRITTEN_BYTES_SHARE: u64 = 8, "divisor";
 
-    /// Most bytes of a machine for that, unless settings say otherwise.
+    /// Default maximum memory per host for records that are acknowledged but not yet written.
     ///
-    /// 8 GiB: a stop has to write them, which takes a disk of 0.5 GB/s some 16 s; service managers wait for 90 s.
+    /// A shutdown must write these records. 8 GiB take about 16 s on a 0.5 GB/s disk, and service managers wait 90 s.
     pub const UNWRITTEN_BYTES_MAX: u64 = 8 << 30, "bytes";
 
-    /// The same of a partition that is opened without a server.
+    /// Memory for acknowledged but unwritten records in a partition that is opened without a server.
     ///
-    /// 256 MiB: half a second of such a disk.
+    /// 256 MiB take half a second to write on a 0.5 GB/s disk.
     pub const UNWRITTEN_BYTES_DEFAULT: u64 = 256 << 20, "bytes";
 
-    /// What each partition may hold of that, however much the others hold.
+    /// Memory for acknowledged but unwritten records that each partition may use, regardless of other partitions.
     ///
-    /// 4 MiB: a group that gathers while another one is written.
+    /// 4 MiB allow one write group to fill while another is being written.
     pub const UNWRITTEN_BYTES_MIN: u64 = 2 * GATHER_LARGE_BYTES as u64, "bytes";
 
-    /// Most repeated appends that wait for their originals; further ones are answered `Busy`.
+    /// Maximum number of duplicate appends that wait for their originals. Further duplicates receive `Busy`.
     ///
-    /// 1024: a producer repeats at most its window of 8 in flight; so 128 producers may at once.
+    /// A producer retries at most its window of 8 in-flight appends, so 1024 lets 128 producers retry at once.
     pub const REPEATS_WAITING_MAX: usize = 1024, "appends";
 
-    /// Longest group of which the tail cache keeps a copy instead of the group's own buffer.
+    /// Maximum size of a write group that the tail cache copies instead of sharing the group's buffer.
     ///
-    /// 16 KiB: copying it costs 2 us, sharing it would hold a buffer of 64 KiB.
+    /// Copying 16 KiB takes 2 us, whereas sharing would retain a 64 KiB buffer.
     pub const TAIL_COPY_BYTES_MAX: usize = 16 << 10, "bytes";
 
-    /// Capacity of the chunks into which the tail cache copies small groups.
+    /// Capacity of the chunks into which the tail cache copies small write groups.
     ///
-    /// 64 KiB: a small gather; four of the largest copied groups.
+    /// 64 KiB equals a small write group buffer, and holds four of the largest copied groups.
     pub const TAIL_CHUNK_BYTES: usize = 64 << 10, "bytes";
 
-    /// What the tail cache keeps of a partition while memory is short: one chunk.
+    /// Tail cache memory that a partition keeps under memory pressure: one chunk.
     pub const TAIL_IDLE_BYTES: usize = 64 << 10, "bytes";
 
-    /// When an idle partition gives up its tail cache.
+    /// Idle time after which a partition releases its tail cache.
     ///
-    /// 30 s: consumers that follow the tail have long read it.
+    /// After 30 s, consumers that follow the tail have long since read it.
     pub const TAIL_IDLE_AFTER: Duration = Duration::from_secs(30), "ms";
 
-    /// Bytes of batches from which on a segment that is written as a whole begins another group.
+    /// Size of batches after which a segment that is written in one pass starts a new write group.
     ///
-    /// 1 MiB: one write at full speed; what a reader that lost its way skips at most.
+    /// 1 MiB is one write at full speed. It is also the most that a reader skips to find the next group after losing
+    /// its position.
     pub const SEGMENT_WRITER_GROUP_BYTES: usize = 1 << 20, "bytes";
 
-    /// Most bytes read from a file at once.
+    /// Maximum size of a single read from a file.
     ///
-    /// 1 MiB: what one direct read moves at full speed; smaller requests read less.
+    /// A direct read of 1 MiB reaches full speed. Smaller requests read less.
     pub const READ_BYTES_MAX: usize = 1 << 20, "bytes";
 
-    /// Most bytes that one fetch reads from a file at once, unless a single batch is larger.
+    /// Maximum size of a single file read for a fetch, unless one batch is larger.
     ///
-    /// 8 MiB less a block: several batches of the default size, so that little of a read is thrown away
-    /// for ending within one, and the time of a transfer is small against its own bytes; verified in the
-    /// time of one largest batch; and with the blocks around it a power of two, which is what the buffers
-    /// of direct I/O are.
+    /// 8 MiB minus one block holds several batches of the default size, so little is discarded when a read ends within
+    /// a batch, and the fixed cost of a transfer is small relative to its size. Verifying it takes as long as one batch
+    /// of the maximum size. With block alignment added, it is a power of two, which is the size of direct I/O buffers.
     pub const FETCH_READ_BYTES_MAX: usize = (8 << 20) - 4096, "bytes";
 
-    /// Share of a core's fetched bytes that blocks read ahead may hold together, as a divisor.
+    /// Fraction of a core's fetch memory budget, as a divisor, that read-ahead blocks may use in total.
     ///
-    /// 4: four blocks of the largest reads, and three quarters stay for what was asked for.
+    /// A quarter holds four blocks of the largest read size, and leaves three quarters for requested data.
     pub const AHEAD_SHARE: u64 = 4, "divisor";
 
-    /// How long a block that was read ahead waits for its reader.
+    /// Time for which a read-ahead block is kept for its reader.
     ///
-    /// 1 s: a client that reads on comes within milliseconds.
+    /// 1 s is ample, because a client that continues reading returns within milliseconds.
     pub const AHEAD_IDLE: Duration = Duration::from_secs(1), "ms";
 
-    /// Places of one core at which readers of files may go on.
+    /// Maximum number of read positions that a core tracks to detect sequential file readers.
     ///
-    /// 64: more of them than blocks, because a reader comes back later.
+    /// 64 is more than the number of read-ahead blocks, because a reader may return later.
     pub const SEQUENTIAL_READERS_MAX: usize = 64, "readers";
 
     /// Stream bytes between two entries of a sparse index.
     ///
-    /// 64 KiB: a read starts at most that far before its record; the index of 1 GiB is 384 KiB.
+    /// With 64 KiB, a read starts at most that far before its record, and the index of a 1 GiB segment takes 384 KiB.
     pub const INDEX_INTERVAL_BYTES: u64 = 64 << 10, "bytes";
 
-    /// Most sessions that a partition remembers; the least recently used are forgotten first.
+    /// Maximum number of producer sessions that a partition tracks. The least recently used are evicted first.
     ///
-    /// 4096: of 570 bytes each, so below 3 MiB. A producer that is forgotten is told so.
+    /// 4096 sessions of 570 bytes each take less than 3 MiB. A producer whose session was evicted receives an error.
     pub const SESSIONS_MAX: usize = 4096, "sessions";
 
-    /// Most batches of a session that a repeat is recognised among.
+    /// Number of recent batches per producer session among which a duplicate is recognized.
     ///
-    /// 16: twice the 8 that a client keeps in flight per partition.
+    /// 16 is twice the 8 batches that a client keeps in flight per partition.
     pub const SESSION_WINDOW_BATCHES: usize = 16, "batches";
 
-    /// Most pieces of transactions that a partition remembers: of open ones, and of aborted ones that are still in its files.
+    /// Maximum number of offset ranges (pieces) that a partition tracks for open transactions, and for aborted
+    /// transactions that are still in its files.
     ///
-    /// 262144: of 16 bytes each, so 4 MiB. What a producer sends without others in between is one piece.
+    /// 262144 ranges of 16 bytes each take 4 MiB. Consecutive batches from one producer form a single range.
     pub const TRANSACTION_PIECES_MAX: usize = 1 << 18, "pieces";
 
-    /// Memory of a run of compaction for the newest offset of each key, unless configured otherwise.
+    /// Default memory that a compaction run uses for the newest offset of each key.
     ///
-    /// 64 MiB: two million keys of 32 bytes. One partition of a core is compacted at a time.
+    /// 64 MiB hold two million keys of 32 bytes each. Each core compacts one partition at a time.
     pub const COMPACTION_MEMORY_BYTES_DEFAULT: usize = 64 << 20, "bytes";
 
-    /// How much of the closed segments must be new before they are compacted, unless configured otherwise.
+    /// Default percentage of the closed segments that must be dirty before they are compacted.
     ///
-    /// 50 percent: so each byte that is appended costs two that are read and one that is written again, for ever.
+    /// At 50 percent, each appended byte costs two bytes of reads and one byte of rewrites in steady state.
     pub const COMPACTION_DIRTY_PERCENT_DEFAULT: u32 = 50, "percent";
 
-    /// Most keys of which a run of compaction remembers that a value stays which is not the newest; beyond them no tombstone goes.
+    /// Maximum number of keys for which a compaction run tracks that a superseded value was kept. Beyond this number,
+    /// no tombstone is removed.
     ///
-    /// 131072: every batch that every session remembers, and as many segments. 3 MiB.
+    /// 131072 allows one key for every batch that any producer session tracks, and as many again for segments. This
+    /// takes 3 MiB.
     pub const COMPACTION_LINGERING_MAX: usize = 2 * SESSIONS_MAX * SESSION_WINDOW_BATCHES, "keys";
 
-    /// Bytes of records that replicas compare with one message.
+    /// Bytes of records that replicas compare in one message.
     ///
-    /// 256 MiB: four messages for a gigabyte, each answered within half a minute at the pace of scrubbing.
+    /// With 256 MiB, a gigabyte takes four messages, and each is answered within half a minute at the scrubbing rate.
     pub const COMPARED_BYTES: u64 = 256 << 20, "bytes";
 
-    /// Records that they compare one by one with one message, but for those of the last batch.
+    /// Maximum number of records that replicas compare individually in one message, not counting the last batch.
     ///
-    /// 2^18: 3 MiB of checksums; with the largest batch it stays below the largest payload.
+    /// 2^18 records have 3 MiB of checksums, which stays below the maximum payload size even with the largest batch
+    /// added.
     pub const COMPARED_RECORDS_MAX: usize = 1 << 18, "records";
 
-    /// How long a record stays written but not synced in a log below `synced`.
+    /// Maximum time that a written record stays unsynced in a log whose durability is below `synced`.
     pub const UNSYNCED_AGE_MAX: Duration = Duration::from_secs(1), "ms";
 
-    /// Bytes written but not synced that start a sync at once.
+    /// Amount of written but unsynced data that triggers an immediate sync.
     ///
-    /// 16 MiB: direct writes wait for as long as a sync lasts, and one of 16 MiB lasts some 10 ms where one of a second's bytes
-    /// lasts most of a second. Many small ones also leave the disk more of its rate.
+    /// Direct writes wait while a sync runs. Syncing 16 MiB takes about 10 ms, whereas syncing a full second of writes
+    /// takes most of a second. Many small syncs also preserve more of the disk's throughput.
     pub const UNSYNCED_BYTES_MAX: u64 = 16 << 20, "bytes";
 
-    /// When a partition without appends writes an idle mark, so that even its last group is known to
-    /// have been synced.
+    /// Time without appends after which a partition writes an idle mark, to record that its last write group was
+    /// synced.
     pub const IDLE_MARK_AFTER: Duration = Duration::from_secs(1), "ms";
 
-    /// How long a partition that found no space waits before it tries again by itself: space returns by hand.
+    /// Time that a partition waits before it retries after running out of disk space. An operator usually has to free
+    /// the space.
     pub const NO_SPACE_RETRY_AFTER: Duration = Duration::from_secs(1), "ms";
 
-    /// Most files of deleted segments that are kept to be used again.
+    /// Maximum number of files of deleted segments that are kept for reuse.
     ///
-    /// 64: all cores share them, and each looks through their names when it makes a segment.
+    /// All cores share these 64 files, and each core lists their names when it creates a segment.
     pub const RECYCLED_FILES_MAX: usize = 64, "files";
 
-    /// Most bytes of these files.
+    /// Maximum total size of the segment files that are kept for reuse.
     ///
-    /// 8 GiB: eight segments of the default length, what a server fills in ten seconds at full speed.
+    /// 8 GiB is eight segments of the default size, which a server fills in ten seconds at full speed.
     pub const RECYCLED_BYTES_MAX: u64 = 8 << 30, "bytes";
 
-    /// Part of the free space of a disk that these files may take, as a divisor: it is wanted by other programs, too.
+    /// Fraction of a disk's free space, as a divisor, that recycled segment files may use. Other programs also need
+    /// that space.
     pub const RECYCLED_SHARE_OF_FREE: u64 = 8, "divisor";
 
-    /// Bytes of a disk that are kept for opening partitions and for deleting, so that a server with a full disk starts and can be
-    /// freed: a block of the segment and a checkpoint of 4 KiB for each of 1000 partitions, all of which may be written at once.
+    /// Disk space reserved for opening partitions and deleting data, so that a server with a full disk can start and
+    /// free space. It covers one segment block and a 4 KiB checkpoint for each of 1000 partitions, which may all be
+    /// written at once.
     pub const RESERVE_BYTES: u64 = 8 << 20, "bytes";
 
-    /// Least bytes of such a reserve: a smaller one opens no partition.
+    /// Minimum size of the disk space reserve. A smaller reserve is not enough to open a partition.
     pub const RESERVE_BYTES_MIN: u64 = 64 << 10, "bytes";
 
-    /// First step of preallocation; each is twice the last, up to [`PREALLOCATE_STEP_MAX`].
+    /// Size of the first preallocation step. Each later step doubles, up to [`PREALLOCATE_STEP_MAX`].
     ///
-    /// 1 MiB: 256 groups of one block. A partition with only a few records has none.
+    /// 1 MiB holds 256 single-block write groups. A partition with only a few records preallocates nothing.
     pub const PREALLOCATE_STEP_MIN: u64 = 1 << 20, "bytes";
 
-    /// Largest step of preallocation: 64 MiB, allocated in a few milliseconds.
+    /// Maximum preallocation step. Allocating 64 MiB takes a few milliseconds.
     pub const PREALLOCATE_STEP_MAX: u64 = 64 << 20, "bytes";
 
-    /// Groups below it make initialising ahead worthwhile.
+    /// Write group size below which initializing file blocks ahead of the writes is worthwhile.
     ///
-    /// 256 KiB: measured, 4 KiB synced over initialised blocks is twice as fast; at 1 MiB nothing is won.
+    /// In measurements, a synced 4 KiB write is twice as fast on initialized blocks, and a 1 MiB write gains nothing.
+    /// 256 KiB is between the two.
     pub const INITIALISE_GROUP_BYTES: u64 = 256 << 10, "bytes";
 
-    /// Least bytes that are initialised ahead at once: 64 groups of one block.
+    /// Minimum number of bytes initialized ahead in one step, enough for 64 single-block write groups.
     pub const INITIALISE_BYTES_MIN: u64 = 256 << 10, "bytes";
 
-    /// Most bytes that are initialised ahead at once.
+    /// Maximum number of bytes initialized ahead in one step.
     ///
-    /// 16 MiB: 4096 groups of one block; more would be written in vain when a partition stops.
+    /// 16 MiB hold 4096 single-block write groups. A larger step would be wasted when a partition stops receiving
+    /// appends.
     pub const INITIALISE_BYTES_MAX: u64 = 16 << 20, "bytes";
 
-    /// Stream bytes after which a new checkpoint is written, so the most a recovery scans twice over.
+    /// Stream bytes after which a new recovery checkpoint is written. This bounds the data that recovery must scan
+    /// again.
     pub const CHECKPOINT_BYTES: u64 = 256 << 20, "bytes";
 
-    /// Most closed segments of a partition whose file and index are kept open for readers: readers far behind are few.
+    /// Maximum number of closed segments per partition whose file and index stay open for readers. Few readers lag far
+    /// behind.
     pub const CLOSED_SEGMENTS_OPEN_MAX: usize = 4, "segments";
 
-    /// Most keys of one segment of which a key index holds the hashes in memory, unless configured
-    /// otherwise.
+    /// Default maximum number of key hashes per segment that a key index holds in memory.
     ///
-    /// 2^20: 20 to 39 bytes each, so at most 41 MiB for the segment being written, as much for the one
-    /// before it until its index is written, and as much for one that is indexed anew. A segment with more
-    /// keys is read once more for as many when it is closed; until then, a key beyond them is scanned for.
+    /// 2^20 keys at 20 to 39 bytes each take at most 41 MiB. That applies separately to the active segment, to the
+    /// previous segment until its index is written, and to a segment that is being reindexed. A segment with more keys
+    /// is read again for each further 2^20 keys after it is closed. Until then, a lookup of a key that did not fit
+    /// scans the segment.
     pub const KEY_INDEX_KEYS_DEFAULT: usize = 1 << 20, "keys";
 
-    /// Most bytes that an index of keys lets gather behind it before it reads them; a lookup reads what is
-    /// left.
+    /// Maximum bytes of unindexed records that accumulate before the key index reads them. A lookup first reads any
+    /// remainder.
     ///
-    /// 256 KiB: some thousand records of 100 bytes, half a millisecond before an answer.
+    /// 256 KiB is a few thousand records of 100 bytes, and delays a lookup by half a millisecond.
     pub const KEY_INDEX_LAG_BYTES: u64 = 256 << 10, "bytes";
 
-    /// Most index files of keys that a partition keeps open.
+    /// Maximum number of key index files that a partition keeps open.
     ///
-    /// 16: of a million keys each, 400 KiB of directories.
+    /// 16 files with a million keys each need 400 KiB for their directories.
     pub const KEY_FILES_OPEN_MAX: usize = 16, "files";
 
-    /// Most damaged ranges that a partition lists. A disk that breaks more often is beyond listing: the
-    /// last ranges are merged.
+    /// Maximum number of corrupt ranges that a partition lists. If a disk has more, the last ranges are merged.
     pub const DAMAGES_MAX: usize = 1024, "ranges";
 
-    /// Most segments of a partition that the object store holds.
+    /// Maximum number of segments per partition in the object store.
     ///
-    /// 131,072: 128 TiB in segments of 1 GiB; the manifest that lists them then has 23 MiB.
+    /// 131,072 segments of 1 GiB hold 128 TiB, and the manifest that lists them takes 23 MiB.
     pub const REMOTE_SEGMENTS_MAX: usize = 1 << 17, "segments";
 
-    /// Most epochs of which a replica remembers where they began: the newest ones. It compares them with those of other replicas.
+    /// Maximum number of recent epochs whose start offsets a replica stores, to compare them with those of other
+    /// replicas.
     ///
-    /// 4096: a change of the leader every five minutes for two weeks.
+    /// 4096 epochs allow a leader change every five minutes for two weeks.
     pub const EPOCHS_MAX: usize = 4096, "epochs";
 
-    /// Smallest byte budget of a memory-only log: sixteen of the smallest buffers. An append may take a
+    /// Minimum memory budget of an in-memory log, equal to sixteen of the smallest buffers. An append may use at most a
     /// quarter of the budget, so that it never evicts itself.
     pub const MEMORY_BYTES_MIN: u64 = 1 << 20, "bytes";
 
-    /// Largest small file that is read: checkpoint, index, list of damages.
+    /// Maximum size of a small file that is read: a checkpoint, an index or a list of corrupt ranges.
     ///
-    /// 64 MiB: the index of the largest segment has 24 MiB, a full session table 3 MiB.
+    /// 64 MiB is enough for the index of the largest segment (24 MiB) and for a full session table (3 MiB).
     pub const SMALL_FILE_BYTES_MAX: usize = 64 << 20, "bytes";
 }
 
-const _: () = assert!(GATHERED_BYTES_MAX >= APPEND_BYTES_MAX, "the largest append is possible");
+const _: () = assert!(GATHERED_BYTES_MAX >= APPEND_BYTES_MAX, "the largest append must fit in the write queue");
 const _: () = assert!(MEMORY_BYTES_MIN >= 16 * GATHER_SMALL_BYTES as u64);
-const _: () = assert!(TAIL_COPY_BYTES_MAX <= TAIL_CHUNK_BYTES, "a copied group fits a chunk");
+const _: () = assert!(TAIL_COPY_BYTES_MAX <= TAIL_CHUNK_BYTES, "a copied write group must fit in a chunk");
 const _: () = assert!(GATHER_SMALL_BYTES < GATHER_LARGE_BYTES);
 const _: () = assert!(INITIALISE_BYTES_MIN <= INITIALISE_BYTES_MAX);
 const _: () =

@@ -1,67 +1,69 @@
-//! The limits of tiering: blocks, read-ahead, waiting, sweeping.
+//! The limits of tiering: blocks, read-ahead, timeouts and the orphan sweep.
 
 use std::time::Duration;
 
 use super::{READ_BYTES_MAX, declare_limits};
 
 declare_limits! {
-    /// The limits of tiering, in the order in which they are printed.
+    /// The tiering limits, in the order in which they are printed.
     pub(super) list TIER;
 
-    /// Unit in which objects are read and cached, give or take the batch that begins there.
+    /// Size of the blocks in which objects are read and cached, adjusted for the batch at the block boundary.
     ///
-    /// 1 MiB: a store that answers after 30 ms then gives 33 MB/s per read in flight, and a point read fetches a thousandth of
-    /// the default segment.
+    /// With 1 MiB, an object store with 30 ms latency delivers 33 MB/s per read in flight, and a point read fetches a
+    /// thousandth of a default segment.
     pub const REMOTE_BLOCK_BYTES: usize = READ_BYTES_MAX, "bytes";
 
-    /// Blocks read ahead of a reader that goes on.
+    /// Number of blocks to read ahead for a sequential reader.
     ///
-    /// 8: with the one that is waited for, 300 MB/s of a store that answers after 30 ms.
+    /// 8 blocks, plus the requested block, give 300 MB/s from an object store with 30 ms latency.
     pub const REMOTE_AHEAD_BLOCKS: u64 = 8, "blocks";
 
-    /// Memory of a core for blocks of objects unless configured otherwise.
+    /// Default memory per core for cached blocks of objects.
     ///
-    /// 64 MiB: the read-ahead of four readers, twice.
+    /// 64 MiB is twice the read-ahead of four readers.
     pub const TIER_CACHE_BYTES_DEFAULT: u64 = 64 << 20, "bytes";
 
-    /// Least memory of a core for blocks of objects.
+    /// Minimum memory per core for cached blocks of objects.
     ///
-    /// 4 MiB: two of the longest blocks, of which a batch may need both.
+    /// 4 MiB hold two of the largest blocks, because one batch may need both.
     pub const TIER_CACHE_BYTES_MIN: u64 = 4 << 20, "bytes";
 
-    /// Time in which a store answers one call of a core; what takes longer counts as away.
+    /// Timeout for one call from a core to the object store. After it expires, the store is considered unavailable.
     ///
-    /// 120 s: longer than the client of the store tries by itself.
+    /// 120 s is longer than the object store client's own retries.
     pub const REMOTE_WAIT: Duration = Duration::from_mins(2), "ms";
 
-    /// The same for writing and finishing an object.
+    /// Timeout for writing and completing an object.
     ///
-    /// 45 min: longer than the client of the store tries to send the last parts, and then to have them put together.
+    /// 45 min is longer than the object store client retries sending the last parts and then completing the upload.
     pub const REMOTE_UPLOAD_WAIT: Duration = Duration::from_mins(45), "ms";
 
-    /// Time in which a store gives some bytes to a reader; then the reader is told that it is away, and may ask again.
+    /// Timeout for a reader's request to the object store. After it expires, the reader gets an error that the store is
+    /// unavailable, and may retry.
     ///
-    /// 10 s: a block at 100 KB/s, and a third of what clients wait for an answer unless told otherwise.
+    /// 10 s is enough for one block at 100 KB/s, and is a third of the clients' default request timeout.
     pub const REMOTE_READ_WAIT: Duration = Duration::from_secs(10), "ms";
 
-    /// After a failure of the store a core uploads nothing for this long, twice as long after each further one.
+    /// Initial upload backoff of a core after an object store failure. It doubles after each further failure.
     ///
-    /// 1 s: a hiccup costs no more than that.
+    /// With 1 s, a brief outage causes only a brief delay.
     pub const TIER_PAUSE_MIN: Duration = Duration::from_secs(1), "ms";
 
-    /// The longest such pause.
+    /// Maximum upload backoff after object store failures.
     ///
-    /// 5 min: a store that was away for a night is found again before anybody notices.
+    /// With 5 min, uploads resume promptly even after the store was unavailable all night.
     pub const TIER_PAUSE_MAX: Duration = Duration::from_mins(5), "ms";
 
-    /// How old an object must be, by the clock of the store, to be removed if no manifest names it.
+    /// Minimum age, by the object store's clock, at which an object that no manifest lists is deleted.
     ///
-    /// 1 h: clocks may differ by minutes, and an upload is finished only after its bytes have gone.
+    /// 1 h allows for clock differences of several minutes, and for the delay between sending an object's bytes and
+    /// completing the upload.
     pub const ORPHAN_AGE_MIN: Duration = Duration::from_hours(1), "ms";
 
-    /// Time between two sweeps of a partition's objects, besides the first after a start.
+    /// Interval between sweeps for a partition's orphaned objects, in addition to the first sweep after a start.
     ///
-    /// 24 h: orphans cost money, not correctness; and so do lists.
+    /// 24 h is enough because orphans cost money but do not affect correctness, and listing objects also costs money.
     pub const SWEEP_INTERVAL: Duration = Duration::from_hours(24), "ms";
 }
 

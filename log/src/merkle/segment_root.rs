@@ -1,9 +1,9 @@
-//! The root of a closed segment: the part of the tree that its batches are, and the small file that says it.
+//! The root of a closed segment: the Merkle node over the segment's batches, and the small file that stores it.
 //!
-//! It is written once the batches are in a tree that was published, and lies beside the segment. So who has the segment can see
-//! whether its records are still those that the tree was made of, without the tree: the scrubber, and `inspect`. It is no
-//! proof: who can change a segment can change the file. The signed checkpoint is, and where a root differs from the bytes,
-//! the nodes that lead to the checkpoint say which of them is wrong.
+//! The file is written next to the segment once the batches are in a published tree. It lets the scrubber and `inspect`
+//! check, without the tree, that the segment still has the records from which the tree was built. It is not a proof,
+//! because anyone who can change the segment can also change this file. The signed checkpoint is the proof: if a root
+//! does not match its segment, the nodes that lead to the checkpoint show which of the two is wrong.
 
 use std::ops::Range;
 
@@ -15,22 +15,22 @@ use crate::limits::MERKLE_LEAVES_MAX;
 const MAGIC: [u8; 8] = *b"PYROT001";
 const VERSION: u32 = 1;
 
-/// Most bytes of the file.
+/// Maximum size of a segment root file in bytes.
 pub(crate) const SEGMENT_ROOT_BYTES_MAX: usize = 256;
 
-/// The part of a tree that a closed segment is.
+/// The part of a Merkle tree that covers one closed segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentRoot {
-    /// Its offsets.
+    /// The offsets in the segment.
     pub offsets: Range<Offset>,
-    /// Its batches, counted from the beginning of the log.
+    /// The indexes of the segment's batches, counted from the start of the log.
     pub batches: Range<u64>,
-    /// The node over them: the fewest complete subtrees that cover them, joined from the right.
+    /// The node over the batches: the fewest complete subtrees that cover them, joined from right to left.
     pub node: Node,
 }
 
 impl SegmentRoot {
-    /// The file beside the segment of `generation`.
+    /// Encodes the root file for the segment that has this `generation`.
     #[must_use]
     pub fn encode(&self, generation: u64) -> Vec<u8> {
         let mut builder = Builder::new(MAGIC, VERSION);
@@ -39,10 +39,10 @@ impl SegmentRoot {
         builder.finish()
     }
 
-    /// Reads the file beside the segment of `generation` that starts at `base`.
+    /// Decodes the root file of the segment that has this `generation` and starts at `base`.
     ///
     /// # Errors
-    /// Why it cannot be used; the tree has the root, too.
+    /// Fails if the file is invalid or belongs to another segment. The root can also be computed from the tree.
     pub fn decode(bytes: &[u8], generation: u64, base: Offset) -> Result<Self, FormatError> {
         let mut fields = Fields::open(bytes, MAGIC, VERSION)?;
         if (fields.u64()?, fields.u64()?) != (generation, base.get()) {
@@ -64,27 +64,27 @@ impl SegmentRoot {
     }
 }
 
-/// Makes the root of a segment from its leaves, in order.
+/// Computes the root of a segment from its leaves, in order.
 #[derive(Clone, Debug)]
 pub struct SegmentFold {
-    /// Number of the next leaf.
+    /// The index of the next leaf.
     next: u64,
     /// The complete subtrees so far, from left to right.
     subtrees: Vec<(NodeId, Node)>,
 }
 
 impl SegmentFold {
-    /// Of the segment whose first batch has this number.
+    /// Creates a fold for the segment whose first batch has the index `first`.
     #[must_use]
     pub const fn new(first: u64) -> Self {
         Self { next: first, subtrees: Vec::new() }
     }
 
-    /// Takes the next leaf.
+    /// Adds the next leaf.
     pub fn push(&mut self, leaf: Node) {
         let (mut id, mut node) = (NodeId::leaf(self.next), leaf);
         self.next += 1;
-        // The left sibling is there unless it begins before the segment does.
+        // The left sibling is on the stack unless it starts before the segment.
         while id.index % 2 == 1
             && let Some((_, left)) = self.subtrees.pop_if(|(left, _)| is_sibling(*left, id))
         {
@@ -94,13 +94,13 @@ impl SegmentFold {
         self.subtrees.push((id, node));
     }
 
-    /// Number of the leaf that comes next.
+    /// Returns the index of the next leaf.
     #[must_use]
     pub const fn next(&self) -> u64 {
         self.next
     }
 
-    /// The node over all leaves so far.
+    /// Returns the node over all leaves added so far.
     #[must_use]
     pub fn node(&self) -> Node {
         let nodes: Vec<Node> = self.subtrees.iter().map(|(_, node)| *node).collect();

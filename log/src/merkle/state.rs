@@ -1,37 +1,39 @@
-//! The file beside the nodes: the newest checkpoint and the peaks of its tree.
+//! The tree state file, which is stored next to the node file and holds the newest checkpoint and the peaks of its
+//! tree.
 //!
-//! It is written after the nodes are on stable storage and before anybody hears of the checkpoint. So it is the one word on
-//! how many of the nodes count, and a checkpoint that somebody has seen is never forgotten.
+//! The file is written after the nodes are on stable storage, and before the checkpoint is published. It is therefore
+//! the authority on how many nodes are valid, and a published checkpoint is never lost.
 
 use super::{Frontier, Hash, NODE_BYTES, Node, Root};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::partition::Published;
 use crate::proof::checkpoint::{CHECKPOINT_BYTES, Checkpoint, STATEMENT_BYTES, SignedCheckpoint};
 
-/// Name of the file with the newest checkpoint, in the directory of a partition.
+/// Name of the file in a partition's directory that holds the newest checkpoint of the Merkle tree.
 pub const TREE_STATE_NAME: &str = "tree.state";
 
-/// Name of the file with the nodes, in the directory of a partition.
+/// Name of the file in a partition's directory that holds the Merkle nodes.
 pub const TREE_NAME: &str = "tree";
 
-/// Where the nodes begin in their file: behind one block of header.
+/// The byte position of the first node in the node file, after one header block.
 pub const NODES_START: u64 = 4096;
 
 const STATE_MAGIC: [u8; 8] = *b"PYTRS001";
 const VERSION: u32 = 1;
 
-/// Most bytes of the file.
+/// Maximum size of the tree state file in bytes.
 pub(crate) const STATE_BYTES_MAX: usize = 4096;
 
-/// The checkpoint in the file, for whoever only looks: its peaks have its root, and its signature holds.
+/// Decodes the checkpoint in a tree state file for read-only use. Verifies its signature, and that the peaks produce
+/// its root.
 ///
 /// # Errors
-/// Why the file cannot be used; the tree stands still then.
+/// Fails if the file is invalid. The tree then stops growing.
 pub fn read_published(file: &[u8]) -> Result<Published, FormatError> {
     TreeState::decode(file).map(|state| state.published)
 }
 
-/// The content of the file. Invariant: the peaks have the root of the checkpoint.
+/// The contents of the tree state file. Invariant: the peaks produce the root of the checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TreeState {
     pub(crate) frontier: Frontier,
@@ -39,13 +41,13 @@ pub(crate) struct TreeState {
 }
 
 impl TreeState {
-    /// The root that was published.
+    /// Returns the published root.
     pub(crate) fn root(&self) -> Root {
         let Checkpoint { tree_size, end_offset, root, .. } = self.published.checkpoint;
         Root { size: tree_size, node: Node { hash: Hash::new(root), records: end_offset.get() } }
     }
 
-    /// The file.
+    /// Encodes the contents of the file.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut builder = Builder::new(STATE_MAGIC, VERSION);
         let Published { checkpoint, signed } = &self.published;
@@ -60,11 +62,11 @@ impl TreeState {
         builder.finish()
     }
 
-    /// Reads the file.
+    /// Decodes the contents of the file.
     ///
     /// # Errors
-    /// Why it cannot be used. That the peaks do not have the root of the checkpoint is one reason, a false signature
-    /// another.
+    /// Fails if the file is invalid, for example because the peaks do not produce the checkpoint's root or the
+    /// signature is invalid.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let mut fields = Fields::open(bytes, STATE_MAGIC, VERSION)?;
         let (is_signed, zero) = (fields.u32()?, fields.u32()?);
@@ -100,7 +102,7 @@ mod tests {
     use crate::merkle::leaf;
     use crate::proof::NodeKey;
 
-    /// A state of a tree of three batches.
+    /// Returns the state of a tree with three batches.
     fn state(key: Option<&NodeKey>) -> TreeState {
         let mut frontier = Frontier::new();
         for number in 0..3 {
@@ -133,7 +135,7 @@ mod tests {
                 let mut other = bytes.clone();
                 other[at] ^= 1;
                 assert!(TreeState::decode(&other).is_err(), "byte {at}");
-                // Whoever can write the file can make its checksum too, but not the signature.
+                // An attacker who can write the file can also fix its checksum, but cannot forge the signature.
                 let crc = crc32c::crc32c(&other[16..]);
                 crate::layout::put(&mut other, 12, crc.to_le_bytes());
                 assert!(TreeState::decode(&other).is_err() || key.is_none() || at / 4 == 3, "{at}");

@@ -1,11 +1,11 @@
-//! Which replicas an append waits for.
+//! Determines which replicas an append waits for.
 
 use super::Machine;
 use crate::durability::{Acks, Durability};
 use crate::ids::Offset;
 
 impl Machine {
-    /// The offset below which every append that asked for this is acknowledged.
+    /// Returns the offset below which appends with these `acks` and this `level` can be acknowledged.
     pub(super) fn acknowledged(&self, acks: Acks, level: Durability) -> Offset {
         let here = self.reached(level);
         match acks {
@@ -15,16 +15,16 @@ impl Machine {
         }
     }
 
-    /// The leader says that every replica that keeps up has all records below `offset`, which may be less than it said before.
-    /// Returns whether that answers appends.
+    /// Records the leader's report that every replica that is not lagging has all records below `offset`. The offset
+    /// may be lower than in an earlier report. Returns whether append results are ready for delivery.
     pub(crate) fn note_everywhere(&mut self, offset: Offset) -> bool {
         self.everywhere_until = offset;
         self.answer_reached();
         !self.answers.is_empty()
     }
 
-    /// The level that the other replicas have to reach before the commit point moves: the log's, or a higher one that an append
-    /// waits for.
+    /// Returns the durability level that the other replicas must reach before the commit point advances. This is the
+    /// log's level, or a higher level that a pending append requires.
     pub(crate) fn level_wanted(&self) -> Durability {
         let mut wanted = self.settings.durability;
         for (acks, by_level) in Acks::ALL.into_iter().zip(&self.waiting) {

@@ -1,4 +1,4 @@
-//! What a partition is asked and what it answers: settings, tickets, results, errors.
+//! The request and response types of a partition: configuration, tickets, results and errors.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -25,79 +25,83 @@ use crate::sessions::SessionError;
 
 use super::Proofs;
 
-/// Where the records of a partition live.
+/// The storage for a partition's records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Storage {
-    /// In segment files.
+    /// The records are stored in segment files.
     Durable {
-        /// Directory of this partition alone; made if it is missing.
+        /// The partition's own directory. It is created if it does not exist.
         dir: PathBuf,
-        /// Directory of this core for files that may be written over, on the same file system.
+        /// This core's directory for recycled segment files. It must be on the same file system as `dir`.
         recycle: PathBuf,
     },
-    /// In memory only: lost with the process, the oldest records make room for the newest.
+    /// The records are stored only in memory, and are lost when the process exits. The oldest records are evicted to
+    /// make room for new records.
     Memory {
-        /// Most bytes of buffers that the partition holds.
+        /// The maximum total size of the partition's buffers, in bytes.
         bytes_max: u64,
-        /// How long a record stays at most.
+        /// The maximum time for which a record is retained.
         ttl: Option<Duration>,
     },
 }
 
-/// What a partition is made of.
+/// The configuration of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionConfig {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
-    /// Epoch of the ownership; stamped on every batch.
+    /// The ownership epoch, which is written into every batch.
     pub epoch: Epoch,
-    /// What every record of the log reaches, and what it must have reached before readers see it.
+    /// The durability level that every record must reach before readers can see it.
     pub durability: Durability,
-    /// Length at which a segment is closed and the next begun.
+    /// The size in bytes at which a segment is closed and the next one is started.
     pub segment_bytes: u64,
-    /// Memory for recent records, which readers at the tail are served from.
+    /// The memory in bytes for the tail cache, which serves recent records to readers.
     pub tail_bytes: usize,
-    /// Keep an index from keys to their latest records, so that the latest record of a key is found without a scan.
+    /// Whether to maintain a key index, which finds the latest record for a key without a scan.
     pub key_index: bool,
-    /// Most keys of one segment of which that index holds the hashes in memory at a time.
+    /// The maximum number of key hashes per segment that the key index holds in memory at once.
     pub key_index_keys_max: usize,
-    /// How much of it is read when it is opened.
+    /// The part of the partition that recovery reads when the partition is opened.
     pub extent: Extent,
-    /// What its Merkle tree needs, if it has one. A partition in memory has none.
+    /// The settings for the partition's Merkle tree, if it has one. An in-memory partition has none.
     pub proofs: Option<Proofs>,
-    /// The key of its batches, if they are encrypted. It needs that to compact, to index keys and to prove.
+    /// The encryption key, if the batches are encrypted. The partition needs it for compaction, key indexing and
+    /// proofs.
     pub key: Option<SecretKey>,
-    /// How its records age; nothing of it is for a partition in memory.
+    /// The segment age and retention settings. They do not apply to an in-memory partition.
     pub life: Life,
-    /// What goes to the object store, if it has one.
+    /// The settings for moving segments to the object store, if the partition has one.
     pub tiering: Tiering,
-    /// It is one of several replicas, or shall get others: it waits for a leader, or to become one, also when it opens for the
-    /// first time. Without this a partition does so once it has sealed an epoch.
+    /// Whether the partition is, or will become, one of several replicas. If so, it waits to follow a leader or to
+    /// become the leader, even when it is opened for the first time. Otherwise it does so only after it has sealed an
+    /// epoch.
     pub is_replica: bool,
-    /// Disk or memory.
+    /// Whether the records are stored on disk or only in memory.
     pub storage: Storage,
 }
 
-/// What of a partition's configuration can be changed while it runs.
+/// The part of a partition's configuration that can be changed while the partition is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Changes {
-    /// [`PartitionConfig::durability`].
+    /// The new [`PartitionConfig::durability`].
     pub durability: Durability,
-    /// [`PartitionConfig::segment_bytes`], of segments begun from now on.
+    /// The new [`PartitionConfig::segment_bytes`]. It applies to segments that are started after the change.
     pub segment_bytes: u64,
-    /// Most bytes of buffers, and how long a record stays, of a partition in memory. One with files has neither.
+    /// The maximum buffer size in bytes and the time to live of an in-memory partition. `None` for a partition with
+    /// files.
     pub memory: Option<(u64, Option<Duration>)>,
-    /// [`PartitionConfig::life`].
+    /// The new [`PartitionConfig::life`].
     pub life: Life,
-    /// [`PartitionConfig::tiering`].
+    /// The new [`PartitionConfig::tiering`].
     pub tiering: Tiering,
 }
 
 impl PartitionConfig {
-    /// A partition with the defaults: synced (memory: as durable as memory is), segments of 1 GiB, a
-    /// tail of 8 MiB, epoch zero, no index of keys.
+    /// Returns the default configuration: `synced` durability (`memory` for in-memory storage), 1 GiB segments, an 8
+    /// MiB tail, epoch zero and no key index.
     #[must_use]
     pub const fn new(log: LogId, partition: PartitionId, storage: Storage) -> Self {
         let durability = match storage {
@@ -123,10 +127,10 @@ impl PartitionConfig {
         }
     }
 
-    /// Whether a partition can be made of this.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// What is wrong, with the limit.
+    /// Returns an error that names the invalid setting and its limit.
     pub fn check(&self) -> Result<(), OpenError> {
         match &self.storage {
             Storage::Memory { bytes_max, .. } if *bytes_max < MEMORY_BYTES_MIN => {
@@ -148,29 +152,29 @@ impl PartitionConfig {
     }
 }
 
-/// Why a partition could not be opened. Nothing was changed on disk unless it says so.
+/// The reason that a partition could not be opened. Nothing was changed on disk, unless the variant states otherwise.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The segment length is out of range.
+    /// The segment size is out of range.
     SegmentBytes {
-        /// Smallest.
+        /// The minimum, in bytes.
         min: u64,
-        /// Largest.
+        /// The maximum, in bytes.
         max: u64,
-        /// What was asked for.
+        /// The requested value.
         found: u64,
     },
-    /// The byte budget of a memory-only log is too small.
+    /// The memory budget of an in-memory log is too small.
     MemoryBytes {
-        /// Smallest.
+        /// The minimum, in bytes.
         min: u64,
-        /// What was asked for.
+        /// The requested value.
         found: u64,
     },
-    /// A memory-only log promises no more than memory.
+    /// An in-memory log supports only `memory` durability.
     Durability {
-        /// What was asked for.
+        /// The requested durability level.
         found: Durability,
     },
     /// The directory belongs to another partition.
@@ -178,20 +182,20 @@ pub enum OpenError {
         /// The directory.
         dir: PathBuf,
     },
-    /// Both copies of the manifest are damaged: nothing says where the log begins.
+    /// Both copies of the manifest are corrupt, so the start offset of the log is unknown.
     Manifest {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason that the file is invalid.
         error: FormatError,
     },
-    /// A segment was read twice and was not the same. Opening again looks at it anew.
+    /// Two reads of a segment returned different data. Opening the partition again rescans the segment.
     Changed {
-        /// Its base offset.
+        /// The base offset of the segment.
         segment: Offset,
     },
-    /// The file system failed. Recovery may have moved damaged bytes to quarantine; opening again
-    /// continues where it failed.
+    /// A file system operation failed. Recovery may already have moved corrupt bytes to quarantine. Opening the
+    /// partition again resumes from the point of failure.
     Io(IoError),
 }
 
@@ -199,25 +203,27 @@ impl fmt::Display for OpenError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SegmentBytes { min, max, found } => {
-                write!(formatter, "segments of {found} bytes: at least {min}, at most {max}")
+                write!(formatter, "invalid segment size of {found} bytes: it must be at least {min} and at most \
+                     {max}")
             }
             Self::MemoryBytes { min, found } => {
-                write!(formatter, "a memory-only log of {found} bytes: at least {min}")
+                write!(formatter, "a memory-only log of {found} bytes is too small: the minimum is {min}")
             }
             Self::Durability { found } => {
-                write!(formatter, "a memory-only log cannot promise `{found}`, only `memory`")
+                write!(formatter, "a memory-only log supports only `memory` durability, not `{found}`")
             }
             Self::Foreign { dir } => {
                 write!(formatter, "{} holds segments of another partition", dir.display())
             }
             Self::Manifest { path, error } => write!(
                 formatter,
-                "{}: {error}, in both of its copies. Restore the partition from a backup; or, if its log was never \
-                 tiered, move the file away: then what retention removed last may be there again",
+                "{}: {error}, in both of its copies. Restore the partition from a backup. \
+                 Alternatively, if the log was never tiered, move the file away, but records that \
+                 retention removed recently may then reappear",
                 path.display()
             ),
             Self::Changed { segment } => {
-                write!(formatter, "segment {segment:020} was read twice and was not the same")
+                write!(formatter, "two reads of segment {segment:020} returned different data")
             }
             Self::Io(error) => error.fmt(formatter),
         }
@@ -240,29 +246,29 @@ impl From<IoError> for OpenError {
     }
 }
 
-/// What the caller of an append recognises its answer by. The partition does not look inside.
+/// An opaque value with which the caller matches an append to its result. The partition does not interpret it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64, pub u64);
 
-/// Where an append is in the log.
+/// The position of an append in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// Offset of its first record.
+    /// The offset of the first record.
     pub base_offset: Offset,
-    /// Offset after its last record.
+    /// The offset after the last record.
     pub next_offset: Offset,
-    /// When it was appended; never goes back within a partition.
+    /// The append time, which never decreases within a partition.
     pub append_time: Timestamp,
-    /// It was there already: these are the offsets of the original.
+    /// Whether the append was a duplicate, in which case the offsets are those of the original.
     pub duplicate: bool,
 }
 
-/// Why the file of a partition takes no more writes.
+/// An I/O failure that prevents further writes to a partition's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// What kind of failure.
+    /// The kind of failure.
     pub kind: IoErrorKind,
-    /// What was being done.
+    /// The operation that failed.
     pub operation: &'static str,
 }
 
@@ -273,22 +279,23 @@ impl fmt::Display for Fault {
 }
 
 impl Fault {
-    /// Why appends are refused for now, and what lets them go on.
+    /// Returns a message that explains why appends are currently rejected and how to fix the problem.
     #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self.kind {
             IoErrorKind::NoSpace => {
-                "the disk is full: delete or truncate logs, shorten their retention, or free space on the file system of \
-                 the data directory; appends then go on by themselves"
+                "the disk is full: delete or truncate logs, shorten their retention, or free \
+                 space on the file system of the data directory; appends then resume automatically"
             }
             IoErrorKind::FileTooLarge => {
-                "the server has reached its limit of file sizes: raise it (`ulimit -f`, LimitFSIZE=) and restart the server"
+                "the server has reached its file size limit: raise it (`ulimit -f`, LimitFSIZE=) and restart the server"
             }
             IoErrorKind::TooManyFiles => {
                 "the server has reached its limit of open files: raise it (`ulimit -n`, LimitNOFILE=) and restart the server"
             }
             _ => {
-                "a file of the partition cannot be opened: the server's log says why; it tries again by itself"
+                "a file of the partition cannot be opened: see the server's log for the cause; \
+                 the server retries automatically"
             }
         }
     }
@@ -300,72 +307,75 @@ impl From<&IoError> for Fault {
     }
 }
 
-/// Why an append was refused, or will never be acknowledged.
+/// The reason that an append was rejected or will never be acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AppendError {
-    /// The bytes are not batches as producers send them.
+    /// The bytes are not valid producer batches.
     Invalid(BatchError),
-    /// No batch at all.
+    /// The append contains no batch.
     Empty,
-    /// More bytes than one append may have.
+    /// The append exceeds the maximum size.
     TooLarge {
         /// The limit, in bytes.
         max: usize,
-        /// The length.
+        /// The actual length, in bytes.
         found: usize,
     },
-    /// More records than one append may have.
+    /// The append exceeds the maximum number of records.
     TooManyRecords {
         /// The limit.
         max: u64,
-        /// How many there are.
+        /// The actual number.
         found: u64,
     },
-    /// Batches before this one are missing; nothing of the append was taken.
+    /// Earlier batches of the producer session are missing. Nothing was appended.
     SequenceGap {
-        /// The sequence number that comes next.
+        /// The next expected sequence number.
         expected: u64,
     },
-    /// The session is not known here: it was never begun, or forgotten after long silence.
+    /// The partition does not know the producer session. It was never started, or was evicted after a long period of
+    /// inactivity.
     UnknownSession,
-    /// The session was taken over.
+    /// The producer session was taken over with a newer epoch.
     SessionFenced {
-        /// The epoch of the session now.
+        /// The current epoch of the session.
         epoch: u32,
     },
-    /// A repeat of something so old that nobody remembers where it is.
+    /// The append is a duplicate that is too old for its original offsets to be known.
     DuplicateTooOld {
-        /// The sequence number that comes next.
+        /// The next expected sequence number.
         expected: u64,
     },
-    /// Some batches of the append are repeats and some are new: send them one at a time.
+    /// Some batches of the append are duplicates and some are new. Send them one at a time.
     PartlyDuplicate,
-    /// A batch names offsets that do not follow the end of the log. Nothing was taken.
+    /// A batch has offsets that do not continue from the end of the log. Nothing was appended.
     OutOfTurn {
-        /// The offset that comes next.
+        /// The next expected offset.
         expected: Offset,
     },
-    /// The log cannot give what was asked for: it is memory-only.
+    /// The log is an in-memory log, so it cannot provide the requested durability.
     Unsupported {
-        /// The level asked for.
+        /// The requested durability level.
         requested: Durability,
     },
-    /// A log with proofs takes no transactions and no gaps: its proofs are about all records, also about aborted ones.
+    /// A log with proofs accepts neither transactions nor offset gaps, because its proofs cover all records, including
+    /// aborted records.
     Proven,
-    /// The partition remembers as many pieces of aborted transactions as it can.
+    /// The partition has reached its limit of tracked offset ranges for aborted transactions.
     TooManyTransactions,
-    /// Another replica leads the partition. Nothing was taken; or it was, and may or may not be found at the new leader.
+    /// Another replica leads the partition. Either nothing was appended, or the records were appended here and may or
+    /// may not exist on the new leader.
     NotLeader,
-    /// The disk is behind, and the memory for what it has not taken yet is used up: try again soon. Nothing was taken.
+    /// The disk cannot keep up, and the memory for unwritten records is exhausted. Nothing was appended. Retry shortly.
     Busy,
-    /// The device, the quota or the file-size limit is full. Nothing was taken; the partition goes on
-    /// as soon as there is space.
+    /// The device is full, or the quota or file size limit is reached. Nothing was appended. The partition resumes as
+    /// soon as space is available.
     NoSpace(Fault),
-    /// A write or sync failed: what is on disk is unknown, and nothing is acknowledged any more until
-    /// the partition is opened again. The append may or may not be found then.
+    /// A write or sync failed, so the state on disk is unknown. Nothing is acknowledged until the partition is
+    /// reopened. The append may or may not be in the log after that.
     Poisoned(Fault),
-    /// The partition is closed or closing. A pending append may or may not be found later.
+    /// The partition is closed or closing. A pending append may or may not be in the log afterwards.
     Closed,
 }
 
@@ -373,43 +383,45 @@ impl fmt::Display for AppendError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Invalid(error) => write!(formatter, "not a valid batch: {error}"),
-            Self::Empty => formatter.write_str("an append without a batch"),
+            Self::Empty => formatter.write_str("the append contains no batch"),
             Self::TooLarge { max, found } => {
-                write!(formatter, "an append of {found} bytes, at most {max}")
+                write!(formatter, "an append of {found} bytes exceeds the limit of {max}")
             }
             Self::TooManyRecords { max, found } => {
-                write!(formatter, "an append of {found} records, at most {max}")
+                write!(formatter, "an append of {found} records exceeds the limit of {max}")
             }
             Self::SequenceGap { expected } => {
-                write!(formatter, "sequence gap: {expected} comes next")
+                write!(formatter, "sequence gap: the next expected sequence number is {expected}")
             }
-            Self::UnknownSession => formatter.write_str("unknown session: begin at sequence 0"),
+            Self::UnknownSession => formatter.write_str("unknown producer session: begin at sequence 0"),
             Self::SessionFenced { epoch } => {
-                write!(formatter, "the session was taken over: it is at epoch {epoch}")
+                write!(formatter, "the producer session was taken over and is now at epoch {epoch}")
             }
             Self::DuplicateTooOld { expected } => {
-                write!(formatter, "a repeat below the window: sequence {expected} comes next")
+                write!(formatter, "the duplicate is older than the deduplication window: the next expected \
+                     sequence number is {expected}")
             }
             Self::PartlyDuplicate => {
-                formatter.write_str("some batches are repeats and some are new: send them singly")
+                formatter.write_str("some batches are duplicates and some are new: send them one at a time")
             }
             Self::OutOfTurn { expected } => {
                 write!(formatter, "the batches do not begin at offset {expected}, where the log ends")
             }
             Self::Unsupported { requested } => {
-                write!(formatter, "a memory-only log cannot promise `{requested}`")
+                write!(formatter, "a memory-only log does not support `{requested}` durability")
             }
-            Self::Proven => formatter.write_str("a log with proofs takes no transactions and no mirrored records: use another log"),
+            Self::Proven => formatter.write_str("a log with proofs does not accept transactions or mirrored records: use another \
+                 log"),
             Self::TooManyTransactions => formatter.write_str(
-                "the log has too many aborted transactions: shorten its retention, or have it compacted",
+                "the log has too many aborted transactions: shorten its retention, or enable compaction",
             ),
             Self::NotLeader => {
-                formatter.write_str("another replica leads the partition: ask that one")
+                formatter.write_str("another replica leads the partition: send the request to the leader")
             }
             Self::Busy => formatter.write_str("the partition's buffers are full: try again"),
             Self::NoSpace(fault) => formatter.write_str(fault.remedy()),
             Self::Poisoned(fault) => {
-                write!(formatter, "the partition stopped after an error of its disk: {fault}")
+                write!(formatter, "the partition stopped after a disk error: {fault}")
             }
             Self::Closed => formatter.write_str("the partition is closed"),
         }
@@ -442,159 +454,161 @@ impl From<SessionError> for AppendError {
     }
 }
 
-/// What an append came to, as far as it is known at once.
+/// The immediate result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use = "a refused append is reported nowhere else"]
+#[must_use = "a rejected append is not reported anywhere else"]
 pub enum AppendNow {
-    /// It has reached the level already.
+    /// The append has already reached the requested durability level.
     Done(Appended),
-    /// It was taken; [`Completions::completed`] will be called once with its ticket.
+    /// The append was accepted. [`Completions::completed`] will be called once with its ticket.
     Pending,
-    /// It was not taken; nothing changed.
+    /// The append was rejected, and nothing changed.
     Refused(AppendError),
 }
 
-/// Where the answers to pending appends go.
+/// The receiver for the results of pending appends.
 pub trait Completions {
-    /// The append of `ticket` reached its level, or never will. Called on the owning core, by the
-    /// partition's own task, never from within `Partition::append`.
+    /// Reports that the append with `ticket` has reached its durability level, or never will. The partition's own task
+    /// calls this on the owning core, never from within `Partition::append`.
     fn completed(&self, ticket: Ticket, outcome: Result<Appended, AppendError>);
 
-    /// A group of `bytes` was written in `sample`; for histograms.
+    /// Reports the size and duration of a write group's disk write, for histograms.
     fn wrote(&self, sample: WriteSample) {
         let _ = sample;
     }
 
-    /// A partition found no space, or could not open its file again, and refuses appends for now. Called for each try.
+    /// Reports that a partition ran out of disk space or could not reopen its file, and is rejecting appends for now.
+    /// It is called for each attempt.
     fn starved(&self, fault: Fault) {
         let _ = fault;
     }
 
-    /// The core's budget for records that are acknowledged from memory before they are written. The partition asks for it once,
-    /// when it opens. By default each partition has a budget of its own.
+    /// Returns the core's memory budget for records that are acknowledged at `memory` durability before they are
+    /// written. The partition calls this once, when it opens. By default, each partition has its own budget.
     fn unwritten(&self) -> Budget {
         Budget::new(UNWRITTEN_BYTES_DEFAULT)
     }
 
-    /// What the core reads ahead for readers of files, within its budget of fetched bytes. The partition asks for it once, when it
-    /// opens. By default nothing is read ahead.
+    /// Returns the core's read-ahead state for file readers, which uses the core's fetch memory budget. The partition
+    /// calls this once, when it opens. By default, nothing is read ahead.
     fn read_ahead(&self) -> Rc<ReadAhead> {
         Rc::new(ReadAhead::new(Budget::new(0)))
     }
 
-    /// Whether the core holds more in buffers than it should. Then a partition that has written a
-    /// group keeps next to nothing of it in memory; who reads at its end reads the file.
+    /// Returns whether the core's buffers exceed their memory target. If so, a partition caches almost nothing of a
+    /// write group after writing it, and readers at the end of the log read from the file.
     fn is_short(&self) -> bool {
         false
     }
 }
 
-/// One write to disk.
+/// The measurements of one disk write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteSample {
-    /// Bytes written, whole blocks.
+    /// The number of bytes written, a multiple of the block size.
     pub bytes: usize,
-    /// How long it took.
+    /// The duration of the write.
     pub duration: Duration,
-    /// Whether it was on stable storage at the end.
+    /// Whether the data was on stable storage when the write completed.
     pub synced: bool,
 }
 
-/// How far a partition has come.
+/// The low watermark, high watermark and end offset of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watermarks {
     /// First offset that can be read.
     pub low: Offset,
-    /// Offset after the last record that readers see: all below reached the log's level.
+    /// The offset after the last record that readers can see. All earlier records have reached the log's durability
+    /// level.
     pub high: Offset,
-    /// The next offset to be dealt.
+    /// The next offset to be assigned.
     pub end: Offset,
 }
 
-/// What a read returns.
+/// The result of a read.
 #[derive(Clone, Debug)]
 pub struct Read {
-    /// The bytes, in order: whole batches and, where files were read, commit marks between them.
+    /// The data, in order. It consists of whole batches and, if it was read from files, the commit marks between them.
     pub slices: Vec<Slice>,
-    /// Offset of the first record in them; the offset asked for if there is none.
+    /// The offset of the first record in `slices`, or the requested offset if there is no record.
     pub first_offset: Offset,
-    /// Where to read on.
+    /// The offset at which to continue reading.
     pub next_offset: Offset,
-    /// How far the partition had come.
+    /// The partition's watermarks at the time of the read.
     pub watermarks: Watermarks,
-    /// They were read from a file, or the object store: the tail had given them up.
+    /// Whether the data was read from a file or the object store, because the tail cache had evicted it.
     pub is_from_file: bool,
-    /// They had been read ahead, before this fetch.
+    /// Whether the data had been read ahead before this fetch.
     pub is_ahead: bool,
 }
 
 impl Read {
-    /// Bytes of all slices.
+    /// Returns the total length of the slices in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.slices.iter().map(|slice| slice.len()).sum()
     }
 
-    /// Whether there is no record.
+    /// Returns whether the read returned no records.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slices.is_empty()
     }
 }
 
-/// Counters of a partition since it was opened, and what it holds now.
+/// A partition's counters since it was opened, and its current usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PartitionStats {
-    /// Appends taken.
+    /// Appends accepted.
     pub appends: u64,
-    /// Appends answered as duplicates.
+    /// Appends recognized as duplicates.
     pub duplicates: u64,
-    /// Appends refused.
+    /// Appends rejected.
     pub refused: u64,
-    /// Batches taken.
+    /// Batches accepted.
     pub batches: u64,
-    /// Records taken.
+    /// Records accepted.
     pub records: u64,
-    /// Bytes of batches taken.
+    /// Bytes of batches accepted.
     pub bytes: u64,
-    /// Groups written.
+    /// Write groups written to disk.
     pub groups: u64,
-    /// Bytes written to disk, padding and rewritten blocks included.
+    /// Bytes written to disk, including padding and rewritten blocks.
     pub written_bytes: u64,
-    /// Syncs besides the writes that carry their own.
+    /// Separate sync calls, not counting writes that sync themselves.
     pub syncs: u64,
     /// Reads served from memory.
     pub tail_reads: u64,
     /// Reads served from files.
     pub file_reads: u64,
-    /// Bytes handed to readers.
+    /// Bytes returned to readers.
     pub read_bytes: u64,
-    /// Records evicted from a memory-only log.
+    /// Records evicted from an in-memory log.
     pub evicted_records: u64,
-    /// Records that went from the front by retention or truncation.
+    /// Records removed from the start of the log by retention or truncation.
     pub removed_records: u64,
-    /// Segments that went with them.
+    /// Segments removed by retention or truncation.
     pub removed_segments: u64,
-    /// Bytes of these segments.
+    /// The total size of the removed segments, in bytes.
     pub removed_bytes: u64,
-    /// Bytes of buffers held: tail cache or memory-only log, and what is being gathered.
+    /// Bytes of buffers in use: the tail cache or in-memory log, and the queued write groups.
     pub memory_bytes: u64,
-    /// Bytes of segment files up to their ends.
+    /// The total size of the segment files up to the end of their data, in bytes.
     pub file_bytes: u64,
-    /// Segments.
+    /// The number of segments.
     pub segments: u64,
     /// Segments in the object store.
     pub remote_segments: u64,
-    /// Bytes of these.
+    /// The total size of the segments in the object store, in bytes.
     pub remote_bytes: u64,
-    /// Sessions known.
+    /// The number of producer sessions tracked.
     pub sessions: u64,
-    /// Records known to be damaged.
+    /// Records known to be corrupt.
     pub damaged_records: u64,
-    /// Nothing is acknowledged any more: a write or sync failed.
+    /// Whether a write or sync failed, so that nothing more is acknowledged.
     pub poisoned: bool,
-    /// There was no space at the last try.
+    /// Whether the last attempt to write ran out of disk space.
     pub no_space: bool,
-    /// What it was that failed, or had no space.
+    /// The operation that failed or ran out of disk space, and the kind of error.
     pub fault: Option<Fault>,
 }

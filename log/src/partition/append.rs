@@ -1,4 +1,4 @@
-//! Taking appends, and the memory-only log's making of room.
+//! Handling of appends, including making room for them in an in-memory log.
 
 use pyralog_runtime::time::Monotonic;
 
@@ -20,38 +20,38 @@ use crate::limits::{
 use crate::segment::{BLOCK_BYTES, FilePosition};
 use crate::sessions::{SessionError, Verdict};
 
-/// Where the header of a batch has its session.
+/// Byte position of the session id in a batch header.
 const SESSION: usize = 104;
 
-/// What an append is by its headers, before its bodies were looked at and anything was changed.
+/// A summary of an append, computed from its batch headers before the bodies are verified or any state is changed.
 #[derive(Default)]
 struct Survey {
     batches: u64,
     records: u64,
-    /// Offsets that no record gets, because the batches name others.
+    /// The number of offsets that get no record, because sealed batches specify later offsets.
     skipped: u64,
-    /// Batches that are in the log already.
+    /// The number of batches that are already in the log.
     repeats: u64,
-    /// Where these are.
+    /// The position of the original batches, if the append is a duplicate.
     original: Option<Appended>,
 }
 
-/// What is to be appended, how safely, and for whom.
+/// An append request: the batches, the required durability and replicas, and the caller's ticket.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted<'a> {
-    /// One batch or more, as a producer sends them.
+    /// One or more batches, as a producer sends them.
     pub batches: &'a [u8],
-    /// Whether they need no look at their checksums: who appends them has just made them.
+    /// Whether checksum verification can be skipped, because the caller has just built the batches.
     pub is_sound: bool,
-    /// What they have to reach before the append is acknowledged,
+    /// The durability level that the batches must reach before the append is acknowledged.
     pub level: Durability,
-    /// and on which replicas.
+    /// The replicas that must reach that level.
     pub acks: Acks,
-    /// Names the append in its answer.
+    /// Identifies the append in its result.
     pub ticket: Ticket,
 }
 
-/// An append of what is in the log already. It waits until that is as safe as it asks for.
+/// A duplicate append. It waits until the original has the durability and replication that the duplicate requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Repeat {
     pub(super) acks: Acks,
@@ -60,7 +60,8 @@ pub(super) struct Repeat {
 }
 
 impl Machine {
-    /// Takes an append, or says why not. All of its batches are taken or none. New batches get their ids from `ids`.
+    /// Accepts or rejects an append. Either all of its batches are appended or none are. New batches get their record
+    /// ids from `ids`.
     pub(crate) fn append(
         &mut self,
         wanted: Wanted<'_>,
@@ -76,7 +77,7 @@ impl Machine {
         }
     }
 
-    /// An append of a test, without ids.
+    /// Appends batches without record ids, for tests.
     #[cfg(test)]
     pub(crate) fn append_plain(
         &mut self,
@@ -100,13 +101,13 @@ impl Machine {
             return Err(AppendError::NotLeader);
         }
         self.admit(batches.len(), level, now)?;
-        // Most appends have one batch, which is parsed once.
+        // Most appends have a single batch, so keep the first batch to avoid parsing it twice.
         let (first, rest) = Batch::split_first(batches)?;
         let Survey { batches: count, records, skipped, original, .. } = match self
             .survey(&first, rest)
         {
             Ok(survey) => survey,
-            // A garbled header may say anything: then that is what is wrong.
+            // A corrupt header can cause any error, so report a verification failure in preference to that error.
             Err(error) => return Err(verify(&first, rest).err().map_or(error, AppendError::from)),
         };
         let is_busy = match &original {
@@ -116,7 +117,7 @@ impl Machine {
             }
             None => !ids.ready(records),
         };
-        // An append that is told so comes again with the same bytes: they are verified only when nothing is in the way.
+        // A client that receives `Busy` retries with the same bytes, so verify them only when the append can proceed.
         if is_busy {
             return Err(AppendError::Busy);
         }
@@ -132,7 +133,7 @@ impl Machine {
         let base_offset = self.end;
         self.take(batches, ids, now.monotonic);
         let taken = self.end.since(base_offset);
-        assert_eq!(taken, records + skipped, "the batches surveyed are those taken");
+        assert_eq!(taken, records + skipped, "the appended offsets must match the headers that were checked");
         if count > 1 && self.role == Role::Leader {
             self.joined.push_back(base_offset..self.end);
         }
@@ -155,7 +156,7 @@ impl Machine {
         Ok(AppendNow::Pending)
     }
 
-    /// Refuses what can be refused without looking at the bytes.
+    /// Performs the admission checks that do not need the contents of the append.
     pub(super) fn admit(
         &mut self,
         len: usize,
@@ -165,7 +166,7 @@ impl Machine {
         match self.phase {
             Phase::Open => {}
             Phase::Starved(_, retry_at) if self.flight.is_none() && now.monotonic >= retry_at => {
-                self.phase = Phase::Open; // This append is the next try.
+                self.phase = Phase::Open; // This append is the next attempt.
             }
             Phase::Starved(fault, _) => return Err(AppendError::NoSpace(fault)),
             Phase::Poisoned(fault) => return Err(AppendError::Poisoned(fault)),
@@ -187,13 +188,14 @@ impl Machine {
         if is_full { Err(AppendError::Busy) } else { Ok(()) }
     }
 
-    /// Longest append: a quarter of the budget of a memory-only log, so that none evicts itself.
+    /// Returns the maximum size of an append. For an in-memory log, this is at most a quarter of the budget, so that an
+    /// append never evicts itself.
     fn append_bytes_max(&self) -> usize {
         let quarter = self.settings.memory.map_or(u64::MAX, |(bytes_max, _)| bytes_max / 4);
         usize::try_from(quarter).unwrap_or(usize::MAX).min(APPEND_BYTES_MAX)
     }
 
-    /// Checks the header of every batch: structure and session.
+    /// Validates the structure and producer session of every batch header.
     fn survey(&mut self, first: &Batch<'_>, rest: &[u8]) -> Result<Survey, AppendError> {
         self.sessions.begin();
         let mut survey = Survey::default();
@@ -246,8 +248,8 @@ impl Machine {
 
     /// Keeps records of an aborted transaction out of the next one, and records of the next one from counting as duplicates.
     ///
-    /// librdkafka reuses the sequence numbers of requests that timed out before an abort, and those requests may still arrive. Each
-    /// error here makes the producer abort and take a new epoch.
+    /// librdkafka reuses the sequence numbers of requests that timed out before an abort, and those requests may still
+    /// arrive. Each error here makes the producer abort and obtain a new epoch.
     fn reject_late_requests(
         &mut self,
         session: &Session,
@@ -266,7 +268,8 @@ impl Machine {
             {
                 self.transactions.is_in_open(session.id, base_offset)
             }
-            // Two batches claim these numbers. The late one may be followed by another that has exactly the next number.
+            // Two batches have these sequence numbers. The late batch may be followed by another with exactly the next
+            // expected number.
             Ok(Verdict::Repeat { .. }) | Err(SessionError::TooOld { .. }) => {
                 self.transactions.contest(session.id);
                 false
@@ -277,9 +280,10 @@ impl Machine {
         if is_valid { Ok(()) } else { Err(AppendError::DuplicateTooOld { expected }) }
     }
 
-    /// The same for a batch that names its offsets: a mirror of another log sends it.
+    /// Validates the header of a sealed batch, which specifies its own offsets. A mirror of another log sends such
+    /// batches.
     fn survey_sealed(&self, header: &BatchHeader, survey: &mut Survey) -> Result<(), AppendError> {
-        // Proofs are about all offsets.
+        // Proofs must cover every offset, so a log with proofs cannot have gaps.
         if self.settings.unhashed_bytes > 0 {
             return Err(AppendError::Proven);
         }
@@ -306,12 +310,13 @@ impl Machine {
         Ok(())
     }
 
-    /// Refuses what belongs to a transaction, unless readers can be kept from it. A marker always comes through: they wait for it.
+    /// Rejects a transactional batch unless the partition can hide it from readers. A marker is exempt from the limit
+    /// on transactions, because readers are waiting for it.
     fn admit_transaction(&self, header: &BatchHeader) -> Result<(), AppendError> {
         if header.session.is_none() {
             return Err(BatchError::Sessionless.into());
         }
-        // Proofs are about all records.
+        // Proofs cover every record, so a log with proofs cannot hide aborted records.
         if self.settings.unhashed_bytes > 0 {
             return Err(AppendError::Proven);
         }
@@ -324,12 +329,14 @@ impl Machine {
         if is_full { Err(AppendError::TooManyTransactions) } else { Ok(()) }
     }
 
-    /// Answers a repeat with the original, once that is as safe as the repeat asks for.
+    /// Responds to a duplicate with the original's position, once the original has the durability and replication that
+    /// the duplicate requests.
     fn repeat(&mut self, repeat: Repeat) -> AppendNow {
         let Repeat { acks, level, waiting: Waiting { appended, .. } } = repeat;
         if self.acknowledged(acks, level) >= appended.next_offset {
             self.stats.duplicates += 1;
-            // The original may want more than memory and not be written yet: now somebody was told.
+            // The original may have requested more than `memory` and may not be written yet. Its write group now counts
+            // as acknowledged.
             self.acknowledge_gathered(appended.next_offset);
             return AppendNow::Done(appended);
         }
@@ -341,7 +348,7 @@ impl Machine {
         AppendNow::Pending
     }
 
-    /// Makes sure that the last group of the queue has room for an append of `bytes` at `level`.
+    /// Ensures that the last queued write group has room for an append of `bytes` at `level`.
     pub(super) fn make_room(&mut self, bytes: usize, level: Durability) -> Result<(), AppendError> {
         let large = self.group_bytes_max();
         let limit = self.segment_limit();
@@ -372,18 +379,20 @@ impl Machine {
         Ok(())
     }
 
-    /// Capacity to which a group may grow.
+    /// Returns the maximum capacity of a write group in bytes.
     fn group_bytes_max(&self) -> usize {
         let budget = self.settings.memory.map_or(u64::MAX, |(bytes_max, _)| bytes_max / 8);
         usize::try_from(budget).unwrap_or(usize::MAX).clamp(GATHER_SMALL_BYTES, GATHER_LARGE_BYTES)
     }
 
-    /// Where the groups of a segment end at the latest. The last block is for marks alone.
+    /// Returns the file position by which a segment's write groups must end. The last block is reserved for commit
+    /// marks.
     const fn segment_limit(&self) -> FilePosition {
         FilePosition::new(self.settings.segment_bytes - BLOCK_BYTES as u64)
     }
 
-    /// Where the group after the last one goes, and whether that begins a segment because `bytes` do not fit the last.
+    /// Returns the position of the next write group, and whether it starts a new segment because `bytes` do not fit in
+    /// the current segment.
     fn next_place(&self, bytes: usize) -> (GroupPosition, bool) {
         let head = self.upcoming.back().unwrap_or(&self.head);
         let place = match self.queue.back() {
@@ -395,15 +404,15 @@ impl Machine {
         let end = place.position.plus((MARK_BYTES + bytes) as u64);
         let is_first = head.index.end_offset() == head.segment;
         if !self.rolls_now() && (end <= self.segment_limit() || is_first) {
-            return (place, false); // It fits, or it is the first group and has to fit.
+            return (place, false); // The group fits, or it is the segment's first group and may exceed the limit.
         }
         (GroupPosition { segment: self.end, position: FilePosition::STREAM_START }, true)
     }
 
-    /// Copies the batches into the last group and seals them there.
+    /// Copies the batches into the last write group and seals them there.
     fn take(&mut self, batches: &[u8], ids: &mut dyn RecordIds, now: Monotonic) {
         let head = self.upcoming.back_mut().unwrap_or(&mut self.head);
-        let group = self.queue.back_mut().expect("room was made");
+        let group = self.queue.back_mut().expect("`make_room` has added a write group");
         let (epoch, append_time) = (self.settings.epoch, self.append_time);
         let first = head.times.map_or(append_time, |times| times.first);
         head.times = Some(AppendTimes { first, last: append_time });
@@ -438,18 +447,20 @@ impl Machine {
         self.end = end;
     }
 
-    /// Notes in the last group what the request for its last `len` bytes needs and was told.
+    /// Updates the last write group with the durability level that its last `len` bytes require, and whether they count
+    /// as acknowledged.
     pub(super) fn note_level(&mut self, len: usize, level: Durability) {
         let log_level = self.settings.durability;
         if let Some(group) = self.queue.took(len, level) {
             group.level = group.level.max(level);
-            // Readers of a memory log see it at once, which is as good as telling somebody.
+            // In a log with `memory` durability, readers see the records immediately, which counts as an
+            // acknowledgement.
             group.acknowledged |= level.min(log_level) == Durability::Memory;
         }
     }
 }
 
-/// Verifies the batches of an append: one pass over their bytes.
+/// Verifies the batches of an append in one pass over their bytes.
 fn verify(first: &Batch<'_>, rest: &[u8]) -> Result<(), BatchError> {
     let check = |batch: &Batch<'_>| {
         if batch.header().is_sealed() { batch.verify().map(drop) } else { batch.check_unsealed() }

@@ -1,10 +1,12 @@
-//! The groups that gather behind the write in flight, and what bounds them.
+//! The queue of write groups that accumulate while a write is in flight, and its size limits.
 //!
-//! Bytes whose producer waits for the disk are bounded for each partition: more of them would only be latency. No producer waits
-//! for bytes that were acknowledged from memory, so a burst of them may use the core's budget, which its partitions share.
+//! Bytes whose producers wait for the disk have a per-partition limit, because queuing more would only add latency. No
+//! producer waits for bytes that were acknowledged at `memory` durability, so a burst of those may use the core's
+//! memory budget, which its partitions share.
 //!
-//! Readers of a log at `memory` see these groups. They get copies of what they ask for, because a group is still to get its
-//! mark and the bytes before it; once it is written, its own buffer serves them from the tail.
+//! Readers of a log with `memory` durability can see the queued groups. They receive copies, because a queued group has
+//! yet to get its commit mark and the bytes before that mark. After a group is written, the tail serves readers from
+//! the group's own buffer.
 
 use std::collections::{VecDeque, vec_deque};
 
@@ -18,25 +20,26 @@ use crate::limits::{GATHER_LARGE_BYTES, GATHERED_BYTES_MAX, UNWRITTEN_BYTES_MIN}
 use crate::segment::{BLOCK_BYTES, FilePosition};
 use crate::tail::{self, Wanted};
 
-/// The groups, oldest first. Invariant: their offsets are consecutive.
+/// The queued write groups, oldest first. Invariant: their offsets are consecutive.
 #[derive(Debug)]
 pub(super) struct Gathered {
     groups: VecDeque<Group>,
-    /// Memory of all groups that go to a file.
+    /// The memory reservation for all queued groups that will be written to a file.
     held: Hold,
-    /// Bytes of appends in them that wait for the disk.
+    /// The size in bytes of the queued appends that wait for the disk.
     awaited: usize,
-    /// Bytes of batches that ever gathered.
+    /// The total size in bytes of all batches that were ever queued.
     bytes: u64,
 }
 
 impl Gathered {
-    /// Nothing yet, and `budget` for what will be acknowledged from memory.
+    /// Creates an empty queue that uses `budget` for records acknowledged at `memory` durability.
     pub(super) fn new(budget: &Budget) -> Self {
         Self { groups: VecDeque::new(), held: budget.nothing(), awaited: 0, bytes: 0 }
     }
 
-    /// Whether an append of `len` bytes at `level` has to wait until a group is written. `limit`: where groups of the segment end.
+    /// Returns whether an append of `len` bytes at `level` must wait until a group is written. `limit` is the file
+    /// position by which the segment's groups must end.
     pub(super) fn is_full(&self, len: usize, level: Durability, limit: FilePosition) -> bool {
         if level > Durability::Memory {
             return self.awaited > 0 && self.awaited + len > GATHERED_BYTES_MAX;
@@ -44,12 +47,12 @@ impl Gathered {
         let fits = self.groups.back().is_some_and(|group| {
             len <= group.remaining() && group.next_position().plus(len as u64) <= limit
         });
-        // A new group begins with a part of a block and a mark, and has whole blocks.
+        // A new group starts with a partial block and a commit mark, and is padded to whole blocks.
         let buffer = (len + 2 * BLOCK_BYTES).max(GATHER_LARGE_BYTES) as u64;
         !fits && !self.held.may_share(buffer, UNWRITTEN_BYTES_MIN)
     }
 
-    /// Adds a group for a file, whose first append is at `level`. `None` if its memory is not to be had.
+    /// Adds a file-backed group whose first append has `level`. Returns `None` if the budget cannot provide the memory.
     pub(super) fn push_for_file(&mut self, group: Group, level: Durability) -> Option<()> {
         let bytes = group.capacity() as u64;
         if level > Durability::Memory {
@@ -61,13 +64,14 @@ impl Gathered {
         Some(())
     }
 
-    /// Adds a group of a log in memory, which has a budget of its own.
+    /// Adds a group without charging the core's budget. An in-memory log has its own budget.
     pub(super) fn push(&mut self, mut group: Group) {
         group.bytes_before = self.bytes;
         self.groups.push_back(group);
     }
 
-    /// Makes room for `bytes` more in the last group, if its buffer may grow to `capacity_max` for it.
+    /// Makes room for `bytes` more in the last group, growing its buffer to at most `capacity_max`. Returns whether
+    /// there is room.
     pub(super) fn reserve(&mut self, bytes: usize, capacity_max: usize) -> bool {
         let Some(group) = self.groups.back_mut() else { return false };
         if bytes <= group.remaining() {
@@ -81,7 +85,7 @@ impl Gathered {
         has_room
     }
 
-    /// Notes that the last group got an append of `len` bytes at `level`.
+    /// Records that an append of `len` bytes at `level` was added to the last group, and returns that group.
     pub(super) fn took(&mut self, len: usize, level: Durability) -> Option<&mut Group> {
         self.bytes += len as u64;
         let group = self.groups.back_mut()?;
@@ -92,7 +96,7 @@ impl Gathered {
         Some(group)
     }
 
-    /// Takes the oldest group, which is about to be written.
+    /// Removes and returns the oldest group, which is about to be written.
     pub(super) fn pop_front(&mut self) -> Option<Group> {
         let group = self.groups.pop_front()?;
         self.awaited -= group.awaited;
@@ -100,7 +104,8 @@ impl Gathered {
         Some(group)
     }
 
-    /// Takes all groups to be kept in memory for good: what they hold stays on the account.
+    /// Removes and returns all groups, which will stay in memory permanently. Their memory remains charged to the
+    /// budget.
     pub(super) fn strand(&mut self) -> VecDeque<Group> {
         self.awaited = 0;
         std::mem::take(&mut self.groups)
@@ -113,13 +118,14 @@ impl Gathered {
         self.held.resize(0);
     }
 
-    /// Bytes of batches from the one with `offset` on, whole groups counted.
+    /// Returns the size in bytes of the queued batches, from the start of the group that contains `offset`.
     pub(super) fn bytes_from(&self, offset: Offset) -> u64 {
         self.groups.get(self.group_of(offset)).map_or(0, |group| self.bytes - group.bytes_before)
     }
 
-    /// Appends copies of batches to `slices`: from the one that contains `from`, up to `limit`, at least one and otherwise
-    /// at most `bytes_max` bytes. Returns their offsets, or `None` if `from` is not here.
+    /// Appends copies of batches to `slices`, from the batch that contains `from` up to `limit`. Copies at least one
+    /// batch, and otherwise at most `bytes_max` bytes. Returns the offset range, or `None` if `from` is not in the
+    /// queue.
     pub(super) fn read(
         &self,
         from: Offset,
@@ -134,12 +140,13 @@ impl Gathered {
         Some(offsets)
     }
 
-    /// The first batch with a record created at or after `time`.
+    /// Returns the offset of the first batch that has a record created at or after `time`.
     pub(super) fn first_created(&self, time: Timestamp) -> Option<Offset> {
         self.groups.iter().find_map(|group| tail::first_created_in(group.body(), time))
     }
 
-    /// Index of the group that `offset` is in, or how many there are.
+    /// Returns the index of the group that contains `offset`, or the number of groups if the offset is after all of
+    /// them.
     fn group_of(&self, offset: Offset) -> usize {
         self.groups.partition_point(|group| group.end <= offset)
     }

@@ -1,4 +1,4 @@
-//! The group: batches gathered into one buffer, to become one write.
+//! The write group: batches that are collected in one buffer and written with one write.
 //!
 //! ```text
 //!   block boundary          position
@@ -6,9 +6,9 @@
 //!   | before: the carry     | 64   |
 //! ```
 //!
-//! A write covers whole blocks, so the block in which the last group ended is written again, with
-//! the same bytes in front. They are copied in when the group is finished, because until then the
-//! group before it may still get its mark. A group of a memory-only log has neither carry nor mark.
+//! A write covers whole blocks, so the block in which the previous group ended is rewritten with the same leading bytes
+//! (the carry). The carry is copied in when the group is finished, because the previous group may not have its commit
+//! mark before then. A group of an in-memory log has neither a carry nor a mark.
 
 use std::ops::Range;
 
@@ -20,51 +20,51 @@ use crate::durability::Durability;
 use crate::ids::Offset;
 use crate::segment::{BLOCK_BYTES, FilePosition};
 
-/// Where a group goes.
+/// The segment and file position of a write group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupPosition {
     /// Base offset of the segment.
     pub(crate) segment: Offset,
-    /// Of the mark.
+    /// The file position of the group's commit mark.
     pub(crate) position: FilePosition,
 }
 
-/// A group that is being gathered. Invariant: the body holds sealed batches from `base` to `end`.
+/// A write group that is being filled. Invariant: the body holds sealed batches with the offsets from `base` to `end`.
 #[derive(Debug)]
 pub(crate) struct Group {
     buffer: BufferMut,
-    /// Bytes before the mark.
+    /// The number of bytes in the buffer before the commit mark.
     lead: usize,
-    /// Bytes before the body.
+    /// The number of bytes in the buffer before the body.
     head: usize,
     pub(crate) place: GroupPosition,
     pub(crate) base: Offset,
     pub(crate) end: Offset,
-    /// When its newest batch came.
+    /// The arrival time of the newest batch.
     pub(crate) arrived: Monotonic,
-    /// What it has to reach, by the requests in it.
+    /// The highest durability level that the group's appends require.
     pub(crate) level: Durability,
-    /// CRC32C over the headers of its batches.
+    /// The CRC32C of the headers of the group's batches.
     pub(crate) batches_crc: u32,
-    /// Somebody was told that it is in the log.
+    /// Whether a client has been told that records of this group are in the log.
     pub(crate) acknowledged: bool,
-    /// Bytes of appends in it that wait for the disk.
+    /// The size in bytes of the group's appends that wait for the disk.
     pub(crate) awaited: usize,
-    /// Bytes of batches that gathered before it.
+    /// The total size in bytes of the batches that were queued before this group.
     pub(crate) bytes_before: u64,
 }
 
-/// A finished group: the bytes of its write.
+/// A finished write group, ready to be written.
 #[derive(Clone, Debug)]
 pub(crate) struct Finished {
-    /// Whole blocks.
+    /// The bytes to write, a whole number of blocks.
     pub(crate) buffer: Buffer,
-    /// The batches in it.
+    /// The range of `buffer` that holds the batches.
     pub(crate) body: Range<usize>,
 }
 
 impl Group {
-    /// An empty group at `base` for a file.
+    /// Creates an empty file-backed group that starts at offset `base`.
     pub(crate) fn for_file(place: GroupPosition, base: Offset, capacity: usize) -> Self {
         let lead = place.position.in_block();
         let head = lead + MARK_BYTES;
@@ -73,7 +73,7 @@ impl Group {
         Self::new(buffer, lead, head, place, base)
     }
 
-    /// An empty group at `base` for memory only.
+    /// Creates an empty group for an in-memory log that starts at offset `base`.
     pub(crate) fn for_memory(base: Offset, capacity: usize) -> Self {
         let place = GroupPosition { segment: Offset::ZERO, position: FilePosition::STREAM_START };
         Self::new(BufferMut::heap(capacity), 0, 0, place, base)
@@ -102,32 +102,32 @@ impl Group {
         }
     }
 
-    /// Bytes of batches in it.
+    /// Returns the size of the group's batches in bytes.
     pub(crate) fn body_len(&self) -> usize {
         self.buffer.len() - self.head
     }
 
-    /// The batches in it.
+    /// Returns the bytes of the group's batches.
     pub(crate) fn body(&self) -> &[u8] {
         &self.buffer.as_slice()[self.head..]
     }
 
-    /// Bytes that fit without another buffer.
+    /// Returns the number of bytes that can be added without a larger buffer.
     pub(crate) fn remaining(&self) -> usize {
         self.buffer.remaining()
     }
 
-    /// Memory that it holds.
+    /// Returns the capacity of the group's buffer in bytes.
     pub(crate) fn capacity(&self) -> usize {
         self.buffer.capacity()
     }
 
-    /// Where the next group goes.
+    /// Returns the file position of the next group.
     pub(crate) fn next_position(&self) -> FilePosition {
         self.place.position.plus((MARK_BYTES + self.body_len()) as u64)
     }
 
-    /// Makes room for `bytes` more, if the buffer may grow to `capacity_max` for it.
+    /// Makes room for `bytes` more, growing the buffer to at most `capacity_max`. Returns whether there is room.
     pub(crate) fn reserve(&mut self, bytes: usize, capacity_max: usize) -> bool {
         if bytes <= self.buffer.remaining() {
             return true;
@@ -145,7 +145,8 @@ impl Group {
         true
     }
 
-    /// Copies batches to the end of the body; returns them there, to be sealed in place.
+    /// Copies batches to the end of the body. Returns their file position and the copy, so that they can be sealed in
+    /// place.
     pub(crate) fn push(&mut self, batches: &[u8]) -> (FilePosition, &mut [u8]) {
         let position = self.next_position();
         let at = self.buffer.len();
@@ -153,9 +154,9 @@ impl Group {
         (position, &mut self.buffer.as_mut_slice()[at..])
     }
 
-    /// The bytes to write: `carry` in front, then `mark`, the batches, zeros to the block boundary.
+    /// Returns the bytes to write: `carry`, then `mark`, the batches, and zeros up to the block boundary.
     pub(crate) fn finish(mut self, carry: &[u8], mark: &[u8; MARK_BYTES]) -> Finished {
-        assert_eq!(carry.len(), self.lead, "the block before the group");
+        assert_eq!(carry.len(), self.lead, "the carry must be the partial block before the group");
         let body = self.head..self.buffer.len();
         let bytes = self.buffer.as_mut_slice();
         bytes[..self.lead].copy_from_slice(carry);
@@ -164,7 +165,7 @@ impl Group {
         Finished { buffer: self.buffer.freeze(), body }
     }
 
-    /// The batches alone, and the memory that they hold: of a group that no file gets.
+    /// Returns the batches and the capacity of their buffer, for a group that is not written to a file.
     pub(crate) fn freeze(self) -> (Slice, usize) {
         let (body, capacity) = (self.head..self.buffer.len(), self.buffer.capacity());
         (self.buffer.freeze().slice(body), capacity)

@@ -1,8 +1,8 @@
-//! Rows together with the buffer that the batch was read into, and as Arrow columns that share it.
+//! The rows of a batch together with the buffer that holds them, and zero-copy conversion to Arrow columns.
 //!
-//! The safe route to sharing: bytes are received into an Arrow buffer ([`super::MutableBuffer`], 64-byte
-//! aligned, frozen into a [`Buffer`]), and columns are slices of it. Arrow's validating constructors
-//! check once more what the layout checked. The columns need the feature `arrow`.
+//! Sharing needs no `unsafe` code: bytes are received into an Arrow buffer (a 64-byte aligned [`super::MutableBuffer`],
+//! frozen into a [`Buffer`]), and the columns are slices of that buffer. Arrow's validating constructors repeat the
+//! layout checks. Conversion to columns requires the `arrow` feature.
 
 #[cfg(feature = "arrow")]
 mod columns;
@@ -12,9 +12,9 @@ use arrow_buffer::Buffer;
 use super::layout::Layout;
 use super::{Batch, BatchError, BatchHeader, Decoder, Rows};
 
-/// The rows of a batch together with the buffer they lie in.
+/// The rows of a batch together with the buffer that holds them.
 ///
-/// Invariant: as [`Rows`]. Cloning shares the buffer.
+/// The invariant of [`Rows`] applies. Clones share the buffer.
 #[derive(Clone, Debug)]
 pub struct ArrowRows {
     header: BatchHeader,
@@ -23,12 +23,12 @@ pub struct ArrowRows {
 }
 
 impl ArrowRows {
-    /// Opens the batch that `bytes` is, whole, and checks it as [`Rows::open`] does. Without a codec
-    /// the rows share `bytes`; otherwise the body is decompressed into a buffer of its own. Checksums
-    /// are the caller's matter.
+    /// Opens `bytes`, which must be exactly one batch, and validates it as [`Rows::open`] does. The rows of an
+    /// uncompressed batch share `bytes`. A compressed body is decompressed into a new buffer. Does not verify
+    /// checksums.
     ///
     /// # Errors
-    /// As [`Batch::parse`], [`Decoder::body`] and [`Rows::open`].
+    /// Returns the errors of [`Batch::parse`], [`Decoder::body`] and [`Rows::open`].
     pub fn open(bytes: &Buffer, decoder: &mut Decoder) -> Result<Self, BatchError> {
         let batch = Batch::parse(bytes)?;
         #[cfg(feature = "kafka")]
@@ -41,13 +41,13 @@ impl ArrowRows {
         Ok(Self { header, body, layout })
     }
 
-    /// The header of the batch.
+    /// Returns the batch header.
     #[must_use]
     pub const fn header(&self) -> &BatchHeader {
         &self.header
     }
 
-    /// The rows, without checking them again.
+    /// Returns a view of the rows without validating them again.
     #[must_use]
     pub fn rows(&self) -> Rows<'_> {
         Rows::of(self.layout, &self.body)

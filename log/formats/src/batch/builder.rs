@@ -1,10 +1,10 @@
-//! Building batches: the producer's half of the format.
+//! Batch construction, which is the producer's side of the format.
 //!
-//! Every column grows in a buffer of its own, which the next batch reuses, so that in steady state a
-//! record allocates nothing. Value bytes gather directly behind the room for header and directory,
-//! where they stay: [`RowsBuilder::push`] copies each value byte once, and finishing appends the
-//! other columns to them (a second copy for keys and headers), hashes the batch once and swaps
-//! buffers with the caller. Rejected: assembling at the end, which copies every value a second time.
+//! Each column grows in its own buffer, which the next batch reuses, so adding a record allocates nothing in steady
+//! state. Value bytes are written to their final position, directly after the space reserved for the header and
+//! directory, so [`RowsBuilder::push`] copies each value byte once. Finishing a batch appends the other columns (a
+//! second copy for keys and headers), hashes the batch once and swaps buffers with the caller. Assembling the whole
+//! batch at the end was rejected because it copies every value a second time.
 
 use super::codec::Compressor;
 use super::columns::{BinaryColumn, CreateTimes, HeaderColumns, pad};
@@ -21,43 +21,43 @@ use crate::limits::{
     VALUE_BYTES_MAX,
 };
 
-/// Room for the header and the directory in front of the value bytes.
+/// Bytes reserved for the header and the directory before the value bytes.
 const PREFIX_BYTES: usize = HEADER_BYTES + 128;
 
-/// Bytes of a batch without records: the room in front, the padding of every column that a producer
-/// fills and the first offset of five columns of offsets.
+/// Size bound in bytes of a batch with no records: the reserved prefix, the padding of every column that a producer
+/// fills, and the first entry of each of the five offsets columns.
 pub(super) const EMPTY_BYTES: usize = PREFIX_BYTES + (COLUMNS - 1) * ALIGNMENT + 5 * 4;
 
 const _: () = assert!(HEADER_BYTES + LENGTH_BYTES + DIRECTORY_BYTES_MAX == PREFIX_BYTES);
-const _: () = assert!(PREFIX_BYTES.is_multiple_of(ALIGNMENT), "value bytes start aligned");
-const _: () = assert!(PREFIX_BYTES + RECORD_BYTES_MAX <= BATCH_BYTES_MAX, "one record always fits");
+const _: () = assert!(PREFIX_BYTES.is_multiple_of(ALIGNMENT), "the value bytes must start at an aligned position");
+const _: () = assert!(PREFIX_BYTES + RECORD_BYTES_MAX <= BATCH_BYTES_MAX, "a record of the maximum size must fit in a batch");
 
-/// A record to be appended, borrowed.
+/// A borrowed record to be appended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Key, or `None` without one; an empty key is a key.
+    /// The key, or `None` if the record has no key. An empty key is not the same as `None`.
     pub key: Option<&'a [u8]>,
-    /// Value, or `None` for a tombstone; an empty value is a value.
+    /// The value, or `None` for a tombstone. An empty value is not a tombstone.
     pub value: Option<&'a [u8]>,
-    /// When the producer made it.
+    /// The time at which the producer created the record.
     pub create_time: Timestamp,
-    /// Headers in order; keys may repeat, values may be null.
+    /// The headers, in order. Keys may repeat, and values may be null.
     pub headers: &'a [(&'a str, Option<&'a [u8]>)],
 }
 
-/// What a builder makes.
+/// Settings for the batches that a `RowsBuilder` creates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BuilderConfig {
-    /// How bodies are compressed. A body that does not shrink is stored plain.
+    /// The compression codec. A body that does not shrink is stored uncompressed.
     pub codec: Codec,
-    /// Length from which a batch is full, header included; at most [`BATCH_BYTES_MAX`]. A single
-    /// record may take a batch beyond it.
+    /// The size in bytes, including the header, at which a batch is full. At most [`BATCH_BYTES_MAX`]. A batch with a
+    /// single record may exceed this size.
     pub batch_bytes_max: usize,
-    /// Records from which a batch is full; at most [`RECORDS_PER_BATCH_MAX`].
+    /// The number of records at which a batch is full. At most [`RECORDS_PER_BATCH_MAX`].
     pub records_max: usize,
-    /// Schema of the values, or zero.
+    /// The schema id of the values, or zero if they have no schema.
     pub schema_id: u32,
-    /// Transactional, control.
+    /// The batch flags (transactional, control).
     pub flags: Flags,
 }
 
@@ -73,20 +73,20 @@ impl Default for BuilderConfig {
     }
 }
 
-/// Why a record was not taken. The builder is as it was.
+/// The reason a record was not added to a batch. The builder is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PushError {
-    /// The batch has no room for it, or its create time is more than 2^32 us (71 minutes) from
-    /// another one's. Finish the batch and push again: an empty builder is never full.
+    /// The record does not fit in the current batch, or its create time differs from another record's by 2^32 us (71
+    /// minutes) or more. Finish the batch and push the record again. An empty builder is never full.
     Full,
-    /// No batch has room for it.
+    /// The record exceeds a per-record limit, so it cannot fit in any batch.
     TooLarge {
-        /// What of it.
+        /// The part of the record that exceeds its limit.
         what: &'static str,
-        /// The limit.
+        /// The maximum allowed value.
         max: usize,
-        /// The value.
+        /// The actual value.
         found: usize,
     },
 }
@@ -104,10 +104,9 @@ impl std::fmt::Display for PushError {
 
 impl std::error::Error for PushError {}
 
-/// Gathers records into batches with a rows body, one after another.
+/// Collects records into successive batches that have a rows body.
 ///
-/// Invariant: `bytes` is at least the length of the batch that finishing would make, and at most
-/// [`BATCH_BYTES_MAX`].
+/// Invariant: `bytes` is an upper bound on the length of the finished batch, and is at most [`BATCH_BYTES_MAX`].
 ///
 /// ```
 /// use pyralog_formats::batch::{Batch, BuilderConfig, Decoder, Record, RowsBuilder};
@@ -125,34 +124,34 @@ impl std::error::Error for PushError {}
 pub struct RowsBuilder {
     config: BuilderConfig,
     compressor: Compressor,
-    /// Records so far.
+    /// The number of records in the current batch.
     len: usize,
-    /// Upper bound of the length of the batch.
+    /// An upper bound on the length of the batch in bytes.
     bytes: usize,
-    /// Its bytes start with the room for header and directory: they become the batch.
+    /// The value column. Its buffer starts with space for the header and directory, and becomes the batch.
     values: BinaryColumn,
     keys: BinaryColumn,
-    /// Whether a record has a key; without one the columns stay empty.
+    /// Whether any record has a key. If none does, the key columns stay empty.
     keyed: bool,
     create_times: CreateTimes,
     headers: HeaderColumns,
-    /// Whether a record has headers; without one the columns stay empty.
+    /// Whether any record has headers. If none does, the header columns stay empty.
     headed: bool,
-    /// Offset deltas and the number of offsets, in a batch that is rewritten without some of its records.
+    /// The offset deltas and the number of offsets, if the batch is being rewritten without some of its records.
     thinned: Option<(Vec<u8>, u32)>,
 }
 
 impl RowsBuilder {
-    /// An empty builder.
+    /// Creates an empty builder.
     ///
     /// # Panics
-    /// If the configuration exceeds the limits of the format or allows no records.
+    /// Panics if the configuration exceeds the limits of the format or allows zero records.
     #[must_use]
     pub fn new(config: BuilderConfig) -> Self {
         let (bytes, records) = (config.batch_bytes_max, config.records_max);
-        assert!(bytes <= BATCH_BYTES_MAX, "batches of {bytes} bytes, at most {BATCH_BYTES_MAX}");
-        assert!(records <= RECORDS_PER_BATCH_MAX, "batches of {records} records");
-        assert!(records > 0, "batches without records");
+        assert!(bytes <= BATCH_BYTES_MAX, "batch_bytes_max is {bytes}, but the limit is {BATCH_BYTES_MAX}");
+        assert!(records <= RECORDS_PER_BATCH_MAX, "records_max is {records}, which exceeds the limit");
+        assert!(records > 0, "records_max must be at least 1");
         let mut builder = Self {
             config,
             compressor: Compressor::default(),
@@ -170,35 +169,35 @@ impl RowsBuilder {
         builder
     }
 
-    /// Records pushed since the last batch was finished.
+    /// Returns the number of records pushed since the last batch was finished.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether nothing was pushed since the last batch was finished.
+    /// Returns whether no record has been pushed since the last batch was finished.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Upper bound of the length of the batch that finishing now would make. Unless a codec shortens
-    /// it, the batch is shorter by at most 852 bytes, five per record and one per header.
+    /// Returns an upper bound on the length of the batch if it were finished now. Without compression, the bound
+    /// exceeds the actual length by at most 852 bytes, plus five per record and one per header.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Makes room for records with so many bytes, for a caller that knows what will come.
+    /// Reserves capacity for `bytes` more bytes of records. Use it when the size is known in advance.
     pub fn reserve(&mut self, bytes: usize) {
         self.values.bytes.reserve(bytes);
     }
 
-    /// Takes a record. Copies its bytes, allocates nothing in steady state.
+    /// Adds a record by copying its bytes. Does not allocate in steady state.
     ///
     /// # Errors
-    /// [`PushError::Full`] if the batch is to be finished first, [`PushError::TooLarge`] if the
-    /// record fits none; the builder is as it was.
+    /// Returns [`PushError::Full`] if the batch must be finished first, and [`PushError::TooLarge`] if the record
+    /// cannot fit in any batch. The builder is unchanged in both cases.
     pub fn push(&mut self, record: &Record<'_>) -> Result<(), PushError> {
         let payload = check_record(record)?;
         let grown = self.bytes + self.growth(record, payload);
@@ -206,7 +205,7 @@ impl RowsBuilder {
         if !self.is_empty() && (full || !self.create_times.takes(record.create_time)) {
             return Err(PushError::Full);
         }
-        debug_assert!(grown <= BATCH_BYTES_MAX, "a batch of {grown} bytes");
+        debug_assert!(grown <= BATCH_BYTES_MAX, "a batch of {grown} bytes exceeds the limit");
         self.values.push(record.value);
         if record.key.is_some() && !self.keyed {
             self.keyed = true;
@@ -228,22 +227,23 @@ impl RowsBuilder {
         Ok(())
     }
 
-    /// Makes an unsealed batch of the records so far and starts the next one.
+    /// Returns the pushed records as an unsealed batch, and starts the next batch.
     ///
     /// # Errors
-    /// As [`RowsBuilder::finish_into`].
+    /// Returns the errors of [`RowsBuilder::finish_into`].
     pub fn finish(&mut self, session: Option<Session>) -> Result<Vec<u8>, BatchError> {
         let mut batch = Vec::new();
         self.finish_into(&mut batch, session)?;
         Ok(batch)
     }
 
-    /// Makes an unsealed batch of the records so far in `out` and starts the next one. What `out`
-    /// held is lost, its memory is used: without a codec for the next batch of this builder.
+    /// Writes the pushed records to `out` as an unsealed batch, and starts the next batch. The previous contents of
+    /// `out` are discarded, but its allocation is reused. Without a codec, the builder keeps that allocation for its
+    /// next batch.
     ///
     /// # Errors
-    /// [`BatchError::Empty`] without records, [`BatchError::Sessionless`] for session id zero,
-    /// [`BatchError::Overflow`] at the end of the sequence numbers; builder and `out` are as they were.
+    /// Returns [`BatchError::Empty`] if there are no records, [`BatchError::Sessionless`] if the session id is zero,
+    /// and [`BatchError::Overflow`] if the sequence numbers would overflow. The builder and `out` are then unchanged.
     pub fn finish_into(
         &mut self,
         out: &mut Vec<u8>,
@@ -255,13 +255,13 @@ impl RowsBuilder {
         let plain = &mut self.values.bytes;
         extents.write(&mut plain[HEADER_BYTES..PREFIX_BYTES]);
         complete(header, &mut self.compressor, plain, out);
-        debug_assert!(out.len() <= self.bytes, "{} bytes, bound {}", out.len(), self.bytes);
+        debug_assert!(out.len() <= self.bytes, "the batch has {} bytes, more than its upper bound of {}", out.len(), self.bytes);
         self.clear();
         Ok(())
     }
 
-    /// Starts a batch of at least `offset_count` offsets of which some have no record: each record that is pushed is followed
-    /// by [`Self::note_delta`]. The next batch has other ways again.
+    /// Starts a batch that spans at least `offset_count` offsets, some of which have no record. The caller must call
+    /// [`Self::note_delta`] after each record that it pushes. This mode applies only to the current batch.
     pub(super) fn thin(&mut self, config: BuilderConfig, offset_count: u32) {
         self.clear();
         self.config = config;
@@ -269,14 +269,14 @@ impl RowsBuilder {
         self.thinned = Some((Vec::new(), offset_count));
     }
 
-    /// Notes by how much the offset of the record that was pushed last is above the base of the batch.
+    /// Records the offset of the most recently pushed record, relative to the base offset of the batch.
     pub(super) fn note_delta(&mut self, delta: u32) {
-        let (deltas, offset_count) = self.thinned.as_mut().expect("the batch is thinned");
+        let (deltas, offset_count) = self.thinned.as_mut().expect("`thin` was called for this batch");
         deltas.extend_from_slice(&delta.to_le_bytes());
         *offset_count = delta.saturating_add(1).max(*offset_count);
     }
 
-    /// Drops all records so far and starts the next batch.
+    /// Discards all pushed records and starts the next batch.
     pub fn clear(&mut self) {
         self.len = 0;
         self.bytes = EMPTY_BYTES;
@@ -291,8 +291,8 @@ impl RowsBuilder {
         self.thinned = None;
     }
 
-    /// By how much a record lengthens the batch at most: its payload, value offset, create time
-    /// and bits of validity, and what the columns of keys and headers cost with it.
+    /// Returns the maximum number of bytes that `record` adds to the batch: its payload, value offset, create time and
+    /// validity bits, plus the growth of the key and header columns.
     fn growth(&self, record: &Record<'_>, payload: usize) -> usize {
         let mut growth = payload + 4 + 4 + 1;
         if self.keyed {
@@ -311,10 +311,10 @@ impl RowsBuilder {
         growth + record.headers.len() * 9
     }
 
-    /// The header of the batch, without lengths and checksum.
+    /// Returns the batch header, without the lengths and checksum.
     fn describe(&self, session: Option<Session>) -> BatchHeader {
         let span = self.create_times.span.unwrap_or_default();
-        let record_count = u32::try_from(self.len).expect("at most RECORDS_PER_BATCH_MAX");
+        let record_count = u32::try_from(self.len).expect("the record count is at most RECORDS_PER_BATCH_MAX");
         let offset_count = self.thinned.as_ref().map_or(record_count, |(_, count)| *count);
         BatchHeader {
             header_crc: 0,
@@ -335,7 +335,7 @@ impl RowsBuilder {
         }
     }
 
-    /// Appends all columns to the value bytes and returns where they lie in the body.
+    /// Appends all other columns after the value bytes, and returns the position of each column in the body.
     fn assemble(&mut self) -> Extents {
         let mut extents = Extents::default();
         let mut body = std::mem::take(&mut self.values.bytes);
@@ -367,7 +367,7 @@ impl RowsBuilder {
     }
 }
 
-/// Appends a column at the next multiple of 64 and notes where it lies in the body.
+/// Appends a column at the next multiple of 64 bytes and records its position in the body.
 fn append(extents: &mut Extents, body: &mut Vec<u8>, kind: ColumnKind, column: &[u8]) {
     pad(body);
     let start = body.len() - HEADER_BYTES;
@@ -375,15 +375,15 @@ fn append(extents: &mut Extents, body: &mut Vec<u8>, kind: ColumnKind, column: &
     extents.set(kind, start..start + column.len());
 }
 
-/// Checks a record against the limits of single records. Returns its share of [`RowsBuilder::bytes`] if other records have keys
-/// and headers.
+/// Checks a record against the per-record limits. Returns the amount that it adds to [`RowsBuilder::bytes`], assuming
+/// that other records have keys and headers.
 #[cfg(feature = "kafka")]
 #[inline]
 pub(super) fn most_growth(record: &Record<'_>) -> Result<usize, PushError> {
     Ok(check_record(record)? + 4 + 4 + 1 + 4 + 4 + record.headers.len() * 9)
 }
 
-/// Checks a record against the limits of single records and returns its payload bytes.
+/// Checks a record against the per-record limits and returns its payload size in bytes.
 #[inline]
 fn check_record(record: &Record<'_>) -> Result<usize, PushError> {
     let at_most = |what, max, found| {
@@ -398,8 +398,9 @@ fn check_record(record: &Record<'_>) -> Result<usize, PushError> {
     Ok(key + value + headers)
 }
 
-/// Writes header and checksum of the batch whose body lies in `plain` behind room for the header,
-/// and leaves it in `out`: swapped if it stays plain, compressed otherwise.
+/// Writes the header and checksum of a batch and leaves the batch in `out`. `plain` holds space for the header,
+/// followed by the uncompressed body. The body is compressed into `out`, or the two buffers are swapped if it stays
+/// uncompressed.
 fn complete(
     mut header: BatchHeader,
     compressor: &mut Compressor,
@@ -407,7 +408,7 @@ fn complete(
     out: &mut Vec<u8>,
 ) {
     let body_len = |batch: &[u8]| {
-        u32::try_from(batch.len() - HEADER_BYTES).expect("a body is below BATCH_BYTES_MAX")
+        u32::try_from(batch.len() - HEADER_BYTES).expect("the body is smaller than BATCH_BYTES_MAX")
     };
     header.uncompressed_len = body_len(plain);
     if header.codec != Codec::None {
@@ -419,34 +420,34 @@ fn complete(
         std::mem::swap(plain, out);
     }
     header.body_len = body_len(out);
-    header.write(out.first_chunk_mut().expect("there is room for the header"));
+    header.write(out.first_chunk_mut().expect("space for the header was reserved"));
     header::sign(out);
     pad(out);
 }
 
-/// A body that is an Arrow IPC stream, and what the header says of it.
+/// A batch body that is an Arrow IPC stream, with the header fields that describe it.
 #[derive(Clone, Copy, Debug)]
 pub struct ArrowBody<'a> {
-    /// The stream. It is not looked into.
+    /// The IPC stream. It is not parsed or validated.
     pub ipc: &'a [u8],
-    /// How it is compressed.
+    /// The codec to compress the stream with.
     pub codec: Codec,
-    /// Transactional, control.
+    /// The batch flags (transactional, control).
     pub flags: Flags,
-    /// Rows in it.
+    /// The number of rows in the stream.
     pub record_count: u32,
-    /// Its schema.
+    /// The schema id of the stream.
     pub schema_id: u32,
-    /// Smallest and largest create time of its rows.
+    /// The smallest and largest create time of the rows.
     pub create_times: (Timestamp, Timestamp),
 }
 
 impl ArrowBody<'_> {
-    /// Makes an unsealed batch. Copies the stream once; a codec reads the copy.
+    /// Creates an unsealed batch. The stream is copied once, and a codec reads that copy.
     ///
     /// # Errors
-    /// [`BatchError::TooLarge`], [`BatchError::Empty`] or [`BatchError::CreateTimes`] if the body is
-    /// none, or what [`RowsBuilder::finish_into`] says of sessions.
+    /// Returns [`BatchError::TooLarge`], [`BatchError::Empty`] or [`BatchError::CreateTimes`] if the body is invalid,
+    /// or one of the session errors of [`RowsBuilder::finish_into`].
     pub fn finish(&self, session: Option<Session>) -> Result<Vec<u8>, BatchError> {
         let (max, found) = (header::BODY_BYTES_MAX, self.ipc.len());
         let Some(len) = u32::try_from(found).ok().filter(|_| found <= max) else {

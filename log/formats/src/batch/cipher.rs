@@ -1,13 +1,14 @@
-//! Encrypted bodies: AES-256-GCM with a key of its own for each batch.
+//! Encryption of batch bodies: AES-256-GCM with a separate key for each batch.
 //!
 //! ```text
 //! | the body as it was | codec u8 | kind u8 | uncompressed length u32 | tag: 16 bytes | salt: 16 bytes |
 //! |----------------------- encrypted ---------------------------------|
 //! ```
 //!
-//! The key of a batch is the keyed BLAKE3 of its random salt under the key of the log. So no nonce is counted, and none can come twice
-//! after a crash, a cut or a failover. The header stays readable: replication, recovery, retention and tiering need nothing else.
-//! Decrypting gives the very bytes that a log without encryption would have stored, so checksums and proofs are those of that batch.
+//! The key of a batch is the BLAKE3 hash of the batch's random salt, keyed with the log's key. There is therefore no
+//! nonce counter, and a crash, truncation or failover cannot cause nonce reuse. The header is not encrypted, and it is
+//! all that replication, recovery, retention and tiering need. Decryption returns exactly the bytes that an unencrypted
+//! log would have stored, so checksums and proofs refer to the plaintext batch.
 
 use core::fmt;
 
@@ -16,28 +17,28 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use super::header::{BODY_BYTES_MAX, line_of, sign};
 use super::{Batch, BatchError, BatchHeader, BodyKind, Codec, HEADER_BYTES, seal_behind_gap};
 
-/// Random bytes that are drawn for one encryption.
+/// Random bytes that are generated for a single encryption.
 pub type Salt = [u8; 16];
 
 const TAG_BYTES: usize = 16;
-/// What the header said of the body before.
+/// Length of the trailer that stores the body's original codec, kind and uncompressed length.
 const TRAILER_BYTES: usize = 6;
 
-/// Bytes that encryption adds to a body.
+/// The number of bytes that encryption adds to a body.
 pub const ENCRYPTION_BYTES: usize = TRAILER_BYTES + TAG_BYTES + size_of::<Salt>();
 
-/// The secret of a log, or a master key that such secrets are wrapped with.
+/// The encryption key of a log, or a master key that wraps such keys.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretKey([u8; 32]);
 
 impl SecretKey {
-    /// The key that these bytes stand for. They must be random: nothing is stretched.
+    /// Derives a key from `random`. The bytes must be random, because no key stretching is applied.
     #[must_use]
     pub fn derive(random: &[u8]) -> Self {
         Self(blake3::derive_key("pyralog 2026-12 encryption at rest", random))
     }
 
-    /// Another key in a form that only this one opens.
+    /// Encrypts `key` so that only this key can decrypt it.
     #[must_use]
     pub fn wrap(&self, key: &Self, salt: Salt) -> Vec<u8> {
         let mut wrapped = key.0.to_vec();
@@ -45,23 +46,25 @@ impl SecretKey {
         wrapped
     }
 
-    /// The key that [`SecretKey::wrap`] was given; `None` if another key has wrapped it.
+    /// Decrypts a key that [`SecretKey::wrap`] encrypted. Returns `None` if it was wrapped with a different key.
     #[must_use]
     pub fn unwrap(&self, wrapped: &[u8]) -> Option<Self> {
         let mut bytes = wrapped.to_vec();
         Some(Self(self.open(&mut bytes, b"key")?.try_into().ok()?))
     }
 
-    /// What stands for the key of a record in an index: without this key, no guess can be checked against it.
+    /// Returns a keyed hash that represents a record key in an index. Without this secret key, a guessed record key
+    /// cannot be tested against the hash.
     #[must_use]
     pub fn blind(&self, record_key: &[u8]) -> [u8; 32] {
         blake3::Hasher::new_keyed(&self.0).update(b"i").update(record_key).finalize().into()
     }
 
-    /// Appends the batch with its body encrypted to `out`. It is sealed if it was. Does not verify.
+    /// Encrypts the body of `batch` and appends the resulting batch to `out`. The result is sealed if `batch` is
+    /// sealed. Does not verify checksums.
     ///
     /// # Errors
-    /// If it is encrypted already, or would be too large; `out` is as before.
+    /// Fails if the batch is already encrypted or would become too large. `out` is then unchanged.
     pub fn encrypt(
         &self,
         batch: &Batch<'_>,
@@ -92,10 +95,10 @@ impl SecretKey {
         complete(&header, out, start)
     }
 
-    /// The batch as it was before it was encrypted. One that is not encrypted is copied.
+    /// Decrypts a batch and returns its original bytes. An unencrypted batch is copied unchanged.
     ///
     /// # Errors
-    /// [`BatchError::CodecFailed`] if another key has encrypted it, or it was changed.
+    /// Returns [`BatchError::CodecFailed`] if the batch was encrypted with a different key or has been modified.
     pub fn decrypt(&self, batch: &Batch<'_>) -> Result<Vec<u8>, BatchError> {
         let (stored, mut out) = (batch.header(), batch.bytes().to_vec());
         if stored.body_kind != BodyKind::Encrypted {
@@ -117,11 +120,11 @@ impl SecretKey {
         complete(&header, &mut out, 0).map(|()| out)
     }
 
-    /// Encrypts `bytes[start..]`, and appends tag and salt.
+    /// Encrypts `bytes[start..]` in place, and appends the tag and the salt.
     fn seal(&self, bytes: &mut Vec<u8>, start: usize, bound: &[u8], salt: Salt) {
         let (key, nonce) = self.for_salt(&salt);
         let tag = key.seal_in_place_separate_tag(nonce, Aad::from(bound), &mut bytes[start..]);
-        bytes.extend_from_slice(tag.expect("far below the 64 GiB that GCM takes").as_ref());
+        bytes.extend_from_slice(tag.expect("the input is far below GCM's limit of 64 GiB").as_ref());
         bytes.extend(salt);
     }
 
@@ -131,10 +134,10 @@ impl SecretKey {
         key.open_in_place(nonce, Aad::from(bound), sealed).ok().map(|opened| &*opened)
     }
 
-    /// A key that encrypts once, so its nonce can be zero.
+    /// Derives the key for `salt`. The key encrypts only one message, so its nonce can be zero.
     fn for_salt(&self, salt: &Salt) -> (LessSafeKey, Nonce) {
         let key = blake3::Hasher::new_keyed(&self.0).update(b"s").update(salt).finalize();
-        let key = UnboundKey::new(&AES_256_GCM, key.as_bytes()).expect("32 bytes are its key");
+        let key = UnboundKey::new(&AES_256_GCM, key.as_bytes()).expect("an AES-256 key has 32 bytes");
         (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
     }
 }
@@ -145,14 +148,16 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// What of a header the tag covers: the fields that reading the body depends on, and that the log never changes.
+/// Returns the associated data that the tag authenticates: the header fields that are needed to read the body and that
+/// the log never changes.
 fn bound_to(header: &BatchHeader) -> [u8; 16] {
     let counts = u64::from(header.record_count) << 32 | u64::from(header.removed);
     (u128::from(counts) << 64 | u128::from(header.base_create_time.get().cast_unsigned()))
         .to_le_bytes()
 }
 
-/// Gives the batch at `start`, whose body ends with `out`, this header, its checksums and its padding.
+/// Writes `header`, the checksums and the padding for the batch that begins at `start`. The body of the batch must
+/// extend to the end of `out`.
 fn complete(header: &BatchHeader, out: &mut Vec<u8>, start: usize) -> Result<(), BatchError> {
     header.check_producer()?;
     let batch = &mut out[start..];
@@ -219,7 +224,7 @@ mod tests {
             changed[at] ^= 1;
             assert!(key.decrypt(&Batch::parse(&changed).unwrap()).is_err(), "byte {at}");
         }
-        // What is on disks today stays readable.
+        // This hash pins the format, so that existing data on disk stays readable.
         assert_eq!(blake3::hash(&stored).to_hex()[..16], *"8e58b40e012a0d27");
     }
 

@@ -1,19 +1,18 @@
-//! Compressing and decompressing bodies, with contexts and buffers that are reused.
+//! Compression and decompression of batch bodies, with reusable contexts and buffers.
 //!
-//! LZ4 is one raw block and Zstandard one frame; the uncompressed length stands in the header and
-//! is limited there, so a decompressor writes into a buffer of exactly that length and a bomb has
-//! nowhere to go off. Rejected: the LZ4 frame format, whose own lengths and checksums say the same
-//! things a second time.
+//! An LZ4 body is one raw block, and a Zstandard body is one frame. The header stores the uncompressed length, which
+//! has a limit. The decompressor writes into a buffer of exactly that length, so a decompression bomb cannot expand
+//! beyond it. The LZ4 frame format was rejected because its lengths and checksums would duplicate those in the header.
 
 use super::{
     Batch, BatchError, BodyKind, Buffer, Codec, HEADER_BYTES, MutableBuffer, Rows, SecretKey,
 };
 
-/// Level of Zstandard: its default, about 0.4 GB/s per core.
+/// The Zstandard compression level. This is the library's default, at about 0.4 GB/s per core.
 #[cfg(feature = "zstd")]
 const ZSTD_LEVEL: i32 = 3;
 
-/// Compresses bodies. Keeps the context of Zstandard between batches.
+/// Compresses batch bodies. Reuses the Zstandard context across batches.
 #[derive(Default)]
 pub(super) struct Compressor {
     #[cfg(feature = "zstd")]
@@ -21,11 +20,11 @@ pub(super) struct Compressor {
 }
 
 impl Compressor {
-    /// Appends `plain` compressed to `out`, or returns false and leaves `out` as it was if there is
-    /// no codec, if it fails or if the result is not smaller.
+    /// Compresses `plain` and appends the result to `out`. Returns false and leaves `out` unchanged if there is no
+    /// codec, compression fails, or the result is not smaller.
     pub(super) fn compress(&mut self, codec: Codec, plain: &[u8], out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        // Neither can fail for lack of room; what else fails is met by storing the body plain.
+        // Neither codec can run out of output space. After any other failure, the body is stored uncompressed.
         let len = match codec {
             Codec::None => None,
             Codec::Lz4 => {
@@ -49,19 +48,19 @@ impl Compressor {
     #[cfg(feature = "zstd")]
     fn zstd(&mut self, plain: &[u8], out: &mut [u8]) -> Option<usize> {
         if self.zstd.is_none() {
-            // Fails only without memory for the context; the body is then stored plain.
+            // This fails only if the context cannot be allocated. The body is then stored uncompressed.
             self.zstd = zstd::bulk::Compressor::new(ZSTD_LEVEL).ok();
         }
         self.zstd.as_mut()?.compress_to_buffer(plain, out).ok()
     }
 }
 
-/// Opens bodies. Keeps a buffer and the context of Zstandard between batches, so that reading
-/// compressed batches one after another allocates nothing.
+/// Decodes batch bodies. Reuses a buffer and the Zstandard context, so reading a series of compressed batches does not
+/// allocate.
 #[derive(Default)]
 pub struct Decoder {
     buffer: Vec<u8>,
-    /// For encrypted bodies: their key, and what opens them once they are decrypted.
+    /// The key for encrypted bodies, and the decoder that reads them after decryption.
     keyed: Option<Box<(SecretKey, Self)>>,
     #[cfg(feature = "zstd")]
     zstd: Option<zstd::bulk::Decompressor<'static>>,
@@ -74,23 +73,23 @@ impl std::fmt::Debug for Decoder {
 }
 
 impl Decoder {
-    /// A decoder without any buffer yet.
+    /// Creates a decoder. No buffer is allocated yet.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// One whose [`Decoder::rows`] also opens bodies that this key has encrypted.
+    /// Creates a decoder whose [`Decoder::rows`] also reads bodies that were encrypted with `key`.
     #[must_use]
     pub fn with_key(key: Option<SecretKey>) -> Self {
         Self { keyed: key.map(|key| Box::new((key, Self::new()))), ..Self::new() }
     }
 
-    /// The uncompressed body of a batch: the stored bytes themselves without a codec, otherwise
-    /// decompressed into the buffer of this decoder, which the next call reuses. Does not verify.
+    /// Returns the uncompressed body of a batch. Without a codec, these are the stored bytes. Otherwise the body is
+    /// decompressed into the decoder's buffer, which the next call reuses. Does not verify checksums.
     ///
     /// # Errors
-    /// [`BatchError::CodecFailed`] or [`BatchError::Length`] if the body is not what the header says;
+    /// Returns [`BatchError::CodecFailed`] or [`BatchError::Length`] if the body does not match the header, and
     /// [`BatchError::CodecMissing`] if this program was built without the codec.
     pub fn body<'s>(&'s mut self, batch: &Batch<'s>) -> Result<&'s [u8], BatchError> {
         if batch.header().codec == Codec::None {
@@ -103,10 +102,11 @@ impl Decoder {
         outcome.map(|()| self.buffer.as_slice())
     }
 
-    /// The rows of a batch, over [`Decoder::body`]; a body of Kafka is converted first. Does not verify checksums.
+    /// Returns the rows of a batch as a view of [`Decoder::body`]. A Kafka body is converted first. Does not verify
+    /// checksums.
     ///
     /// # Errors
-    /// As [`Decoder::body`] and [`Rows::open`].
+    /// Returns the errors of [`Decoder::body`] and [`Rows::open`].
     pub fn rows<'s>(&'s mut self, batch: &Batch<'s>) -> Result<Rows<'s>, BatchError> {
         if batch.header().body_kind == BodyKind::Encrypted {
             let found = BodyKind::Encrypted.code();
@@ -123,8 +123,8 @@ impl Decoder {
         Rows::open(batch.header(), self.body(batch)?)
     }
 
-    /// The uncompressed body of the batch that `bytes` is, as a buffer of its own: without a codec a
-    /// slice that shares `bytes`, otherwise newly allocated and aligned.
+    /// Returns the uncompressed body of the batch in `bytes` as a `Buffer`. Without a codec, the result is a slice that
+    /// shares `bytes`. Otherwise it is a new, aligned allocation.
     pub(super) fn shared_body(
         &mut self,
         batch: &Batch<'_>,
@@ -139,12 +139,12 @@ impl Decoder {
         Ok(buffer.into())
     }
 
-    /// Decompresses the body into `out`, which has exactly the length that the header says.
+    /// Decompresses the body into `out`, whose length must equal the uncompressed length in the header.
     fn decompress(&mut self, batch: &Batch<'_>, out: &mut [u8]) -> Result<(), BatchError> {
         let (codec, stored, expected) = (batch.header().codec, batch.stored_body(), out.len());
         let failed = BatchError::CodecFailed { codec: codec.name() };
         let found = match codec {
-            Codec::None => unreachable!("a body without codec is shared, not decompressed"),
+            Codec::None => unreachable!("an uncompressed body is shared, not decompressed"),
             Codec::Lz4 => lz4_flex::block::decompress_into(stored, out).map_err(|_| failed)?,
             #[cfg(not(feature = "zstd"))]
             Codec::Zstd => return Err(BatchError::CodecMissing { codec: codec.name() }),
@@ -153,7 +153,7 @@ impl Decoder {
                 if self.zstd.is_none() {
                     self.zstd = Some(zstd::bulk::Decompressor::new().map_err(|_| failed)?);
                 }
-                let zstd = self.zstd.as_mut().expect("it was made above");
+                let zstd = self.zstd.as_mut().expect("the context was created above");
                 zstd.decompress_to_buffer(stored, out).map_err(|_| failed)?
             }
         };

@@ -1,11 +1,11 @@
-//! Growing columns: the buffers that a builder fills and reuses.
+//! Growable column buffers that a builder fills and reuses.
 
 use super::ALIGNMENT;
 use super::directory::ColumnKind;
 use super::layout::BinaryKinds;
 use crate::ids::Timestamp;
 
-/// A validity bitmap that exists only once an entry is null. Least significant bit first.
+/// A validity bitmap, least significant bit first. The bits are stored only after the first null entry is added.
 #[derive(Default)]
 pub(super) struct Bitmap {
     bits: Vec<u8>,
@@ -27,26 +27,25 @@ impl Bitmap {
             if self.len.is_multiple_of(8) {
                 self.bits.push(0);
             }
-            let last = self.bits.last_mut().expect("a byte was pushed for the first of eight");
+            let last = self.bits.last_mut().expect("a byte is pushed for every eight entries");
             *last |= u8::from(valid) << (self.len % 8);
         }
         self.len += 1;
     }
 
-    /// Makes the first `len` entries null, before any other is pushed.
+    /// Adds `len` null entries. Must be called before any entry is pushed.
     fn backfill(&mut self, len: usize) {
-        assert_eq!(self.len, 0, "backfill comes first");
+        assert_eq!(self.len, 0, "backfill must precede the first push");
         self.nulls = len > 0;
         self.bits.resize(len.div_ceil(8), 0);
         self.len = len;
     }
 
-    /// The bits, or `None` if no entry is null.
+    /// Returns the bits, or `None` if no entry is null.
     pub(super) fn bits(&self) -> Option<&[u8]> {
         self.nulls.then_some(&self.bits)
     }
 
-    /// Forgets all entries.
     fn clear(&mut self) {
         self.bits.clear();
         self.len = 0;
@@ -54,32 +53,32 @@ impl Bitmap {
     }
 }
 
-/// A binary column: bytes, offsets into them and validity.
+/// A binary column: the bytes, the offsets into them and a validity bitmap.
 #[derive(Default)]
 pub(super) struct BinaryColumn {
     pub(super) bytes: Vec<u8>,
-    /// Little-endian `i32`, one more than entries.
+    /// Little-endian `i32` offsets. There is one more offset than there are entries.
     pub(super) offsets: Vec<u8>,
     pub(super) validity: Bitmap,
-    /// Where in `bytes` the first entry starts.
+    /// The position in `bytes` at which the first entry starts.
     start: usize,
 }
 
 impl BinaryColumn {
-    /// Adds an entry; a null one has no bytes.
+    /// Adds an entry. A null entry occupies no bytes.
     pub(super) fn push(&mut self, entry: Option<&[u8]>) {
         self.bytes.extend_from_slice(entry.unwrap_or_default());
         push_i32(&mut self.offsets, self.bytes.len() - self.start);
         self.validity.push(entry.is_some());
     }
 
-    /// Adds `len` null entries before any other.
+    /// Adds `len` null entries. Must be called before any entry is pushed.
     pub(super) fn backfill(&mut self, len: usize) {
         self.validity.backfill(len);
         self.offsets.resize((len + 1) * 4, 0);
     }
 
-    /// Forgets offsets and validity; entries will start at `start` of the bytes.
+    /// Clears the offsets and the validity bitmap. New entries begin at position `start` in `bytes`.
     pub(super) fn restart(&mut self, start: usize) {
         self.start = start;
         self.offsets.clear();
@@ -87,13 +86,13 @@ impl BinaryColumn {
         self.validity.clear();
     }
 
-    /// Forgets all entries.
+    /// Removes all entries.
     pub(super) fn clear(&mut self) {
         self.bytes.clear();
         self.restart(0);
     }
 
-    /// Passes bytes, offsets and, if there is a null, validity to `append`.
+    /// Calls `append` with the bytes, the offsets and, if any entry is null, the validity bitmap.
     pub(super) fn each(&self, kinds: BinaryKinds, append: &mut impl FnMut(ColumnKind, &[u8])) {
         append(kinds.bytes, &self.bytes);
         append(kinds.offsets, &self.offsets);
@@ -103,10 +102,10 @@ impl BinaryColumn {
     }
 }
 
-/// The columns of headers: a map from keys to values per record.
+/// The columns for record headers, which store one key-value map per record.
 #[derive(Default)]
 pub(super) struct HeaderColumns {
-    /// Little-endian `i32` per record and one more, counting headers.
+    /// Cumulative header counts as little-endian `i32`: one per record, plus one.
     pub(super) offsets: Vec<u8>,
     pub(super) keys: BinaryColumn,
     pub(super) values: BinaryColumn,
@@ -124,12 +123,12 @@ impl HeaderColumns {
         push_i32(&mut self.offsets, self.count);
     }
 
-    /// Adds `len` records without headers before any other.
+    /// Adds `len` records that have no headers. Must be called before any record is pushed.
     pub(super) fn backfill(&mut self, len: usize) {
         self.offsets.resize((len + 1) * 4, 0);
     }
 
-    /// Forgets all records.
+    /// Removes all records.
     pub(super) fn clear(&mut self) {
         self.offsets.clear();
         push_i32(&mut self.offsets, 0);
@@ -139,7 +138,7 @@ impl HeaderColumns {
     }
 }
 
-/// Smallest and largest of the create times.
+/// The smallest and largest create time in a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) min: Timestamp,
@@ -147,7 +146,7 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// This span, widened to contain `time`.
+    /// Returns this span, widened to contain `time`.
     fn with(self, time: Timestamp) -> Self {
         Self { min: self.min.min(time), max: self.max.max(time) }
     }
@@ -155,27 +154,27 @@ impl Span {
 
 /// The column of create times.
 ///
-/// Deltas are kept relative to the first time modulo 2^32. Since the whole span is below 2^32 us,
-/// subtracting the (modular) distance of the smallest gives the true deltas, and there is nothing
-/// to subtract if times do not fall below the first.
+/// Deltas are stored relative to the first time, modulo 2^32. The whole span is below 2^32 us, so subtracting the
+/// modular delta of the smallest time gives the true deltas. No subtraction is needed if the first time is the
+/// smallest.
 #[derive(Default)]
 pub(super) struct CreateTimes {
-    /// Little-endian `u32` per record.
+    /// One little-endian `u32` per record.
     deltas: Vec<u8>,
     first: Timestamp,
     pub(super) span: Option<Span>,
 }
 
 impl CreateTimes {
-    /// Whether the span with `time` stays below 2^32 us.
+    /// Returns whether the span stays below 2^32 us when `time` is added.
     pub(super) fn takes(&self, time: Timestamp) -> bool {
         let with = self.span.map_or(Span { min: time, max: time }, |span| span.with(time));
         u32::try_from(with.max.since_us(with.min)).is_ok()
     }
 
-    /// Adds a time.
+    /// Adds a create time.
     pub(super) fn push(&mut self, time: Timestamp) {
-        debug_assert!(self.takes(time), "the caller asked");
+        debug_assert!(self.takes(time), "the caller must check that the time fits the span");
         if self.span.is_none() {
             self.first = time;
         }
@@ -184,7 +183,7 @@ impl CreateTimes {
         self.deltas.extend_from_slice(&modular(time, self.first).to_le_bytes());
     }
 
-    /// The deltas to the smallest time, or `None` if all times are one.
+    /// Returns the deltas from the smallest time, or `None` if all times are equal.
     pub(super) fn deltas(&mut self) -> Option<&[u8]> {
         let span = self.span.filter(|span| span.min != span.max)?;
         let shift = modular(span.min, self.first);
@@ -197,15 +196,15 @@ impl CreateTimes {
         Some(&self.deltas)
     }
 
-    /// Forgets all times.
+    /// Removes all times.
     pub(super) fn clear(&mut self) {
         self.deltas.clear();
         self.span = None;
     }
 }
 
-/// Distance of two times modulo 2^32.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "modulo 2^32 is meant")]
+/// Returns `time - first` modulo 2^32.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the result is intentionally modulo 2^32")]
 const fn modular(time: Timestamp, first: Timestamp) -> u32 {
     time.get().wrapping_sub(first.get()) as u32
 }
@@ -213,13 +212,13 @@ const fn modular(time: Timestamp, first: Timestamp) -> u32 {
 /// Appends an offset.
 ///
 /// # Panics
-/// If it is above `i32::MAX`: batches are limited far below.
+/// Panics if `offset` exceeds `i32::MAX`. The batch size limit is far below that value.
 pub(super) fn push_i32(offsets: &mut Vec<u8>, offset: usize) {
     let offset = i32::try_from(offset).expect("offsets are below BATCH_BYTES_MAX");
     offsets.extend_from_slice(&offset.to_le_bytes());
 }
 
-/// Appends zeros up to a multiple of 64.
+/// Pads `bytes` with zeros to a multiple of 64.
 pub(super) fn pad(bytes: &mut Vec<u8>) {
     bytes.resize(bytes.len().next_multiple_of(ALIGNMENT), 0);
 }

@@ -1,9 +1,9 @@
-//! The directory of a rows body: which columns there are and where each lies.
+//! The directory of a rows body, which lists the columns that are present and their positions.
 //!
-//! A body starts with the length of the directory (`u32`) and the directory, an rkyv archive. The
-//! columns follow in the order of [`ColumnKind`], each at a multiple of 64 bytes. A directory has a
-//! bit per kind and an extent per bit, so that no column can be there twice and overlap is a matter
-//! of one cursor; rejected: a list with a kind in each entry, larger and with more to check.
+//! A body starts with the directory length (`u32`) and the directory, an rkyv archive. The columns follow in
+//! [`ColumnKind`] order, each at a multiple of 64 bytes. The directory has one bit per kind and one extent per set bit,
+//! so a column cannot occur twice and a single cursor detects overlaps. A list with a kind in each entry was rejected
+//! because it is larger and needs more validation.
 
 use std::ops::Range;
 
@@ -14,15 +14,15 @@ use super::{ALIGNMENT, BatchError, ColumnFault};
 use crate::layout::u32_at;
 use crate::limits::DIRECTORY_BYTES_MAX;
 
-/// Bytes of the length before the directory.
+/// Size in bytes of the length field that precedes the directory.
 pub(super) const LENGTH_BYTES: usize = 4;
 
-/// Kinds of columns.
+/// The number of column kinds.
 pub(super) const COLUMNS: usize = 14;
 
-/// What a column holds. The numbers are part of the format, their order is that of the columns.
+/// The kind of data in a column. The numbers are part of the format and define the order of the columns.
 ///
-/// The value bytes come first so that a builder can gather them where they will stay.
+/// The value bytes come first so that a builder can write them directly to their final position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum ColumnKind {
@@ -43,7 +43,7 @@ pub(super) enum ColumnKind {
 }
 
 impl ColumnKind {
-    /// All kinds, in the order of their numbers.
+    /// All kinds, in numeric order.
     pub(super) const ALL: [Self; COLUMNS] = [
         Self::ValueBytes,
         Self::ValueOffsets,
@@ -61,7 +61,7 @@ impl ColumnKind {
         Self::OffsetDeltas,
     ];
 
-    /// The name in messages.
+    /// Returns the name of the column for error messages.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::ValueBytes => "value bytes",
@@ -81,63 +81,63 @@ impl ColumnKind {
         }
     }
 
-    /// The error of this column.
+    /// Returns the `BatchError` for `fault` in this column.
     pub(super) const fn fault(self, fault: ColumnFault) -> BatchError {
         BatchError::Column { column: self.name(), fault }
     }
 }
 
-/// The directory as archived.
+/// The serialized form of the directory.
 #[derive(Archive, Serialize)]
 struct Directory {
-    /// Bit `k` stands for the column of kind `k`.
+    /// Bit `k` is set if the column of kind `k` is present.
     present: u16,
-    /// One per bit, in the order of the bits.
+    /// One extent per set bit, in bit order.
     extents: Vec<Extent>,
 }
 
-/// Where a column lies, relative to the body.
+/// The byte range of a column, relative to the start of the body.
 #[derive(Archive, Serialize)]
 struct Extent {
     offset: u32,
     len: u32,
 }
 
-/// Where the columns of a body lie. Invariant: extents are aligned, in order, disjoint and inside
-/// the body of which they were read.
+/// The byte ranges of the columns of a body. Invariant: the ranges are aligned, ordered, disjoint and within the body
+/// that they were read from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Extents([Option<(u32, u32)>; COLUMNS]);
 
 impl Extents {
-    /// Adds a column while a body is built; columns come in order.
+    /// Adds a column while a body is being built. Columns must be added in order.
     ///
     /// # Panics
-    /// If the place does not fit `u32`: bodies are limited far below.
+    /// Panics if the range does not fit in `u32`. The body size limit is far below that range.
     pub(super) fn set(&mut self, kind: ColumnKind, place: Range<usize>) {
-        let fits = "a body is below BATCH_BYTES_MAX";
+        let fits = "the body is smaller than BATCH_BYTES_MAX";
         let offset = u32::try_from(place.start).expect(fits);
         let len = u32::try_from(place.len()).expect(fits);
         self.0[kind as usize] = Some((offset, len));
     }
 
-    /// Where the column lies in the body, or `None` if it is absent.
+    /// Returns the byte range of the column in the body, or `None` if the column is absent.
     pub(super) fn get(&self, kind: ColumnKind) -> Option<Range<usize>> {
         let (offset, len) = self.0[kind as usize]?;
         Some(offset as usize..offset as usize + len as usize)
     }
 
-    /// Where the column lies in the body.
+    /// Returns the byte range of a required column in the body.
     ///
     /// # Errors
-    /// [`ColumnFault::Presence`] if it is absent.
+    /// Returns [`ColumnFault::Presence`] if the column is absent.
     pub(super) fn need(&self, kind: ColumnKind) -> Result<Range<usize>, BatchError> {
         self.get(kind).ok_or(kind.fault(ColumnFault::Presence))
     }
 
-    /// Writes length and directory into `room`, the start of a body.
+    /// Writes the directory length and the directory into `room`, which is the start of a body.
     ///
     /// # Panics
-    /// If there is too little room: it is [`DIRECTORY_BYTES_MAX`] and the length.
+    /// Panics if `room` is too small. [`DIRECTORY_BYTES_MAX`] bytes plus the length field are always enough.
     pub(super) fn write(&self, room: &mut [u8]) {
         let extent = |place: &(u32, u32)| Extent { offset: place.0, len: place.1 };
         let extents: Vec<_> = self.0.iter().flatten().map(extent).collect();
@@ -145,18 +145,18 @@ impl Extents {
             self.0.iter().rev().fold(0, |bits, place| bits << 1 | u16::from(place.is_some()));
         let directory = Directory { present, extents };
         let archive = rkyv::api::high::to_bytes_in::<_, Failure>(&directory, Vec::new());
-        let archive = archive.expect("a vector takes every byte");
-        assert!(archive.len() <= DIRECTORY_BYTES_MAX, "directory of {} bytes", archive.len());
-        let len = u32::try_from(archive.len()).expect("it is at most DIRECTORY_BYTES_MAX");
+        let archive = archive.expect("writing to a Vec cannot fail");
+        assert!(archive.len() <= DIRECTORY_BYTES_MAX, "a directory of {} bytes exceeds the limit", archive.len());
+        let len = u32::try_from(archive.len()).expect("the length is at most DIRECTORY_BYTES_MAX");
         room[..LENGTH_BYTES].copy_from_slice(&len.to_le_bytes());
         room[LENGTH_BYTES..LENGTH_BYTES + archive.len()].copy_from_slice(&archive);
     }
 
-    /// Reads the directory of `body` and checks where the columns lie.
+    /// Reads the directory of `body` and validates the positions of the columns.
     ///
     /// # Errors
-    /// [`BatchError::Truncated`], [`BatchError::TooLarge`], [`BatchError::Directory`] or
-    /// [`ColumnFault::Place`].
+    /// Returns [`BatchError::Truncated`], [`BatchError::TooLarge`], [`BatchError::Directory`] or [`ColumnFault::Place`]
+    /// if the directory is invalid.
     pub(super) fn read(body: &[u8]) -> Result<Self, BatchError> {
         let truncated = |expected| BatchError::Truncated { expected, found: body.len() };
         if body.len() < LENGTH_BYTES {
@@ -172,17 +172,18 @@ impl Extents {
         Self::read_archive(archive, body.len())
     }
 
-    /// Reads the archive of a directory, of a body of `body_len` bytes.
+    /// Reads the archived directory of a body that is `body_len` bytes long.
     ///
     /// # Errors
-    /// [`BatchError::Directory`] or [`ColumnFault::Place`].
+    /// Returns [`BatchError::Directory`] if the archive is invalid, and [`ColumnFault::Place`] if a column's position
+    /// is invalid.
     pub(super) fn read_archive(archive: &[u8], body_len: usize) -> Result<Self, BatchError> {
         let directory = rkyv::access::<ArchivedDirectory, Failure>(archive);
         let directory = directory.map_err(|_| BatchError::Directory)?;
         Self::place(directory, LENGTH_BYTES + archive.len(), body_len)
     }
 
-    /// Checks and copies the extents of columns that lie between `cursor` and `end`.
+    /// Validates and copies the column extents, which must lie between `cursor` and `end`.
     fn place(
         directory: &ArchivedDirectory,
         mut cursor: usize,

@@ -1,188 +1,190 @@
-//! What is wrong with bytes that claim to be a batch, or with a record that wants to be in one.
+//! Errors for invalid batches and records.
 
 use std::fmt;
 
-/// Why bytes are not a batch, or not one for this use. The fault is the sender's or the medium's.
+/// The reason that bytes are not a valid batch, or not valid for the requested use. The cause is the sender or the
+/// storage or transport medium.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BatchError {
-    /// The bytes end before the item does.
+    /// The input ends in the middle of an item.
     Truncated {
-        /// Bytes the item has, as far as known.
+        /// The length of the item in bytes, as far as it is known.
         expected: usize,
-        /// Bytes there are.
+        /// The number of bytes available.
         found: usize,
     },
-    /// Bytes follow the batch where exactly one was expected.
+    /// The input has extra bytes after the batch, but exactly one batch was expected.
     Trailing {
-        /// Bytes the batch has.
+        /// The length of the batch in bytes.
         expected: usize,
-        /// Bytes there are.
+        /// The number of bytes available.
         found: usize,
     },
-    /// The first four bytes are neither a batch's nor, in a stream, a mark's.
+    /// The first four bytes are not the magic of a batch or, in a stream, of a commit mark.
     Magic {
-        /// What is there, read as a little-endian number.
+        /// The four bytes that were found, as a little-endian number.
         found: u32,
     },
-    /// A version that this program does not know.
+    /// The format version is not supported by this program.
     Version {
-        /// The version it knows.
+        /// The supported version.
         expected: u8,
         /// The version of the batch.
         found: u8,
     },
-    /// A number that stands for no codec.
+    /// The codec number is unknown.
     Codec {
-        /// The number.
+        /// The number that was found.
         found: u8,
     },
-    /// A number that stands for no kind of body, or for another one than this use needs.
+    /// The body kind is unknown, or is not the kind that the operation requires.
     BodyKind {
-        /// The number.
+        /// The number that was found.
         found: u8,
     },
-    /// Bits that stand for no flag.
+    /// Unknown flag bits are set.
     Flags {
         /// All flag bits.
         found: u8,
     },
-    /// A byte that has to be zero is not: reserved, padding, or the owner's line of an unsealed batch.
+    /// A byte that must be zero is not zero. This applies to reserved bytes, padding, and the owner's line of an
+    /// unsealed batch.
     NotZero {
-        /// Its position in the batch.
+        /// The position of the byte in the batch.
         position: usize,
     },
-    /// A length or count is over its limit.
+    /// A length or count exceeds its limit.
     TooLarge {
-        /// Which.
+        /// The name of the quantity, for the error message.
         what: &'static str,
-        /// Its limit.
+        /// The maximum allowed value.
         max: usize,
-        /// The value.
+        /// The actual value.
         found: usize,
     },
-    /// No records: a batch has at least one.
+    /// The batch has no records, but at least one is required.
     Empty,
-    /// More offsets are said to be missing before the batch than there are.
+    /// The gap before the batch is larger than its base offset, so the gap would start below offset 0.
     Gap {
-        /// Its first offset.
+        /// The base offset of the batch.
         base: u64,
-        /// How many are said to be missing.
+        /// The size of the gap in offsets, according to the header.
         gap: u64,
     },
-    /// The body and its uncompressed form differ in length although no codec is named, or the codec
-    /// produced another length than the header says.
+    /// The stored and uncompressed lengths differ although there is no codec, or the decompressed length does not match
+    /// the header.
     Length {
-        /// What the header says.
+        /// The length in the header, in bytes.
         expected: usize,
-        /// What there is.
+        /// The actual length in bytes.
         found: usize,
     },
-    /// The smallest create time is above the largest.
+    /// The smallest create time is greater than the largest.
     CreateTimes {
-        /// Smallest, in microseconds.
+        /// The smallest create time, in microseconds.
         base: i64,
-        /// Largest, in microseconds.
+        /// The largest create time, in microseconds.
         max: i64,
     },
-    /// Offsets or sequence numbers of the batch would pass the end of their range.
+    /// The offsets or sequence numbers of the batch would overflow.
     Overflow {
-        /// Which.
+        /// The name of the quantity, for the error message.
         what: &'static str,
-        /// The first one.
+        /// The first offset or sequence number.
         first: u64,
-        /// How many.
+        /// The number of consecutive values.
         count: u32,
     },
-    /// The batch has sequence numbers or a session epoch, but no session.
+    /// The batch has sequence numbers or a session epoch, but no session id.
     Sessionless,
-    /// The checksum of the header does not match: the header was damaged after it was sealed.
+    /// The header checksum does not match, so the header was corrupted after it was sealed.
     HeaderChecksum {
-        /// Checksum in the header.
+        /// The checksum stored in the header.
         expected: u32,
-        /// Checksum of the bytes.
+        /// The checksum computed from the bytes.
         found: u32,
     },
-    /// The checksum of the producer's line and body does not match.
+    /// The checksum over the producer's header line and the body does not match.
     BodyChecksum {
-        /// Checksum in the header.
+        /// The checksum stored in the header.
         expected: u32,
-        /// Checksum of the bytes.
+        /// The checksum computed from the bytes.
         found: u32,
     },
-    /// The codec refused the body, at compressing (environment) or decompressing (damage).
+    /// The codec failed to compress the body (an environment problem) or to decompress it (corruption).
     CodecFailed {
         /// Name of the codec.
         codec: &'static str,
     },
     /// The body is compressed with a codec that this program was built without.
     CodecMissing {
-        /// Name of the codec, and of the cargo feature that adds it.
+        /// The name of the codec, which is also the name of the Cargo feature that enables it.
         codec: &'static str,
     },
     /// The directory is not a valid archive.
     Directory,
-    /// A column is missing, or present without the columns it belongs to.
+    /// A column is missing, is invalid, or is present without the columns that it depends on.
     Column {
-        /// Which.
+        /// The name of the column.
         column: &'static str,
-        /// What is wrong with it.
+        /// The problem with the column.
         fault: ColumnFault,
     },
-    /// The buffer does not start at a multiple of 64 bytes, so that Arrow cannot share it.
+    /// The buffer is not 64-byte aligned, so Arrow cannot share it.
     Misaligned {
-        /// Address of its first byte, modulo 64.
+        /// The address of the buffer's first byte, modulo 64.
         found: usize,
     },
-    /// Arrow refused the columns. Our checks are meant to be the stricter ones: a defect of ours.
+    /// Arrow rejected the columns. This is a bug, because this crate's checks are meant to be stricter than Arrow's.
     Arrow,
 }
 
-/// What is wrong with a column of a rows body.
+/// The reason that a column of a rows body is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ColumnFault {
-    /// It is needed and missing, or there and must not be.
+    /// A required column is missing, or a column is present that must be absent.
     Presence,
-    /// It does not start at a multiple of 64 bytes, or overlaps what precedes it, or leaves the body.
+    /// The column does not start at a multiple of 64 bytes, overlaps the preceding data, or extends beyond the body.
     Place {
-        /// Its first byte in the body.
+        /// The position of the column's first byte in the body.
         offset: usize,
-        /// Its length in bytes.
+        /// The length of the column in bytes.
         len: usize,
     },
-    /// Its length does not follow from the number of its entries.
+    /// The length of the column does not match its number of entries.
     Length {
-        /// Length in bytes that it has to have.
+        /// The expected length in bytes.
         expected: usize,
-        /// Length in bytes that it has.
+        /// The actual length in bytes.
         found: usize,
     },
-    /// An offset is below its predecessor, beyond the bytes it points into, or (headers' keys) not
-    /// between characters.
+    /// An offset is less than the previous offset, is out of bounds, or (for header keys) is not on a character
+    /// boundary.
     Offset {
         /// Index of the entry.
         index: usize,
-        /// The offset.
+        /// The invalid offset.
         found: i32,
     },
-    /// A null entry has bytes.
+    /// A null entry has a nonzero length.
     NullWithBytes {
         /// Index of the entry.
         index: usize,
     },
-    /// The text is not UTF-8.
+    /// The text is not valid UTF-8.
     Utf8 {
-        /// Valid bytes before the fault.
+        /// The number of valid bytes before the error.
         position: usize,
     },
-    /// An entry is over a limit of single records.
+    /// An entry exceeds a per-record limit.
     TooLarge {
         /// Index of the entry.
         index: usize,
-        /// The limit.
+        /// The maximum allowed value.
         max: usize,
-        /// The value.
+        /// The actual value.
         found: usize,
     },
 }
@@ -193,58 +195,59 @@ impl fmt::Display for BatchError {
             Self::Truncated { expected, found } => {
                 write!(
                     formatter,
-                    "the batch ends after {found} bytes, it needs at least {expected}"
+                    "the batch ends after {found} bytes, but needs at least {expected}"
                 )
             }
             Self::Trailing { expected, found } => {
-                write!(formatter, "{found} bytes where one batch of {expected} was expected")
+                write!(formatter, "expected one batch of {expected} bytes, but found {found} bytes")
             }
             Self::Magic { found } => write!(formatter, "not a batch: it starts with {found:#010x}"),
             Self::Version { expected, found } => {
-                write!(formatter, "batch format version {found}, this program knows {expected}")
+                write!(formatter, "unsupported batch format version {found}: this program supports version \
+                     {expected}")
             }
             Self::Codec { found } => write!(formatter, "unknown codec {found}"),
-            Self::BodyKind { found } => write!(formatter, "unexpected kind of body {found}"),
+            Self::BodyKind { found } => write!(formatter, "unexpected body kind {found}"),
             Self::Flags { found } => write!(formatter, "unknown flags in {found:#010b}"),
             Self::NotZero { position } => {
-                write!(formatter, "byte {position} of the batch has to be zero and is not")
+                write!(formatter, "byte {position} of the batch must be zero")
             }
             Self::TooLarge { what, max, found } => {
                 write!(formatter, "{what} is {found}, at most {max} is allowed")
             }
             Self::Empty => formatter.write_str("the batch has no records"),
             Self::Gap { base, gap } => {
-                write!(formatter, "{gap} offsets are said to be missing before offset {base}")
+                write!(formatter, "the batch declares an impossible gap of {gap} offsets before offset {base}")
             }
             Self::Length { expected, found } => {
                 write!(formatter, "the uncompressed body has {found} bytes instead of {expected}")
             }
             Self::CreateTimes { base, max } => {
-                write!(formatter, "smallest create time {base} us is above the largest, {max} us")
+                write!(formatter, "the smallest create time ({base} us) is greater than the largest ({max} us)")
             }
             Self::Overflow { what, first, count } => {
-                write!(formatter, "{count} {what} from {first} pass the end of their range")
+                write!(formatter, "{count} {what} starting at {first} would overflow")
             }
             Self::Sessionless => {
-                formatter.write_str("sequence number or session epoch without a session")
+                formatter.write_str("the batch has a sequence number or session epoch, but no session id")
             }
             Self::HeaderChecksum { expected, found } => {
-                write!(formatter, "header checksum {found:#010x} instead of {expected:#010x}")
+                write!(formatter, "header checksum mismatch: computed {found:#010x}, expected {expected:#010x}")
             }
             Self::BodyChecksum { expected, found } => {
-                write!(formatter, "body checksum {found:#010x} instead of {expected:#010x}")
+                write!(formatter, "body checksum mismatch: computed {found:#010x}, expected {expected:#010x}")
             }
-            Self::CodecFailed { codec } => write!(formatter, "{codec} refused the body"),
+            Self::CodecFailed { codec } => write!(formatter, "{codec} failed to process the batch body"),
             Self::CodecMissing { codec } => write!(
                 formatter,
                 "the batch is compressed with {codec}: build this program with the feature `{codec}` of pyralog-client"
             ),
-            Self::Directory => formatter.write_str("the directory of the body is not valid"),
+            Self::Directory => formatter.write_str("the column directory of the batch body is invalid"),
             Self::Column { column, fault } => write!(formatter, "column {column}: {fault}"),
             Self::Misaligned { found } => {
-                write!(formatter, "the buffer starts {found} bytes after a multiple of 64")
+                write!(formatter, "the buffer is misaligned: it starts {found} bytes after a multiple of 64")
             }
-            Self::Arrow => formatter.write_str("Arrow refused columns that passed our checks"),
+            Self::Arrow => formatter.write_str("internal error: Arrow rejected columns that passed validation"),
         }
     }
 }
@@ -252,16 +255,16 @@ impl fmt::Display for BatchError {
 impl fmt::Display for ColumnFault {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Presence => formatter.write_str("missing, or there without its companions"),
+            Self::Presence => formatter.write_str("missing, or present without the columns that it requires"),
             Self::Place { offset, len } => {
-                write!(formatter, "{len} bytes at {offset} are misplaced")
+                write!(formatter, "invalid position: {len} bytes at byte {offset}")
             }
             Self::Length { expected, found } => {
-                write!(formatter, "{found} bytes instead of {expected}")
+                write!(formatter, "the length is {found} bytes instead of {expected}")
             }
-            Self::Offset { index, found } => write!(formatter, "offset {found} at {index}"),
-            Self::NullWithBytes { index } => write!(formatter, "null entry {index} has bytes"),
-            Self::Utf8 { position } => write!(formatter, "not UTF-8 after byte {position}"),
+            Self::Offset { index, found } => write!(formatter, "invalid offset {found} at index {index}"),
+            Self::NullWithBytes { index } => write!(formatter, "null entry {index} is not empty"),
+            Self::Utf8 { position } => write!(formatter, "invalid UTF-8 after byte {position}"),
             Self::TooLarge { index, max, found } => {
                 write!(formatter, "entry {index} is {found}, at most {max} is allowed")
             }

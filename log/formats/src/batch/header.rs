@@ -1,4 +1,4 @@
-//! The 128-byte header: reading it in place, checking it, sealing it.
+//! The 128-byte batch header: in-place parsing, validation and sealing.
 
 use super::{
     ALIGNMENT, BATCH_MAGIC, BATCH_VERSION, BatchError, BodyKind, Codec, Flags, HEADER_BYTES,
@@ -7,7 +7,7 @@ use crate::ids::{Epoch, Offset, SessionId, Timestamp};
 use crate::layout::{i64_at, put, u32_at, u64_at};
 use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 
-// Positions of the fields; the picture is in `batch`.
+// Byte positions of the fields. The `batch` module has a diagram of the layout.
 const HEADER_CRC: usize = 4;
 const BASE_OFFSET: usize = 8;
 const EPOCH: usize = 16;
@@ -31,75 +31,77 @@ const FIRST_SEQUENCE: usize = 112;
 const SESSION_EPOCH: usize = 120;
 const REMOVED: usize = 124;
 
-/// Longest body, stored or uncompressed: what a batch leaves beside its header.
+/// The maximum length of a body in bytes, stored or uncompressed: the batch size limit minus the header.
 pub(super) const BODY_BYTES_MAX: usize = BATCH_BYTES_MAX - HEADER_BYTES;
 
-/// A producer's claim to exactly-once: the record at `base_offset + i` has sequence `first_sequence + i`.
+/// The producer session and sequence number that make appends exactly-once. The record at `base_offset + i` has the
+/// sequence number `first_sequence + i`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Session {
-    /// The session; not zero.
+    /// The producer session id. Never zero.
     pub id: SessionId,
-    /// Raised whenever the session is taken over; older ones are fenced.
+    /// The session epoch. It increases whenever the session is taken over, and older epochs are fenced.
     pub epoch: u32,
     /// Sequence number of the first record.
     pub first_sequence: u64,
 }
 
-/// What the owner of a partition fills in when it seals a batch.
+/// The header fields that the owner of a partition fills in when it seals a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Owner {
     /// Offset of the first record.
     pub base_offset: Offset,
-    /// Epoch of the ownership under which it was appended.
+    /// The ownership epoch in which the batch was appended.
     pub epoch: Epoch,
-    /// When it was appended.
+    /// The time at which the batch was appended.
     pub append_time: Timestamp,
-    /// First Scarab id of the records, or zero.
+    /// The Scarab id of the first record, or zero.
     pub scarab_base: u64,
 }
 
-/// All fields of a header, parsed. Invariant: they passed the structural checks of
-/// [`BatchHeader::parse`]; checksums are another matter.
+/// A parsed batch header. Invariant: the fields passed the structural checks of [`BatchHeader::parse`], which do not
+/// include the checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// CRC32C over bytes 8..128; zero while unsealed.
+    /// The CRC32C of bytes 8..128, or zero while the batch is unsealed.
     pub header_crc: u32,
-    /// The owner's fields; all zero while unsealed.
+    /// The fields that the partition's owner sets. They are all zero while the batch is unsealed.
     pub owner: Owner,
-    /// CRC32C over bytes 68..128 and the stored body.
+    /// The CRC32C of bytes 68..128 and the stored body.
     pub body_crc: u32,
-    /// How the body is compressed.
+    /// The compression codec of the body.
     pub codec: Codec,
-    /// What the body is.
+    /// The format of the body.
     pub body_kind: BodyKind,
-    /// Transactional, control.
+    /// The batch flags (transactional, control).
     pub flags: Flags,
-    /// Stored bytes of the body, without padding.
+    /// The stored length of the body in bytes, without padding.
     pub body_len: u32,
-    /// Bytes of the body once decompressed.
+    /// The length of the body in bytes after decompression.
     pub uncompressed_len: u32,
-    /// Records in the batch, at least one.
+    /// The number of records in the batch, at least one.
     pub record_count: u32,
-    /// Schema of the values, or zero.
+    /// The schema id of the values, or zero if they have no schema.
     pub schema_id: u32,
     /// Smallest create time of the records.
     pub base_create_time: Timestamp,
     /// Largest create time of the records.
     pub max_create_time: Timestamp,
-    /// Session and sequence, if the producer has one.
+    /// The producer session and first sequence number, if the producer uses a session.
     pub session: Option<Session>,
-    /// Offsets directly before the first one of the batch that no record has any more: compaction took them.
+    /// The number of offsets directly before the base offset whose records were removed by compaction.
     pub gap_before: u64,
-    /// Offsets within the batch that no record has any more.
+    /// The number of offsets within the batch whose records were removed.
     pub removed: u32,
 }
 
 impl BatchHeader {
-    /// Parses the header at the start of `bytes`, sealed or not, and checks its structure: every
-    /// field in range, reserved bytes zero. Looks at 128 bytes, not at the body, computes no checksum.
+    /// Parses the sealed or unsealed header at the start of `bytes` and validates its structure: every field must be in
+    /// range, and reserved bytes must be zero. Reads only 128 bytes and computes no checksum.
     ///
     /// # Errors
-    /// What is wrong with the first field that is; [`BatchError::Truncated`] below 128 bytes.
+    /// Returns the error for the first invalid field, or [`BatchError::Truncated`] if `bytes` is shorter than 128
+    /// bytes.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         let line = header_of(bytes)?;
         let header = Self::read(line)?;
@@ -107,22 +109,22 @@ impl BatchHeader {
         Ok(header)
     }
 
-    /// Length of the whole batch with padding, a multiple of 64.
+    /// Returns the length of the whole batch in bytes, including padding. It is a multiple of 64.
     #[must_use]
     pub const fn total_len(&self) -> usize {
         total_len(self.body_len)
     }
 
-    /// Whether the batch says which offsets its records have.
+    /// Returns whether the batch is sealed, that is, whether its records have been assigned offsets.
     #[must_use]
     pub fn is_sealed(&self) -> bool {
         self.header_crc != 0 || self.owner != Owner::default()
     }
 
-    /// Offset after the last record. Meaningful once sealed.
+    /// Returns the offset after the last record. The result is meaningful only for a sealed batch.
     ///
     /// # Panics
-    /// Never for a parsed header: the range was checked.
+    /// Never panics for a parsed header, because parsing checks the range.
     #[must_use]
     #[inline]
     pub fn next_offset(&self) -> Offset {
@@ -130,25 +132,25 @@ impl BatchHeader {
         self.owner.base_offset.checked_add(count).expect("the range was checked when parsing")
     }
 
-    /// Offsets from the base to [`Self::next_offset`]: of the records that are there and of those that were removed. It is
-    /// the number of records that the producer sent.
+    /// Returns the number of offsets from the base offset to [`Self::next_offset`], counting both present and removed
+    /// records. This equals the number of records that the producer sent.
     #[must_use]
     pub const fn offset_count(&self) -> u32 {
         self.record_count + self.removed
     }
 
-    /// Where the offsets begin that the batch accounts for: its base, or the gap before it. What batches of a log cover is
-    /// dense, whatever was removed.
+    /// Returns the first offset that the batch covers: the base offset, or the start of the gap before it. The covered
+    /// ranges of a log's batches are contiguous, even after records are removed.
     ///
     /// # Panics
-    /// Never for a parsed header: the range was checked.
+    /// Never panics for a parsed header, because parsing checks the range.
     #[must_use]
     pub fn covered_from(&self) -> Offset {
         let from = self.owner.base_offset.get().checked_sub(self.gap_before);
         Offset::new(from.expect("the range was checked when parsing"))
     }
 
-    /// Reads the fields and checks those that have a type of their own.
+    /// Reads the fields, and validates the ones that have a dedicated type.
     fn read(line: &[u8; HEADER_BYTES]) -> Result<Self, BatchError> {
         let magic = u32_at(line, 0);
         if magic != BATCH_MAGIC {
@@ -183,7 +185,7 @@ impl BatchHeader {
         })
     }
 
-    /// Checks the relations between the fields.
+    /// Checks that the fields are consistent with each other.
     fn check(&self) -> Result<(), BatchError> {
         at_most("body length", self.body_len, BODY_BYTES_MAX)?;
         at_most("uncompressed body length", self.uncompressed_len, BODY_BYTES_MAX)?;
@@ -212,7 +214,7 @@ impl BatchHeader {
         self.range("sequence numbers", self.session.map_or(0, |session| session.first_sequence))
     }
 
-    /// Checks that `offset_count` numbers from `first` do not pass the end of their range.
+    /// Checks that `offset_count` consecutive numbers starting at `first` do not overflow.
     fn range(&self, what: &'static str, first: u64) -> Result<(), BatchError> {
         let count = self.offset_count();
         match first.checked_add(u64::from(count)) {
@@ -221,10 +223,10 @@ impl BatchHeader {
         }
     }
 
-    /// Checks what a producer says before there is a body, so that [`BatchHeader::write`] cannot fail.
+    /// Validates the producer's fields before the body is built, so that [`BatchHeader::write`] cannot fail.
     ///
     /// # Errors
-    /// What [`BatchHeader::parse`] would refuse, and session id zero.
+    /// Fails if [`BatchHeader::parse`] would reject the header, or if the session id is zero.
     pub(super) fn check_producer(&self) -> Result<(), BatchError> {
         if self.session.is_some_and(|session| session.id == SessionId::ZERO) {
             return Err(BatchError::Sessionless);
@@ -232,9 +234,9 @@ impl BatchHeader {
         self.check()
     }
 
-    /// Writes the producer's line and an unsealed owner's line. The checksum comes later.
+    /// Writes the producer's line and an unsealed owner's line. The checksum is written later.
     pub(super) fn write(&self, line: &mut [u8; HEADER_BYTES]) {
-        assert_eq!(self.check_producer(), Ok(()), "a header that is written parses");
+        assert_eq!(self.check_producer(), Ok(()), "a header must be valid before it is written");
         *line = [0; HEADER_BYTES];
         put(line, 0, BATCH_MAGIC.to_le_bytes());
         put(line, VERSION, [BATCH_VERSION]);
@@ -256,51 +258,51 @@ impl BatchHeader {
     }
 }
 
-/// Length of a batch with padding, from the stored length of its body.
+/// Returns the length of a batch in bytes, including padding, given the stored length of its body.
 #[must_use]
 pub const fn total_len(body_len: u32) -> usize {
     (HEADER_BYTES + body_len as usize).next_multiple_of(ALIGNMENT)
 }
 
-/// Records of the batch that begins at `batch`, which was verified.
+/// Returns the record count of the batch at the start of `batch`, which must already be verified.
 ///
 /// # Panics
-/// If `batch` is shorter than a header.
+/// Panics if `batch` is shorter than a header.
 #[must_use]
 pub fn record_count(batch: &[u8]) -> u32 {
     let line = batch.first_chunk::<HEADER_BYTES>().expect("a batch begins with its header");
     u32_at(line, RECORD_COUNT)
 }
 
-/// Fills the owner's line of the batch at the start of `batch` in place. Touches the first 64
-/// bytes, reads the second 64, hashes 120; the body may be elsewhere.
+/// Seals the batch at the start of `batch` by filling in the owner's line in place. Writes to the first 64 bytes, reads
+/// the second 64 and hashes 120. The body does not need to be in `batch`.
 ///
-/// Sealing again replaces the owner: a promoted replica may do so before anyone read the batch.
+/// Sealing a batch again replaces the owner's fields. A promoted replica may do so if the batch has not been read yet.
 ///
 /// # Panics
-/// If `batch` is shorter than a header or does not start with the magic, or its offsets would pass
-/// the end of their range: the caller verified it.
+/// Panics if `batch` is shorter than a header, does not start with the magic, or has offsets that would overflow. The
+/// caller must have verified the batch.
 pub fn seal(batch: &mut [u8], owner: Owner) {
     seal_behind_gap(batch, owner, 0);
 }
 
-/// As [`seal`], with the number of offsets directly before the batch that no record has any more.
+/// Seals a batch like [`seal`], and records that the `gap_before` offsets directly before it have no records.
 ///
 /// # Panics
-/// As [`seal`], and if there are not so many offsets before it.
+/// Panics in the same cases as [`seal`], and if `gap_before` exceeds the base offset.
 pub fn seal_behind_gap(batch: &mut [u8], owner: Owner, gap_before: u64) {
     assert!(
         gap_before <= owner.base_offset.get(),
-        "a gap of {gap_before} before {}",
+        "a gap of {gap_before} offsets does not fit before offset {}",
         owner.base_offset
     );
     let found = batch.len();
     let line = batch.first_chunk_mut::<HEADER_BYTES>();
-    let line = line.unwrap_or_else(|| panic!("seal of {found} bytes, a header has 128"));
-    assert_eq!(u32_at(line, 0), BATCH_MAGIC, "seal of something that is not a batch");
+    let line = line.unwrap_or_else(|| panic!("cannot seal {found} bytes: a header has 128"));
+    assert_eq!(u32_at(line, 0), BATCH_MAGIC, "cannot seal bytes that are not a batch");
     let count = u64::from(u32_at(line, RECORD_COUNT)) + u64::from(u32_at(line, REMOVED));
     let end = owner.base_offset.checked_add(count);
-    assert!(end.is_some(), "{count} records from offset {} do not fit", owner.base_offset);
+    assert!(end.is_some(), "{count} records from offset {} do not fit in the offset range", owner.base_offset);
     put(line, BASE_OFFSET, owner.base_offset.get().to_le_bytes());
     put(line, EPOCH, owner.epoch.get().to_le_bytes());
     put(line, APPEND_TIME, owner.append_time.get().to_le_bytes());
@@ -310,28 +312,29 @@ pub fn seal_behind_gap(batch: &mut [u8], owner: Owner, gap_before: u64) {
     put(line, HEADER_CRC, crc.to_le_bytes());
 }
 
-/// Writes the checksum of the producer's part into a batch of which everything else is final.
-/// `batch` ends where the stored body ends.
+/// Writes the producer's checksum (`body_crc`) into a batch that is otherwise complete. `batch` must end at the end of
+/// the stored body.
 pub(super) fn sign(batch: &mut [u8]) {
     let crc = crc32c::crc32c(&batch[VERSION..]);
     batch[BODY_CRC..VERSION].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The same for a header alone. `sum` goes on from the checksum of the header to that with the body.
+/// Writes the producer's checksum into a header whose body is stored separately. `sum` receives the checksum of the
+/// header fields and must extend it over the body.
 #[cfg(feature = "kafka")]
 pub(super) fn sign_with(line: &mut [u8; HEADER_BYTES], sum: impl FnOnce(u32) -> u32) {
     let crc = sum(crc32c::crc32c(&line[VERSION..]));
     put(line, BODY_CRC, crc.to_le_bytes());
 }
 
-/// The header of a batch that was parsed, to be written.
+/// Returns the mutable header bytes of a batch that has already been parsed.
 pub(super) fn line_of(batch: &mut [u8]) -> &mut [u8; HEADER_BYTES] {
-    batch.first_chunk_mut().expect("it was parsed, so it has a header")
+    batch.first_chunk_mut().expect("a parsed batch has a header")
 }
 
-/// One batch in borrowed bytes: exactly its bytes, header checked for structure.
+/// A borrowed view of exactly one batch, with a structurally valid header.
 ///
-/// The accessors read single fields where they lie; nothing is copied but what they return.
+/// The accessors read fields in place and copy only the values that they return.
 #[derive(Clone, Copy, Debug)]
 pub struct Batch<'a> {
     line: &'a [u8; HEADER_BYTES],
@@ -340,11 +343,11 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// The batch that `bytes` is, from magic to the last byte of padding.
+    /// Parses `bytes` as exactly one batch, from the magic to the last byte of padding.
     ///
     /// # Errors
-    /// As [`BatchHeader::parse`]; [`BatchError::Truncated`] or [`BatchError::Trailing`] if the
-    /// length is another.
+    /// Returns the errors of [`BatchHeader::parse`], or [`BatchError::Truncated`] or [`BatchError::Trailing`] if
+    /// `bytes` is shorter or longer than the batch.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let (batch, rest) = Self::split_first(bytes)?;
         if rest.is_empty() {
@@ -355,10 +358,10 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The batch at the start of `stream` and what follows it.
+    /// Parses the batch at the start of `stream`, and returns it with the remaining bytes.
     ///
     /// # Errors
-    /// As [`BatchHeader::parse`]; [`BatchError::Truncated`] if the stream ends within the batch.
+    /// Returns the errors of [`BatchHeader::parse`], or [`BatchError::Truncated`] if the stream ends within the batch.
     #[inline]
     pub fn split_first(stream: &'a [u8]) -> Result<(Self, &'a [u8]), BatchError> {
         let line = header_of(stream)?;
@@ -370,30 +373,31 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Checks a batch as it comes from a producer: the owner's line is empty, no record was removed, the
-    /// padding is zero, the producer's checksum matches. One pass over the body; the rows are not opened.
+    /// Verifies a batch received from a producer: the owner's line must be empty, no record may be removed, the padding
+    /// must be zero and the producer's checksum must match. Makes one pass over the body and does not decode the rows.
     ///
     /// # Errors
-    /// [`BatchError::NotZero`] or [`BatchError::BodyChecksum`].
+    /// Returns [`BatchError::NotZero`] or [`BatchError::BodyChecksum`] if a check fails.
     pub fn verify_unsealed(self) -> Result<Self, BatchError> {
         self.check_unsealed()?;
         Ok(self)
     }
 
-    /// As [`Self::verify_unsealed`], without moving the batch.
+    /// Verifies the batch like [`Self::verify_unsealed`], but by reference.
     ///
     /// # Errors
-    /// As [`Self::verify_unsealed`].
+    /// Returns the errors of [`Self::verify_unsealed`].
     pub fn check_unsealed(&self) -> Result<(), BatchError> {
         zero(self.line, HEADER_CRC, BODY_CRC)?;
         zero(self.line, REMOVED, HEADER_BYTES)?;
         self.verify_body()
     }
 
-    /// Checks a batch as it comes from an owner: both checksums match, the padding is zero.
+    /// Verifies a sealed batch: both checksums must match and the padding must be zero.
     ///
     /// # Errors
-    /// [`BatchError::HeaderChecksum`], [`BatchError::BodyChecksum`] or [`BatchError::NotZero`].
+    /// Returns [`BatchError::HeaderChecksum`], [`BatchError::BodyChecksum`] or [`BatchError::NotZero`] if a check
+    /// fails.
     pub fn verify(self) -> Result<Self, BatchError> {
         verify_header(self.line)?;
         self.verify_body()?;
@@ -412,48 +416,49 @@ impl<'a> Batch<'a> {
         zero(self.bytes, end, self.bytes.len())
     }
 
-    /// The parsed header.
+    /// Returns the parsed header.
     #[must_use]
     pub const fn header(&self) -> &BatchHeader {
         &self.header
     }
 
-    /// The header as it lies in the stream.
+    /// Returns the raw bytes of the header.
     #[must_use]
     pub const fn header_bytes(&self) -> &'a [u8; HEADER_BYTES] {
         self.line
     }
 
-    /// The whole batch, padding included.
+    /// Returns the bytes of the whole batch, including padding.
     #[must_use]
     pub const fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// The body as stored: compressed if there is a codec, without padding.
+    /// Returns the stored body without padding. It is compressed if the batch has a codec.
     #[must_use]
     pub fn stored_body(&self) -> &'a [u8] {
         &self.bytes[HEADER_BYTES..HEADER_BYTES + self.header.body_len as usize]
     }
 }
 
-/// Checks the checksum of a sealed header, for those who have no body at hand.
+/// Verifies the checksum of a sealed header. The body is not needed.
 ///
 /// # Errors
-/// [`BatchError::HeaderChecksum`]; [`BatchError::Truncated`] below 128 bytes.
+/// Returns [`BatchError::HeaderChecksum`] on a mismatch, and [`BatchError::Truncated`] if `bytes` is shorter than 128
+/// bytes.
 pub fn verify_header(bytes: &[u8]) -> Result<(), BatchError> {
     let line = header_of(bytes)?;
     let (expected, found) = (u32_at(line, HEADER_CRC), crc32c::crc32c(&line[BASE_OFFSET..]));
     if expected == found { Ok(()) } else { Err(BatchError::HeaderChecksum { expected, found }) }
 }
 
-/// The first 128 bytes.
+/// Returns the first 128 bytes.
 fn header_of(bytes: &[u8]) -> Result<&[u8; HEADER_BYTES], BatchError> {
     let truncated = BatchError::Truncated { expected: HEADER_BYTES, found: bytes.len() };
     bytes.first_chunk().ok_or(truncated)
 }
 
-/// The session fields: all zero, or a session.
+/// Reads the session fields, which must either be all zero or have a nonzero session id.
 fn session_at(line: &[u8; HEADER_BYTES]) -> Result<Option<Session>, BatchError> {
     let session = Session {
         id: SessionId::new(u64_at(line, SESSION_ID)),
@@ -469,13 +474,13 @@ fn session_at(line: &[u8; HEADER_BYTES]) -> Result<Option<Session>, BatchError> 
     }
 }
 
-/// Refuses a length or count over its limit.
+/// Fails if a length or count exceeds its limit.
 fn at_most(what: &'static str, found: u32, max: usize) -> Result<(), BatchError> {
     let found = found as usize;
     if found <= max { Ok(()) } else { Err(BatchError::TooLarge { what, max, found }) }
 }
 
-/// Refuses bytes of `start..end` that are not zero.
+/// Fails if any byte in `start..end` is not zero.
 fn zero(bytes: &[u8], start: usize, end: usize) -> Result<(), BatchError> {
     match bytes[start..end].iter().position(|byte| *byte != 0) {
         None => Ok(()),
@@ -483,7 +488,7 @@ fn zero(bytes: &[u8], start: usize, end: usize) -> Result<(), BatchError> {
     }
 }
 
-/// The moment at `at`.
+/// Reads the timestamp at byte position `at`.
 fn time_at(bytes: &[u8], at: usize) -> Timestamp {
     Timestamp::new(i64_at(bytes, at))
 }

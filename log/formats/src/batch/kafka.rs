@@ -1,4 +1,4 @@
-//! Reading the record batches of Kafka, which a batch of ours may have as its body.
+//! Parsing of Kafka record batches, which can be stored as the body of a Pyralog batch.
 //!
 //! ```text
 //! batch   0 offset i64 | 8 length i32 | 12 leader epoch i32 | 16 format = 2 | 17 CRC32C of all that follows u32
@@ -7,8 +7,8 @@
 //! record  length | attributes i8 | time delta | offset delta | key | value | number of headers | name and value of each
 //! ```
 //!
-//! The numbers of a record are varints in zigzag order; -1 is the length of what is null. Times are milliseconds, ours are
-//! microseconds.
+//! The numbers in a record are zigzag-encoded varints, and a length of -1 means null. Kafka timestamps are in
+//! milliseconds, whereas Pyralog's are in microseconds.
 
 mod compression;
 mod stored;
@@ -21,37 +21,37 @@ use crate::limits::HEADERS_PER_RECORD_MAX;
 use compression::Compression;
 pub use stored::{Packing, to_columns};
 
-/// Length of the header of a batch.
+/// Length of a Kafka batch header in bytes.
 pub const HEADER_BYTES: usize = 61;
-/// What the length of a batch does not count.
+/// The number of leading bytes that a batch's length field does not count.
 pub const PREFIX_BYTES: usize = 12;
-/// Where a batch says its format: behind all that a server fills in.
+/// Byte position of the format version. It follows all fields that a server fills in.
 pub const FORMAT_AT: usize = 16;
-/// The format since Kafka 0.11.
+/// The format version used since Kafka 0.11.
 pub const FORMAT: u8 = 2;
-/// Where a batch has its checksum.
+/// Byte position of the batch's checksum.
 pub const CRC_AT: usize = 17;
-/// Where the bytes begin that the checksum covers.
+/// Byte position of the attributes, which is also the first byte that the checksum covers.
 pub const ATTRIBUTES_AT: usize = 21;
 
-// Attributes.
+// Bit masks for the attributes field.
 const CODEC: i16 = 7;
 const APPEND_TIME: i16 = 8;
 const TRANSACTIONAL: i16 = 16;
 const CONTROL: i16 = 32;
 
-/// Why records of Kafka cannot be read or kept.
+/// The reason that Kafka records cannot be read or stored.
 #[derive(Debug)]
 pub enum BadRecords {
-    /// The bytes changed on the way, or are no batch.
+    /// The bytes were corrupted in transit, or are not a batch.
     Corrupt(String),
-    /// The batch is sound, and breaks a rule.
+    /// The batch is intact but violates a rule.
     Invalid(String),
-    /// A record or a batch is larger than logs take.
+    /// A record or a batch exceeds a size limit of the log.
     TooLarge(String),
     /// The codec is unknown.
     Compression,
-    /// Before Kafka 0.11.
+    /// The batch uses a format from before Kafka 0.11.
     OldFormat,
 }
 
@@ -60,7 +60,7 @@ impl fmt::Display for BadRecords {
         match self {
             Self::Corrupt(problem) => write!(formatter, "the batch is corrupt: {problem}"),
             Self::Invalid(problem) | Self::TooLarge(problem) => formatter.write_str(problem),
-            Self::Compression => formatter.write_str("the batch names an unknown codec"),
+            Self::Compression => formatter.write_str("the batch uses an unknown compression codec"),
             Self::OldFormat => formatter
                 .write_str("the batch has a format from before Kafka 0.11: use a newer client"),
         }
@@ -69,64 +69,64 @@ impl fmt::Display for BadRecords {
 
 impl std::error::Error for BadRecords {}
 
-/// What a producer says of a batch that it may send again.
+/// The producer id, epoch and sequence number of a batch, which identify a retry of that batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
-    /// Not negative.
+    /// The producer id. Never negative.
     pub id: i64,
-    /// Raised when another program takes the id over.
+    /// The producer epoch. It increases when another program takes over the id.
     pub epoch: i16,
-    /// Sequence number of the first record. It begins again at 0 behind the largest `i32`.
+    /// The sequence number of the first record. It wraps to 0 after `i32::MAX`.
     pub first_sequence: i32,
 }
 
-/// One batch of Kafka. Invariant: it has a header of format 2, and is as long as that says.
+/// A Kafka record batch. Invariant: it has a format 2 header, and its length matches that header.
 #[derive(Clone, Copy, Debug)]
 pub struct KafkaBatch<'a>(&'a [u8]);
 
 impl<'a> KafkaBatch<'a> {
-    /// The batch that `bytes` is. Looks at the header only.
+    /// Parses `bytes` as exactly one batch. Reads only the header.
     ///
     /// # Errors
-    /// If it is none, or one of an older format.
+    /// Fails if `bytes` is not a batch or uses an older format.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BadRecords> {
         if bytes.get(FORMAT_AT).is_some_and(|format| *format < FORMAT) {
             return Err(BadRecords::OldFormat);
         }
         if bytes.len() < HEADER_BYTES || bytes[FORMAT_AT] != FORMAT {
-            return Err(corrupt("it has no header of format 2"));
+            return Err(corrupt("it has no format 2 header"));
         }
         let batch = Self(bytes);
         let len = usize::try_from(i32::from_be_bytes(batch.field(8)));
         if len != Ok(bytes.len() - PREFIX_BYTES) {
-            return Err(corrupt("it is not as long as it says"));
+            return Err(corrupt("its length does not match its header"));
         }
         Ok(batch)
     }
 
-    /// Returns the checksum, after one pass over the bytes.
+    /// Verifies the checksum in one pass over the bytes, and returns it.
     ///
     /// # Errors
-    /// If it does not match.
+    /// Fails if the checksum does not match.
     pub fn verify(&self) -> Result<u32, BadRecords> {
         let crc = u32::from_be_bytes(self.field(CRC_AT));
         let is_sound = crc32c::crc32c(&self.0[ATTRIBUTES_AT..]) == crc;
         if is_sound { Ok(crc) } else { Err(corrupt("its checksum does not match")) }
     }
 
-    /// The offset from which those of its records count.
+    /// Returns the base offset, to which the offsets of the records are relative.
     #[must_use]
     pub fn base_offset(&self) -> i64 {
         i64::from_be_bytes(self.field(0))
     }
 
-    /// By how much its last offset is above the base.
+    /// Returns the last offset of the batch, relative to the base offset.
     #[must_use]
     pub fn last_delta(&self) -> i32 {
         i32::from_be_bytes(self.field(23))
     }
 
-    /// Who sent it, if that producer numbers its records.
+    /// Returns the producer that sent the batch, or `None` if the producer does not use sequence numbers.
     #[must_use]
     pub fn producer(&self) -> Option<Producer> {
         let id = i64::from_be_bytes(self.field(43));
@@ -135,29 +135,29 @@ impl<'a> KafkaBatch<'a> {
         (id >= 0).then_some(Producer { id, epoch, first_sequence })
     }
 
-    /// Whether it belongs to a transaction.
+    /// Returns whether the batch belongs to a transaction.
     #[must_use]
     pub fn is_transactional(&self) -> bool {
         self.attributes() & TRANSACTIONAL != 0
     }
 
-    /// Whether it is the server's own, as the end of a transaction is.
+    /// Returns whether this is a control batch, which only a server writes, such as a transaction marker.
     #[must_use]
     pub fn is_control(&self) -> bool {
         self.attributes() & CONTROL != 0
     }
 
-    /// The codec of ours that is as fast as its own, and makes as few bytes.
+    /// Returns the Pyralog codec that is closest to this batch's codec in speed and compression ratio.
     #[must_use]
     pub fn codec(&self) -> Codec {
         Compression::of(self.attributes() & CODEC).map_or(Codec::None, Compression::ours)
     }
 
-    /// Hands out each record with its distance from the base offset, or why no log of ours can have it. Compressed records may
-    /// become `bytes_max` bytes.
+    /// Calls `take` with the offset delta of each record, and either the record or the reason that Pyralog cannot store
+    /// it. Compressed records may expand to at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// If the records cannot be read, or what `take` says.
+    /// Fails if the records cannot be decoded or if `take` returns an error.
     pub fn each<E: From<BadRecords>>(
         &self,
         bytes_max: usize,
@@ -173,14 +173,14 @@ impl<'a> KafkaBatch<'a> {
         let (mut rest, mut headers) = (Fields(&records), Vec::new());
         for _ in 0..i32::from_be_bytes(self.field(57)) {
             let found = rest.record(&mut headers);
-            let found = found.ok_or_else(|| corrupt("a record is not as long as it says"))?;
+            let found = found.ok_or_else(|| corrupt("a record does not match its length field"))?;
             let time = stamp.unwrap_or(first_time.saturating_add(found.time));
             let create_time = Timestamp::new(time.saturating_mul(1000));
             let record =
                 Record { key: found.key, value: found.value, create_time, headers: &headers };
             take(found.delta, found.unfit.map_or(Ok(&record), |unfit| Err(unfit.into())))?;
         }
-        if rest.0.is_empty() { Ok(()) } else { Err(corrupt("bytes follow its last record").into()) }
+        if rest.0.is_empty() { Ok(()) } else { Err(corrupt("there are extra bytes after its last record").into()) }
     }
 
     fn attributes(&self) -> i16 {
@@ -188,7 +188,7 @@ impl<'a> KafkaBatch<'a> {
     }
 
     fn field<const N: usize>(&self, at: usize) -> [u8; N] {
-        *self.0[at..].first_chunk().expect("a batch is as long as its header")
+        *self.0[at..].first_chunk().expect("a batch is at least as long as its header")
     }
 }
 
@@ -196,7 +196,7 @@ fn corrupt(problem: &str) -> BadRecords {
     BadRecords::Corrupt(problem.to_owned())
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 fn not_opened(error: io::Error) -> BadRecords {
     match error.kind() {
         io::ErrorKind::FileTooLarge => BadRecords::TooLarge(error.to_string()),
@@ -204,7 +204,7 @@ fn not_opened(error: io::Error) -> BadRecords {
     }
 }
 
-/// A record without its headers; time and offset count from those of its batch.
+/// A decoded record without its headers. The time and offset are relative to the base values of the batch.
 struct Found<'a> {
     time: i64,
     delta: i64,
@@ -213,7 +213,7 @@ struct Found<'a> {
     unfit: Option<Unfit>,
 }
 
-/// What Kafka allows in headers and our batches do not.
+/// A property of record headers that Kafka allows but Pyralog does not.
 #[derive(Clone, Copy)]
 enum Unfit {
     Count(usize),
@@ -224,22 +224,23 @@ impl From<Unfit> for BadRecords {
     fn from(unfit: Unfit) -> Self {
         match unfit {
             Unfit::Count(count) => Self::TooLarge(format!(
-                "a record has {count} headers, at most {HEADERS_PER_RECORD_MAX} are taken"
+                "a record has {count} headers, at most {HEADERS_PER_RECORD_MAX} are allowed"
             )),
             Unfit::Name => Self::Invalid("the name of a header is not UTF-8".to_owned()),
         }
     }
 }
 
-/// What is left of some records. It is as strict as the strictest client, which will get these very bytes: `None` is a fault.
+/// A cursor over the remaining bytes of encoded records. Methods return `None` for malformed input. Parsing is as
+/// strict as the strictest client, because clients receive exactly these bytes.
 struct Fields<'a>(&'a [u8]);
 
-#[expect(clippy::inline_always, reason = "as calls they take three times as long for each record")]
+#[expect(clippy::inline_always, reason = "without inlining, each record takes three times as long to parse")]
 impl<'a> Fields<'a> {
-    /// The next record; its headers go to `headers`.
+    /// Reads the next record and stores its headers in `headers`.
     #[inline(always)]
     fn record(&mut self, headers: &mut Vec<(&'a str, Option<&'a [u8]>)>) -> Option<Found<'a>> {
-        let mut fields = Self(self.bytes()??.get(1..)?); // no attributes are defined
+        let mut fields = Self(self.bytes()??.get(1..)?); // Skips the attributes, which are unused.
         let (time, delta) = (fields.number::<64>()?, fields.number::<32>()?);
         let (key, value) = (fields.bytes()?, fields.bytes()?);
         let count = usize::try_from(fields.number::<32>()?).ok()?;
@@ -257,7 +258,7 @@ impl<'a> Fields<'a> {
         fields.0.is_empty().then_some(found)
     }
 
-    /// A varint of at most so many bits.
+    /// Reads a zigzag varint of at most `BITS` bits.
     #[inline(always)]
     fn number<const BITS: u32>(&mut self) -> Option<i64> {
         let mut byte = *self.0.split_off_first()?;
@@ -274,7 +275,7 @@ impl<'a> Fields<'a> {
     }
 
     #[inline(always)]
-    #[expect(clippy::option_option, reason = "a fault, null, or bytes")]
+    #[expect(clippy::option_option, reason = "the result is malformed input, null, or bytes")]
     fn bytes(&mut self) -> Option<Option<&'a [u8]>> {
         let len = self.number::<32>()?;
         if len == -1 {

@@ -1,10 +1,10 @@
-//! What a header says of its body: codec, kind and flags.
+//! The header fields that describe a batch body: codec, kind and flags.
 
-/// How a body is compressed. The numbers are part of the format.
+/// The compression codec of a batch body. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Codec {
-    /// Not at all: readers share the stored bytes.
+    /// No compression. Readers share the stored bytes.
     #[default]
     None = 0,
     /// One LZ4 block, without frame or length prefix.
@@ -14,10 +14,10 @@ pub enum Codec {
 }
 
 impl Codec {
-    /// All codecs, in the order of their numbers.
+    /// All codecs, in numeric order.
     pub const ALL: [Self; 3] = [Self::None, Self::Lz4, Self::Zstd];
 
-    /// The name used in settings and output.
+    /// Returns the name used in settings and output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -27,19 +27,19 @@ impl Codec {
         }
     }
 
-    /// The number used in formats.
+    /// Returns the number that represents this value in encoded data.
     #[must_use]
     pub const fn code(self) -> u8 {
         self as u8
     }
 
-    /// Whether this program can compress and decompress with it: Zstandard needs the feature `zstd`.
+    /// Returns whether this build supports the codec. Zstandard requires the `zstd` feature.
     #[must_use]
     pub const fn is_built_in(self) -> bool {
         !matches!(self, Self::Zstd) || cfg!(feature = "zstd")
     }
 
-    /// The codec of a number used in formats, or `None` if no codec has it.
+    /// Returns the codec with this number, or `None` if the number is unknown.
     #[must_use]
     pub const fn from_code(code: u8) -> Option<Self> {
         match code {
@@ -51,29 +51,29 @@ impl Codec {
     }
 }
 
-/// What the body of a batch is. The numbers are part of the format.
+/// The format of a batch body. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum BodyKind {
     /// Columns of keys, values, create times and headers.
     #[default]
     Rows = 0,
-    /// An Arrow IPC stream of one record batch, typed by the schema id.
+    /// An Arrow IPC stream that contains one record batch, whose type is given by the schema id.
     Arrow = 1,
-    /// A record batch of Kafka as its producer sent it. Readers of the native protocol get it as [`Self::Rows`].
+    /// A Kafka record batch exactly as its producer sent it. Native protocol readers receive it as [`Self::Rows`].
     Kafka = 2,
-    /// One of the others, [encrypted](super::SecretKey) by the server. Only backups get it.
+    /// A body of another kind that the server has [encrypted](super::SecretKey). Only backups receive it in this form.
     Encrypted = 3,
 }
 
 impl BodyKind {
-    /// The number used in formats.
+    /// Returns the number that represents this value in encoded data.
     #[must_use]
     pub const fn code(self) -> u8 {
         self as u8
     }
 
-    /// The kind of a number used in formats, or `None` if no kind has it.
+    /// Returns the body kind with this number, or `None` if the number is unknown.
     #[must_use]
     pub const fn from_code(code: u8) -> Option<Self> {
         match code {
@@ -86,37 +86,37 @@ impl BodyKind {
     }
 }
 
-/// A set of the flags of a batch.
+/// A set of batch flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Flags(u8);
 
 impl Flags {
-    /// No flag.
+    /// The empty set of flags.
     pub const NONE: Self = Self(0);
-    /// The records belong to a transaction: visible once it commits.
+    /// The records belong to a transaction and become visible when it commits.
     pub const TRANSACTIONAL: Self = Self(1);
-    /// The records are the log's own, not the user's.
+    /// The records are internal control records, not user data.
     pub const CONTROL: Self = Self(2);
 
-    /// The bits used in formats.
+    /// Returns the encoded flag bits.
     #[must_use]
     pub const fn bits(self) -> u8 {
         self.0
     }
 
-    /// The flags of bits used in formats, or `None` if a bit stands for nothing.
+    /// Returns the flags that `bits` encodes, or `None` if an unknown bit is set.
     #[must_use]
     pub const fn from_bits(bits: u8) -> Option<Self> {
         if bits <= 3 { Some(Self(bits)) } else { None }
     }
 
-    /// These flags and those.
+    /// Returns the union of these flags and `other`.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Whether all of `other` are among these.
+    /// Returns whether every flag in `other` is set.
     #[must_use]
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0

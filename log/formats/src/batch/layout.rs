@@ -1,7 +1,7 @@
-//! The checks that stand between a body of unknown origin and a view of its rows.
+//! Validation of an untrusted body before its rows are accessed.
 //!
-//! One pass over the offsets, one over the validity bits, one over the text of headers. What holds
-//! afterwards is the invariant of [`Layout`]; with it no access to a row can leave its column.
+//! Validation makes one pass each over the offsets, the validity bits and the header text. It establishes the invariant
+//! of [`Layout`], which guarantees that no row access goes outside its column.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use crate::limits::{
     HEADER_BYTES_PER_RECORD_MAX, HEADERS_PER_RECORD_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX,
 };
 
-/// The three columns of binary entries.
+/// The kinds of the three columns that store binary entries: bytes, offsets and validity.
 #[derive(Clone, Copy)]
 pub(super) struct BinaryKinds {
     pub(super) bytes: ColumnKind,
@@ -21,28 +21,29 @@ pub(super) struct BinaryKinds {
     pub(super) validity: ColumnKind,
 }
 
-/// The values.
+/// The columns for record values.
 pub(super) const VALUES: BinaryKinds = BinaryKinds {
     bytes: ColumnKind::ValueBytes,
     offsets: ColumnKind::ValueOffsets,
     validity: ColumnKind::ValueValidity,
 };
 
-/// The keys.
+/// The columns for record keys.
 pub(super) const KEYS: BinaryKinds = BinaryKinds {
     bytes: ColumnKind::KeyBytes,
     offsets: ColumnKind::KeyOffsets,
     validity: ColumnKind::KeyValidity,
 };
 
-/// The values of headers.
+/// The columns for header values.
 pub(super) const HEADER_VALUES: BinaryKinds = BinaryKinds {
     bytes: ColumnKind::HeaderValueBytes,
     offsets: ColumnKind::HeaderValueOffsets,
     validity: ColumnKind::HeaderValueValidity,
 };
 
-/// The columns of headers that are all there or all absent; validity may be absent alone.
+/// The columns for record headers. They are either all present or all absent, except that the validity column is
+/// optional.
 pub(super) const HEADERS: [ColumnKind; 6] = [
     ColumnKind::HeaderOffsets,
     ColumnKind::HeaderKeyBytes,
@@ -52,12 +53,11 @@ pub(super) const HEADERS: [ColumnKind; 6] = [
     ColumnKind::HeaderValueValidity,
 ];
 
-/// What is known of a body that was checked, without the body.
+/// The layout of a validated body. It does not hold the body itself.
 ///
-/// Invariant, for the body it was checked against: every column has the length that follows from
-/// the number of its entries; offsets start at 0, never fall and end at the length of their bytes;
-/// null entries are empty; header keys are UTF-8 and so is each of them; no create time overflows;
-/// offset deltas rise and stay within the batch.
+/// Invariants for the validated body: the length of every column matches its number of entries. Offsets start at 0,
+/// never decrease and end at the length of their bytes. Null entries are empty. The header keys are valid UTF-8, both
+/// together and individually. No create time overflows. Offset deltas increase and stay within the batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Layout {
     pub(super) extents: Extents,
@@ -67,7 +67,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// Checks `body`, uncompressed, against its header.
+    /// Validates the uncompressed `body` against its header.
     pub(super) fn check(header: &BatchHeader, body: &[u8]) -> Result<Self, BatchError> {
         if header.body_kind != BodyKind::Rows {
             return Err(BatchError::BodyKind { found: header.body_kind.code() });
@@ -94,19 +94,19 @@ impl Layout {
     }
 }
 
-/// A body whose columns are in place and whose content is being checked.
+/// A body whose column positions are valid and whose contents are being validated.
 struct Columns<'a> {
     body: &'a [u8],
     extents: Extents,
 }
 
 impl<'a> Columns<'a> {
-    /// Whether any of the columns is there.
+    /// Returns whether any of the columns is present.
     fn any(&self, kinds: &[ColumnKind]) -> bool {
         kinds.iter().any(|kind| self.extents.get(*kind).is_some())
     }
 
-    /// The bytes of a column.
+    /// Returns the bytes of a required column.
     fn need(&self, kind: ColumnKind) -> Result<&'a [u8], BatchError> {
         Ok(&self.body[self.extents.need(kind)?])
     }
@@ -133,8 +133,8 @@ impl<'a> Columns<'a> {
         }
     }
 
-    /// Checks a column of offsets of `entries` entries into something of length `end`, and that
-    /// no entry is longer than `max`.
+    /// Validates an offsets column with `entries` entries that point into data of length `end`. No entry may be longer
+    /// than `max`.
     fn check_offsets(
         &self,
         kind: ColumnKind,
@@ -147,7 +147,7 @@ impl<'a> Columns<'a> {
         let mut previous = 0;
         for index in 0..=entries {
             let found = offset_at(offsets, index);
-            // A negative offset is below its predecessor; the first has to be 0, the last `end`.
+            // A negative offset always fails the range check. The first offset must be 0, and the last must be `end`.
             let current = usize::try_from(found).unwrap_or(usize::MAX);
             let bounds = if index == entries { end..=end } else { previous..=end };
             if !bounds.contains(&current) || current < previous || (index == 0 && current != 0) {
@@ -187,7 +187,7 @@ impl<'a> Columns<'a> {
         Ok(())
     }
 
-    /// Checks the keys of headers: UTF-8 as a whole, and cut between characters.
+    /// Checks that the header keys are valid UTF-8 as a whole, and that every key starts on a character boundary.
     fn check_header_keys(&self, entries: usize) -> Result<(), BatchError> {
         let (bytes, kind) = (self.need(ColumnKind::HeaderKeyBytes)?, ColumnKind::HeaderKeyOffsets);
         let max = HEADER_BYTES_PER_RECORD_MAX;
@@ -205,7 +205,7 @@ impl<'a> Columns<'a> {
         }
     }
 
-    /// Checks that no create time is later than the header says.
+    /// Checks that no create time exceeds the maximum in the header.
     fn check_create_times(&self, records: usize, span_us: u64) -> Result<(), BatchError> {
         let kind = ColumnKind::CreateTimes;
         let Some(place) = self.extents.get(kind) else {
@@ -226,7 +226,8 @@ impl<'a> Columns<'a> {
 }
 
 impl Columns<'_> {
-    /// Checks that the records have offsets of the batch, each its own and in order; where none was removed nobody has to say so.
+    /// Checks that the offset deltas are strictly increasing and within the batch. If no record was removed, the delta
+    /// column must be absent.
     fn check_deltas(&self, header: &BatchHeader) -> Result<(), BatchError> {
         let (kind, len) = (ColumnKind::OffsetDeltas, header.record_count as usize);
         if header.removed == 0 {
@@ -247,7 +248,7 @@ impl Columns<'_> {
     }
 }
 
-/// Refuses a column of another length than its entries have.
+/// Fails if the length of a column is not the length that its entries require.
 fn expect_len(kind: ColumnKind, expected: usize, found: usize) -> Result<(), BatchError> {
     if expected == found {
         Ok(())
@@ -256,28 +257,28 @@ fn expect_len(kind: ColumnKind, expected: usize, found: usize) -> Result<(), Bat
     }
 }
 
-/// Offset `index` of a column of offsets.
+/// Returns the offset at `index` in an offsets column.
 fn offset_at(offsets: &[u8], index: usize) -> i32 {
     u32_at(offsets, index * 4).cast_signed()
 }
 
-/// Entry `index` of a column of deltas: of create times in microseconds, or of offsets.
+/// Returns entry `index` of a delta column, which holds offset deltas or create time deltas in microseconds.
 pub(super) fn delta_at(deltas: &[u8], index: usize) -> u32 {
     u32_at(deltas, index * 4)
 }
 
-/// Entry `index` of a checked column of offsets.
+/// Returns the range of entry `index` in a validated offsets column.
 pub(super) fn range_at(offsets: &[u8], index: usize) -> Range<usize> {
     span_at(offsets, index, index + 1)
 }
 
-/// Entries `start..end` of a checked column of offsets.
+/// Returns the range that entries `start..end` occupy in a validated offsets column.
 fn span_at(offsets: &[u8], start: usize, end: usize) -> Range<usize> {
     let at = |index| usize::try_from(offset_at(offsets, index)).expect("offsets were checked");
     at(start)..at(end)
 }
 
-/// Bit `index` of a bitmap, least significant bit first.
+/// Returns bit `index` of a bitmap, least significant bit first.
 pub(super) fn bit(bits: &[u8], index: usize) -> bool {
     bits[index / 8] >> (index % 8) & 1 == 1
 }

@@ -1,7 +1,7 @@
-//! One record of a body of which only parts may be known: reads no byte that the record does not need.
+//! Reads a single record from a body that may be only partly available. It reads only the bytes that the record needs.
 //!
-//! Who discloses a record and who verifies the disclosure run the same code, over the whole body and over what was disclosed.
-//! So the parts that are asked for here are by construction the parts that the other side needs.
+//! The prover runs this code over the whole body, and the verifier runs it over the disclosed parts. The ranges that
+//! the prover reads are therefore exactly the ranges that the verifier needs.
 
 use std::fmt;
 use std::ops::Range;
@@ -16,13 +16,13 @@ use crate::limits::{
     VALUE_BYTES_MAX,
 };
 
-/// Reads a range of the body, or `None` if it is not known.
+/// A function that returns a range of the body, or `None` if that range is not available.
 pub(crate) type Reader<'r, 'a> = &'r mut dyn FnMut(Range<usize>) -> Option<&'a [u8]>;
 
-/// Keys and values of headers.
+/// The keys and values of a record's headers.
 type LoneHeaders<'a> = Vec<(&'a str, Option<&'a [u8]>)>;
 
-/// A record that was read by itself.
+/// A single record, read without the rest of its batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LoneRecord<'a> {
     pub(crate) key: Option<&'a [u8]>,
@@ -31,12 +31,12 @@ pub(crate) struct LoneRecord<'a> {
     pub(crate) headers: LoneHeaders<'a>,
 }
 
-/// Why a record cannot be read by itself.
+/// The reason that a single record cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoneError {
-    /// What is known of the body is not a body.
+    /// The available parts of the body are invalid.
     Batch(BatchError),
-    /// A part that is needed is not known.
+    /// A required part of the body is not available.
     Hidden,
 }
 
@@ -55,13 +55,13 @@ impl fmt::Display for LoneError {
     }
 }
 
-/// Record `index` of the uncompressed rows body of the batch with this header.
+/// Reads record `index` from the uncompressed rows body of the batch that has this header.
 ///
 /// # Errors
-/// If a part is missing, or what there is is not a body.
+/// Fails if a required part is missing or the available parts are invalid.
 ///
 /// # Panics
-/// If the batch has not so many records, or is compressed: then there is no part of it to read.
+/// Panics if `index` is out of range or the batch is compressed. A compressed body cannot be read in parts.
 pub(crate) fn read<'a>(
     header: &BatchHeader,
     index: usize,
@@ -69,7 +69,7 @@ pub(crate) fn read<'a>(
 ) -> Result<LoneRecord<'a>, LoneError> {
     assert!(
         index < header.record_count as usize && header.codec == Codec::None,
-        "record {index} of {header:?}"
+        "cannot read record {index} of {header:?}"
     );
     if header.body_kind != BodyKind::Rows {
         return Err(BatchError::BodyKind { found: header.body_kind.code() }.into());
@@ -94,12 +94,12 @@ pub(crate) fn read<'a>(
     Ok(LoneRecord {
         key,
         value,
-        create_time: create_time.expect("it is at most the largest"),
+        create_time: create_time.expect("the create time is at most the header's maximum"),
         headers,
     })
 }
 
-/// The directory of the body.
+/// Reads the directory of the body.
 fn directory(header: &BatchHeader, body: Reader<'_, '_>) -> Result<Extents, LoneError> {
     let end = header.uncompressed_len as usize;
     let truncated = |expected| BatchError::Truncated { expected, found: end };
@@ -114,14 +114,14 @@ fn directory(header: &BatchHeader, body: Reader<'_, '_>) -> Result<Extents, Lone
     Ok(Extents::read_archive(archive, end)?)
 }
 
-/// One of the `count` entries of a column.
+/// The index of an entry in a column that has `count` entries.
 #[derive(Clone, Copy)]
 struct Entry {
     index: usize,
     count: usize,
 }
 
-/// A body, read where it is needed.
+/// A body whose byte ranges are read on demand.
 struct Parts<'r, 'a> {
     extents: Extents,
     records: usize,
@@ -129,12 +129,12 @@ struct Parts<'r, 'a> {
 }
 
 impl<'a> Parts<'_, 'a> {
-    /// Whether any of the columns is there.
+    /// Returns whether any of the columns is present.
     fn any(&self, kinds: &[ColumnKind]) -> bool {
         kinds.iter().any(|kind| self.extents.get(*kind).is_some())
     }
 
-    /// `range` of a column of `len` bytes.
+    /// Reads `range` from a column that must be `len` bytes long.
     fn part(
         &mut self,
         kind: ColumnKind,
@@ -149,7 +149,7 @@ impl<'a> Parts<'_, 'a> {
         self.within(&place, range)
     }
 
-    /// `range` of what lies at `place`, which holds it.
+    /// Reads `range` from the column at `place`. The range must be within the column.
     fn within(&mut self, place: &Range<usize>, range: Range<usize>) -> Result<&'a [u8], LoneError> {
         if range.is_empty() {
             return Ok(&[]);
@@ -157,7 +157,7 @@ impl<'a> Parts<'_, 'a> {
         (self.body)(place.start + range.start..place.start + range.end).ok_or(LoneError::Hidden)
     }
 
-    /// An entry of a column of offsets: a range of at most `max` within what `end` bounds.
+    /// Reads an entry of an offsets column. Returns a range that is at most `max` long and ends at or before `end`.
     fn span(
         &mut self,
         kind: ColumnKind,
@@ -183,7 +183,7 @@ impl<'a> Parts<'_, 'a> {
         Ok(start..stop)
     }
 
-    /// An entry of a binary column, or `None` if it is null.
+    /// Reads an entry of a binary column. Returns `None` if the entry is null.
     fn binary(
         &mut self,
         kinds: BinaryKinds,
@@ -203,7 +203,7 @@ impl<'a> Parts<'_, 'a> {
         self.within(&bytes, span).map(Some)
     }
 
-    /// The headers of a record.
+    /// Reads the headers of a record.
     fn headers(&mut self, record: Entry) -> Result<LoneHeaders<'a>, LoneError> {
         let kind = ColumnKind::HeaderKeyOffsets;
         let found = self.extents.need(kind)?.len();
@@ -219,7 +219,7 @@ impl<'a> Parts<'_, 'a> {
         Ok(headers)
     }
 
-    /// One of the keys of the headers.
+    /// Reads one header key.
     fn header_key(&mut self, entry: Entry) -> Result<&'a str, LoneError> {
         let kind = ColumnKind::HeaderKeyBytes;
         let bytes = self.extents.need(kind)?;
@@ -230,7 +230,7 @@ impl<'a> Parts<'_, 'a> {
             .map_err(|_| kind.fault(ColumnFault::Utf8 { position }).into())
     }
 
-    /// Microseconds from the smallest create time to that of record `index`.
+    /// Returns the create time of record `index`, in microseconds after the batch's smallest create time.
     fn create_time(&mut self, index: usize) -> Result<u32, LoneError> {
         let kind = ColumnKind::CreateTimes;
         if self.extents.get(kind).is_none() {

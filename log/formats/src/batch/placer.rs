@@ -1,7 +1,7 @@
-//! Batches for a mirror: records that keep the offsets that they have in another log.
+//! Builds batches for a mirror, in which records keep the offsets that they have in the source log.
 //!
-//! Offsets without a record are gaps, as compaction leaves them. So both logs have the same records at the same offsets, and what somebody
-//! noted about one of them is true of the other.
+//! Offsets without a record become gaps, like the gaps that compaction leaves. Both logs therefore have the same
+//! records at the same offsets, and an offset saved for one log is also valid for the other.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use super::{
 use crate::ids::Offset;
 use crate::limits::RECORDS_PER_BATCH_MAX;
 
-/// Gathers records into sealed batches, which a partition takes at the offsets that they name.
+/// Collects records into sealed batches, which a partition appends at the offsets in their headers.
 ///
 /// ```
 /// use pyralog_formats::batch::{Codec, Items, Placer, Record};
@@ -31,28 +31,30 @@ use crate::limits::RECORDS_PER_BATCH_MAX;
 /// ```
 pub struct Placer {
     builder: RowsBuilder,
-    /// Where the last finished batch ends.
+    /// The end offset of the last finished batch.
     end: Offset,
-    /// The first record of the open batch.
+    /// The offset of the first record in the open batch.
     base: Offset,
     batch: Vec<u8>,
 }
 
 impl Placer {
-    /// Begins where the log ends.
+    /// Creates a placer for a log whose end offset is `end`.
     #[must_use]
     pub fn new(end: Offset) -> Self {
         let builder = RowsBuilder::new(BuilderConfig::default());
         Self { builder, end, base: end, batch: Vec::new() }
     }
 
-    /// Takes the record at `offset`, which is behind all before it. Batches that are full go to `out`; a new one is compressed with `codec`.
+    /// Adds a record at `offset`, which must be greater than all earlier offsets. Full batches are appended to `out`.
+    /// If the record starts a new batch, that batch is compressed with `codec`.
     ///
     /// # Errors
-    /// [`PushError::TooLarge`] if no batch has room for the record; it can be left out.
+    /// Returns [`PushError::TooLarge`] if the record cannot fit in any batch. The caller may skip the record and
+    /// continue.
     ///
     /// # Panics
-    /// If `offset` was passed.
+    /// Panics if `offset` is below the end of the last finished batch.
     pub fn push(
         &mut self,
         offset: Offset,
@@ -60,7 +62,7 @@ impl Placer {
         codec: Codec,
         out: &mut Vec<u8>,
     ) -> Result<(), PushError> {
-        assert!(offset >= self.end, "offset {offset} of a log that ends at {}", self.end);
+        assert!(offset >= self.end, "offset {offset} is below the log's end offset {}", self.end);
         if !self.builder.is_empty() && offset.since(self.base) < RECORDS_PER_BATCH_MAX as u64 {
             match self.builder.push(record) {
                 Ok(()) => {
@@ -80,11 +82,12 @@ impl Placer {
     }
 
     fn note(&mut self, offset: Offset) {
-        let delta = u32::try_from(offset.since(self.base)).expect("it is below a limit");
+        let delta = u32::try_from(offset.since(self.base)).expect("the delta is below RECORDS_PER_BATCH_MAX");
         self.builder.note_delta(delta);
     }
 
-    /// Finishes the last batch, and has the log end at `end` at least: offsets up to there have no record.
+    /// Finishes the last batch. If the log would end before `end`, adds a batch that marks the remaining offsets as
+    /// having no records.
     pub fn finish(&mut self, end: Offset, out: &mut Vec<u8>) {
         self.close(out);
         if self.end < end {
@@ -97,25 +100,25 @@ impl Placer {
         if self.builder.is_empty() {
             return;
         }
-        self.builder.finish_into(&mut self.batch, None).expect("it has records, and no session");
+        self.builder.finish_into(&mut self.batch, None).expect("the batch has records and no session");
         let owner = Owner { base_offset: self.base, ..Owner::default() };
         seal_behind_gap(&mut self.batch, owner, self.base.since(self.end));
-        let header = BatchHeader::parse(&self.batch).expect("it was just made");
+        let header = BatchHeader::parse(&self.batch).expect("it was just created");
         self.end = header.next_offset();
         out.extend_from_slice(&self.batch);
     }
 }
 
-/// A batch that says that readers get nothing of these offsets.
+/// Returns a sealed control batch that covers `offsets` and has no records that readers can see.
 ///
 /// # Panics
-/// If there are none.
+/// Panics if `offsets` is empty.
 #[must_use]
 pub fn nothing_in(offsets: Range<Offset>) -> Vec<u8> {
     let mut builder =
         RowsBuilder::new(BuilderConfig { flags: Flags::CONTROL, ..BuilderConfig::default() });
     builder.push(&Record::default()).expect("an empty record fits");
-    let mut batch = builder.finish(None).expect("a batch of one record");
+    let mut batch = builder.finish(None).expect("a batch of one record is valid");
     let gap_before = offsets.end.since(offsets.start) - 1;
     let base_offset = Offset::new(offsets.end.get() - 1);
     seal_behind_gap(&mut batch, Owner { base_offset, ..Owner::default() }, gap_before);

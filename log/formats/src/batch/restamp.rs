@@ -1,13 +1,12 @@
-//! Giving a finished batch another session.
+//! Replaces the producer session of a finished batch.
 
 use super::header::{line_of, sign};
 use super::{Batch, BatchError, HEADER_BYTES, Session};
 
-/// Writes another session into the unsealed batch that `batch` is, and signs it again: one pass over
-/// the body.
+/// Writes a new session into the unsealed batch in `batch`, and recomputes the checksum in one pass over the body.
 ///
-/// For a producer whose session the server has forgotten, and only for a batch that was certainly
-/// not appended: the log would not know the second copy as a duplicate.
+/// Use this when the server no longer has the producer's session, and only for a batch that was definitely not
+/// appended. The log would not recognize a second copy as a duplicate.
 ///
 /// ```
 /// use pyralog_formats::batch::{Batch, BuilderConfig, Record, RowsBuilder, Session, restamp};
@@ -24,8 +23,8 @@ use super::{Batch, BatchError, HEADER_BYTES, Session};
 /// ```
 ///
 /// # Errors
-/// What makes the bytes no batch; [`BatchError::Sessionless`] or [`BatchError::Overflow`] if the
-/// session cannot be. They are as before then.
+/// Fails if the bytes are not a valid batch. Returns [`BatchError::Sessionless`] or [`BatchError::Overflow`] if the
+/// session is invalid. The bytes are unchanged after an error.
 pub fn restamp(batch: &mut [u8], session: Session) -> Result<(), BatchError> {
     let mut header = *Batch::parse(batch)?.header();
     header.session = Some(session);

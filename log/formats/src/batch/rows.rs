@@ -1,4 +1,4 @@
-//! The rows of a batch, read where they lie.
+//! Zero-copy access to the rows of a batch.
 
 use super::directory::ColumnKind;
 use super::layout::{BinaryKinds, HEADER_VALUES, KEYS, Layout, VALUES, bit, delta_at, range_at};
@@ -7,73 +7,72 @@ use crate::ids::{Offset, Timestamp};
 
 /// A view of the rows of one batch, over its uncompressed body. Access to row *i* is O(1).
 ///
-/// Invariant: the body passed all checks of [`Rows::open`], so that no access can fail.
+/// Invariant: the body passed all checks of [`Rows::open`], so no access can fail.
 #[derive(Clone, Copy, Debug)]
 pub struct Rows<'a> {
     layout: Layout,
     values: Binary<'a>,
     keys: Option<Binary<'a>>,
     create_times: Option<&'a [u8]>,
-    /// Where offsets are missing: by how much each is above the base.
+    /// Each row's offset relative to the base offset. Present only if some offsets have no record.
     offset_deltas: Option<&'a [u8]>,
     headers: Option<HeaderColumns<'a>>,
 }
 
-/// One record, borrowed.
+/// A borrowed view of one record.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordView<'a> {
-    /// Its offset, if the batch is sealed; otherwise its index in the batch.
+    /// The offset of the record, or its index in the batch if the batch is unsealed.
     pub offset: Offset,
-    /// Its key, or `None` without one; an empty key is a key.
+    /// The key, or `None` if the record has no key. An empty key is not the same as `None`.
     pub key: Option<&'a [u8]>,
-    /// Its value, or `None` for a tombstone; an empty value is a value.
+    /// The value, or `None` for a tombstone. An empty value is not a tombstone.
     pub value: Option<&'a [u8]>,
-    /// When its producer made it.
+    /// The time at which the producer created the record.
     pub create_time: Timestamp,
-    /// Its headers, in the producer's order, duplicates included.
+    /// The headers in the producer's order, including duplicates.
     pub headers: Headers<'a>,
 }
 
 impl<'a> Rows<'a> {
-    /// Opens `body`, the uncompressed body of the batch with this header, and checks all of it
-    /// once: work in the order of records and headers, not of their bytes. Checksums are the
-    /// caller's matter.
+    /// Validates and opens `body`, the uncompressed body of the batch that has this header. The cost is proportional to
+    /// the number of records and headers, not to their size. Does not verify checksums.
     ///
     /// # Errors
-    /// What is wrong with directory or columns; [`BatchError::BodyKind`] if it has none.
+    /// Fails if the directory or a column is invalid. Returns [`BatchError::BodyKind`] if the body is not a rows body.
     pub fn open(header: &BatchHeader, body: &'a [u8]) -> Result<Self, BatchError> {
         Ok(Self::of(Layout::check(header, body)?, body))
     }
 
-    /// The view of a body that `layout` was checked against.
+    /// Creates the view of `body`, which must be the body that `layout` was validated against.
     pub(super) fn of(layout: Layout, body: &'a [u8]) -> Self {
         let column = |kind| layout.extents.get(kind).map(|place| &body[place]);
-        let values = Binary::of(VALUES, column).expect("values are always there");
+        let values = Binary::of(VALUES, column).expect("the value column is always present");
         let headers = column(ColumnKind::HeaderOffsets).map(|offsets| HeaderColumns {
             offsets,
-            keys: column(ColumnKind::HeaderKeyBytes).expect("headers have all columns"),
-            key_offsets: column(ColumnKind::HeaderKeyOffsets).expect("headers have all columns"),
-            values: Binary::of(HEADER_VALUES, column).expect("headers have all columns"),
+            keys: column(ColumnKind::HeaderKeyBytes).expect("all header columns are present together"),
+            key_offsets: column(ColumnKind::HeaderKeyOffsets).expect("all header columns are present together"),
+            values: Binary::of(HEADER_VALUES, column).expect("all header columns are present together"),
         });
         let (keys, create_times) = (Binary::of(KEYS, column), column(ColumnKind::CreateTimes));
         let offset_deltas = column(ColumnKind::OffsetDeltas);
         Self { layout, values, keys, create_times, offset_deltas, headers }
     }
 
-    /// Number of rows; at least one.
+    /// Returns the number of rows, which is at least one.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "a batch has at least one record")]
     pub const fn len(&self) -> usize {
         self.layout.len
     }
 
-    /// Row `index`, or `None` if there are not so many.
+    /// Returns row `index`, or `None` if the index is out of range.
     #[must_use]
     pub fn get(&self, index: usize) -> Option<RecordView<'a>> {
         (index < self.layout.len).then(|| self.row(index))
     }
 
-    /// How many rows have an offset below this one: the index of the row that has it, if one does.
+    /// Returns the number of rows whose offset is below `offset`. If a row has that offset, this is its index.
     #[must_use]
     pub fn rows_before(&self, offset: Offset) -> usize {
         let delta = offset.since(self.layout.base_offset);
@@ -84,25 +83,25 @@ impl<'a> Rows<'a> {
         deltas.partition_point(|found| u64::from(u32::from_le_bytes(*found)) < delta)
     }
 
-    /// The row at an offset, or `None` if the batch does not have it, or not any more.
+    /// Returns the row at `offset`, or `None` if the offset is outside the batch or its record was removed.
     #[must_use]
     pub fn at(&self, offset: Offset) -> Option<RecordView<'a>> {
         self.get(self.rows_before(offset)).filter(|row| row.offset == offset)
     }
 
-    /// All rows in order of offset.
+    /// Iterates over all rows in offset order.
     #[must_use]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = RecordView<'a>> + use<'a> {
         let rows = *self;
         (0..rows.layout.len).map(move |index| rows.row(index))
     }
 
-    /// By how much the offset of row `index`, which is below the length, is above the base.
+    /// Returns the offset of row `index` relative to the base offset. `index` must be in range.
     pub(super) fn offset_delta(&self, index: usize) -> u64 {
         self.offset_deltas.map_or(index as u64, |deltas| delta_at(deltas, index).into())
     }
 
-    /// Row `index`, which is below the length.
+    /// Returns row `index`, which must be in range.
     fn row(&self, index: usize) -> RecordView<'a> {
         let delta = self.create_times.map_or(0, |deltas| delta_at(deltas, index));
         let range = "the range was checked when the rows were opened";
@@ -125,20 +124,20 @@ struct Binary<'a> {
 }
 
 impl<'a> Binary<'a> {
-    /// The column whose parts `column` finds, or `None` if it is absent.
+    /// Builds the binary column from the parts that `column` returns. Returns `None` if the column is absent.
     fn of(kinds: BinaryKinds, column: impl Fn(ColumnKind) -> Option<&'a [u8]>) -> Option<Self> {
         let (bytes, offsets) = (column(kinds.bytes)?, column(kinds.offsets)?);
         Some(Self { bytes, offsets, validity: column(kinds.validity) })
     }
 
-    /// Entry `index`, or `None` if it is null.
+    /// Returns entry `index`, or `None` if it is null.
     fn get(self, index: usize) -> Option<&'a [u8]> {
         let valid = self.validity.is_none_or(|validity| bit(validity, index));
         valid.then(|| &self.bytes[range_at(self.offsets, index)])
     }
 }
 
-/// The columns of headers.
+/// The columns for record headers.
 #[derive(Clone, Copy, Debug)]
 struct HeaderColumns<'a> {
     offsets: &'a [u8],
@@ -148,20 +147,20 @@ struct HeaderColumns<'a> {
 }
 
 impl<'a> HeaderColumns<'a> {
-    /// The headers of row `index`.
+    /// Returns the headers of row `index`.
     fn of(self, index: usize) -> Headers<'a> {
         Headers { columns: Some(self), range: range_at(self.offsets, index).into() }
     }
 
-    /// Header `index` of the batch.
+    /// Returns header `index`, counted across the whole batch.
     fn get(self, index: usize) -> (&'a str, Option<&'a [u8]>) {
         let key = &self.keys[range_at(self.key_offsets, index)];
-        let key = std::str::from_utf8(key).expect("it was checked when the rows were opened");
+        let key = std::str::from_utf8(key).expect("the key was validated when the rows were opened");
         (key, self.values.get(index))
     }
 }
 
-/// Half-open range of indexes that can be copied.
+/// A half-open index range that implements `Copy`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Indexes {
     start: usize,
@@ -182,19 +181,19 @@ pub struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// Number of headers.
+    /// Returns the number of headers.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.range.end - self.range.start
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no headers.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Keys and values in the producer's order. A value may be null, a key may occur repeatedly.
+    /// Iterates over the keys and values in the producer's order. Values may be null, and keys may repeat.
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + use<'a> {
         let Self { columns, range } = *self;
         columns
@@ -202,7 +201,7 @@ impl<'a> Headers<'a> {
             .flat_map(move |columns| (range.start..range.end).map(move |index| columns.get(index)))
     }
 
-    /// The value of the first header with this key: `Some(None)` if it is null.
+    /// Returns the value of the first header with this key, or `Some(None)` if that value is null.
     #[must_use]
     pub fn first(&self, key: &str) -> Option<Option<&'a [u8]>> {
         self.iter().find_map(|(found, value)| (found == key).then_some(value))

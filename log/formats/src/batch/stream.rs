@@ -1,30 +1,30 @@
-//! A stream: batches and commit marks one after another, each a multiple of 64 bytes.
+//! Streams: sequences of batches and commit marks, each a multiple of 64 bytes long.
 //!
-//! Segments after their header, append payloads and fetch payloads are streams. The first four
-//! bytes of an item tell what it is. A mark is nothing but its place here; `mark` knows the rest.
+//! Append payloads, fetch payloads and the part of a segment after its header are streams. The first four bytes of an
+//! item identify its type. This module only locates commit marks, and the `mark` module decodes them.
 
 use super::{ALIGNMENT, BATCH_MAGIC, Batch, BatchError, BodyKind};
 use crate::layout::u32_at;
 
-/// Magic at the start of a commit mark, as a little-endian number: `PYM1`.
+/// The magic at the start of a commit mark, `PYM1`, as a little-endian number.
 pub const MARK_MAGIC: u32 = u32::from_le_bytes(*b"PYM1");
 
-/// Length of a commit mark.
+/// Length of a commit mark in bytes.
 pub const MARK_BYTES: usize = 64;
 
-const _: () = assert!(MARK_BYTES.is_multiple_of(ALIGNMENT), "what follows a mark is aligned");
+const _: () = assert!(MARK_BYTES.is_multiple_of(ALIGNMENT), "the item after a commit mark must be aligned");
 
 /// One item of a stream.
 #[derive(Clone, Copy, Debug)]
 pub enum Item<'a> {
-    /// A batch; its header passed the structural checks, no checksum was computed.
+    /// A batch whose header passed the structural checks. Its checksums have not been verified.
     Batch(Batch<'a>),
-    /// A commit mark; only its magic was looked at. Clients skip it.
+    /// A commit mark, of which only the magic has been checked. Clients skip commit marks.
     Mark(&'a [u8; MARK_BYTES]),
 }
 
 impl Item<'_> {
-    /// Length of the item in the stream.
+    /// Returns the length of the item in the stream, in bytes.
     #[must_use]
     pub const fn total_len(&self) -> usize {
         match self {
@@ -34,10 +34,11 @@ impl Item<'_> {
     }
 }
 
-/// The first item of a stream and what follows it, or `None` at the end.
+/// Returns the first item of a stream and the remaining bytes, or `None` if the stream is empty.
 ///
 /// # Errors
-/// [`BatchError::Magic`] if it is neither batch nor mark, otherwise as [`Batch::split_first`].
+/// Returns [`BatchError::Magic`] if the item is neither a batch nor a commit mark, and otherwise the errors of
+/// [`Batch::split_first`].
 #[inline]
 pub fn split_first(stream: &[u8]) -> Result<Option<(Item<'_>, &[u8])>, BatchError> {
     if stream.is_empty() {
@@ -59,7 +60,7 @@ pub fn split_first(stream: &[u8]) -> Result<Option<(Item<'_>, &[u8])>, BatchErro
     }
 }
 
-/// The items of a stream in order. After an error it ends.
+/// An iterator over the items of a stream. It ends after the first error.
 #[derive(Clone, Debug)]
 pub struct Items<'a> {
     rest: &'a [u8],
@@ -73,13 +74,13 @@ impl<'a> Items<'a> {
         Self { rest: stream, position: 0 }
     }
 
-    /// Position in the stream of the next item, or of the item that caused the error.
+    /// Returns the byte position of the next item in the stream, or of the item that caused an error.
     #[must_use]
     pub const fn position(&self) -> usize {
         self.position
     }
 
-    /// Only the batches: marks are skipped.
+    /// Iterates over the batches only, skipping commit marks.
     pub fn batches(self) -> impl Iterator<Item = Result<Batch<'a>, BatchError>> {
         self.filter_map(|item| match item {
             Ok(Item::Batch(batch)) => Some(Ok(batch)),
@@ -111,7 +112,7 @@ impl<'a> Iterator for Items<'a> {
 
 impl std::iter::FusedIterator for Items<'_> {}
 
-/// Whether a batch in a stream has a body of this kind.
+/// Returns whether any batch in the stream has a body of this kind.
 #[must_use]
 pub fn has_body(stream: &[u8], kind: BodyKind) -> bool {
     Items::new(stream).batches().flatten().any(|batch| batch.header().body_kind == kind)

@@ -1,10 +1,11 @@
-//! Rewriting a batch without some of its records, as compaction does.
+//! Rewrites a batch without some of its records, for compaction.
 
 use super::{BatchHeader, BodyKind, BuilderConfig, Codec, Record, Rows, RowsBuilder, Session};
 use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 
-/// Rewrites batches without some of their records. What stays keeps its offset, its create time, its headers, its sequence
-/// number and its id, for they follow from the place in the batch, which a column of deltas remembers.
+/// Rewrites batches without some of their records. The remaining records keep their offsets, create times, headers,
+/// sequence numbers and ids. A column of offset deltas stores each record's original position in the batch, which
+/// determines its offset, sequence number and id.
 ///
 /// ```
 /// use pyralog_formats::batch::{Batch, BuilderConfig, Decoder, Record, RowsBuilder, Thinner};
@@ -37,10 +38,12 @@ impl Default for Thinner {
 }
 
 impl Thinner {
-    /// Makes the batch with this header and these rows anew, with those rows only that `keep` names by their index: at least
-    /// one. It is unsealed: [`super::seal_behind_gap`] gives it its owner back. The codec is the one that it had.
+    /// Rebuilds the batch that has this header and these rows in `out`, with only the rows whose index `keep` accepts.
+    /// At least one row must be kept. The result is unsealed, so call [`super::seal_behind_gap`] to restore the owner's
+    /// fields. A rows body keeps its codec.
     ///
-    /// False if what is left does not fit a batch with the column that it needs beside it; then `out` is to be thrown away.
+    /// Returns false if the remaining rows and the delta column do not fit in one batch. The caller must then discard
+    /// `out`.
     pub fn thin(
         &mut self,
         header: &BatchHeader,
@@ -49,7 +52,7 @@ impl Thinner {
         out: &mut Vec<u8>,
     ) -> bool {
         let config = BuilderConfig {
-            // A body of Kafka or an encrypted one may be compressed within.
+            // A Kafka body or an encrypted body may be compressed internally, although its header has no codec.
             codec: if header.body_kind == BodyKind::Rows { header.codec } else { Codec::Lz4 },
             batch_bytes_max: BATCH_BYTES_MAX,
             records_max: RECORDS_PER_BATCH_MAX,

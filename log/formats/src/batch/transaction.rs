@@ -1,9 +1,10 @@
-//! Batches of transactions, and the markers that end these.
+//! Transactional batches, and the markers that end transactions.
 //!
-//! A transaction is what a session has sent with the flag [`Flags::TRANSACTIONAL`] since its last marker. The marker is a batch of the
-//! same session that is also [`Flags::CONTROL`], so that readers skip it. Its sequence number says how the transaction ended; no
-//! other batch is numbered by it. In place of a schema it has the epoch of the coordinator, so that a partition can refuse a marker
-//! that was on its way for long: the producer may have begun the next transaction.
+//! A transaction consists of the batches that a producer session has sent with [`Flags::TRANSACTIONAL`] since its last
+//! marker. The marker is a batch of the same session that also has [`Flags::CONTROL`], so readers skip it. The marker's
+//! sequence number encodes the outcome and is not part of the session's numbering. Its schema id field holds the
+//! coordinator's epoch. This lets a partition reject a long-delayed marker, which could arrive after the producer has
+//! begun its next transaction.
 
 use super::header::{line_of, sign};
 use super::{
@@ -12,18 +13,18 @@ use super::{
 };
 use crate::ids::{SessionId, Timestamp};
 
-/// How a transaction ended. The numbers are part of the format.
+/// The outcome of a transaction. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Outcome {
-    /// Readers get none of its records.
+    /// The transaction was aborted, and readers do not receive its records.
     Aborted = 0,
-    /// All read them.
+    /// The transaction was committed, and all readers receive its records.
     Committed = 1,
 }
 
 impl BatchHeader {
-    /// How the transaction of its session ended, if the batch is a marker.
+    /// Returns the outcome of the session's transaction if the batch is a transaction marker.
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
         let is_marker = self.flags.contains(Flags::TRANSACTIONAL.with(Flags::CONTROL));
@@ -32,7 +33,8 @@ impl BatchHeader {
     }
 }
 
-/// The marker that ends the transaction of a session, to be appended. Batches of the session with a lower epoch are refused behind it.
+/// Builds the marker batch that ends a session's transaction. After the marker is appended, batches of that session
+/// with a lower epoch are rejected.
 ///
 /// ```
 /// use pyralog_formats::batch::{Batch, Outcome, marker};
@@ -43,10 +45,10 @@ impl BatchHeader {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// `coordinator`: its epoch, and the time of day.
+/// The last argument is the coordinator's epoch and the wall-clock time.
 ///
 /// # Panics
-/// If the session is zero.
+/// Panics if the session id is zero.
 #[must_use]
 pub fn marker(
     id: SessionId,
@@ -61,14 +63,14 @@ pub fn marker(
     builder.push(&record).expect("an empty record fits");
     let first_sequence = u64::from(outcome as u8);
     let session = Session { id, epoch, first_sequence };
-    builder.finish(Some(session)).expect("a batch of one record")
+    builder.finish(Some(session)).expect("a batch of one record is valid")
 }
 
-/// Writes other flags into the unsealed or sealed batch that `batch` is, and signs it again: one pass over the body. It is to be sealed
-/// afterwards.
+/// Replaces the flags of the sealed or unsealed batch in `batch`, and recomputes the checksum in one pass over the
+/// body. The batch must be sealed afterwards.
 ///
 /// # Errors
-/// What makes the bytes no batch. They are as before then.
+/// Fails if the bytes are not a valid batch. They are then unchanged.
 pub fn reflag(batch: &mut [u8], flags: Flags) -> Result<(), BatchError> {
     let mut header = *Batch::parse(batch)?.header();
     header.flags = flags;

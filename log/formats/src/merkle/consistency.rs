@@ -1,4 +1,5 @@
-//! That one tree is the beginning of another: nothing was altered, removed or moved between two roots.
+//! Consistency proofs, which show that one tree is a prefix of another: nothing was altered, removed or moved between
+//! two roots.
 
 use std::ops::Range;
 
@@ -8,15 +9,16 @@ use super::numbering::split;
 use super::{ProofError, STEP_BYTES};
 use crate::limits::MERKLE_STEPS_MAX;
 
-/// The nodes from which both roots follow, in the order of RFC 9162.
+/// A consistency proof: the nodes from which both roots are computed, in the order of RFC 9162.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsistencyProof {
-    /// The nodes, the deepest first.
+    /// The nodes, deepest first.
     pub nodes: Vec<Node>,
 }
 
-/// Ranges of leaves of which a proof holds the nodes, in its order: the proof is the [`bag`](super::bag) of the
-/// [`cover`](super::cover) of each. None if `first` is zero, is `second` or is beyond it.
+/// Returns the leaf ranges whose nodes make up a consistency proof, in proof order. Each node of the proof is the
+/// [`bag`](super::bag) of the [`cover`](super::cover) of one range. The result is empty if `first` is zero or is not
+/// less than `second`.
 #[must_use]
 pub fn consistency_ranges(first: u64, second: u64) -> Vec<Range<u64>> {
     let mut ranges = Vec::new();
@@ -24,7 +26,7 @@ pub fn consistency_ranges(first: u64, second: u64) -> Vec<Range<u64>> {
         return ranges;
     }
     let (mut start, mut end, mut is_whole) = (0, second, true);
-    // From the root down, then turned round.
+    // The ranges are collected from the root down, and then reversed.
     while end > first {
         let middle = start + split(end - start);
         if first <= middle {
@@ -43,12 +45,13 @@ pub fn consistency_ranges(first: u64, second: u64) -> Vec<Range<u64>> {
 }
 
 impl ConsistencyProof {
-    /// Checks that the tree of `first` is the beginning of the tree of `second`.
+    /// Verifies that the tree of `first` is a prefix of the tree of `second`.
     ///
-    /// A tree without leaves is the beginning of every tree.
+    /// The empty tree is a prefix of every tree.
     ///
     /// # Errors
-    /// If this does not prove it. If both are of one size and differ, that alone proves that history was forked.
+    /// Fails if the proof does not establish the prefix relation. Two different roots of the same size are by
+    /// themselves proof that the history was forked.
     pub fn verify(&self, first: &Root, second: &Root) -> Result<(), ProofError> {
         if first.size > second.size || first.is_impossible() || second.is_impossible() {
             return Err(ProofError::Size);
@@ -61,14 +64,15 @@ impl ConsistencyProof {
         if old == first.node && new == second.node { Ok(()) } else { Err(ProofError::Root) }
     }
 
-    /// The two roots that follow from the nodes.
+    /// Computes the old and new roots from the nodes of the proof.
     fn rebuild(&self, first: &Root, second: &Root) -> Result<(Node, Node), ProofError> {
         let ranges = consistency_ranges(first.size, second.size);
         if ranges.len() != self.nodes.len() {
             return Err(self.wrong_steps());
         }
         let mut pairs = self.nodes.iter().copied().zip(ranges);
-        // What is below both: all of the first tree, or the last part of it that is complete in the second.
+        // Start with the subtree that both trees share: the whole first tree, or its last subtree that is complete in
+        // the second tree.
         let is_whole = first.size == second.size || first.size.is_power_of_two();
         let below = if is_whole { Some((first.node, 0..first.size)) } else { pairs.next() };
         let (node, mut part) = below.ok_or_else(|| self.wrong_steps())?;
@@ -78,12 +82,12 @@ impl ConsistencyProof {
                 new = join(new, node);
                 part.end = range.end;
             } else {
-                assert_eq!(range.end, part.start, "the ranges are neighbours");
+                assert_eq!(range.end, part.start, "the ranges must be adjacent");
                 (old, new) = (join(node, old), join(node, new));
                 part.start = range.start;
             }
         }
-        assert_eq!(part, 0..second.size, "the ranges are the second tree");
+        assert_eq!(part, 0..second.size, "the ranges must cover the second tree");
         Ok((old, new))
     }
 
@@ -91,10 +95,10 @@ impl ConsistencyProof {
         ProofError::Steps { found: self.nodes.len() }
     }
 
-    /// As sent: the number of nodes, then the nodes.
+    /// Encodes the proof for transmission: the number of nodes, followed by the nodes.
     ///
     /// # Panics
-    /// If it has more nodes than any proof.
+    /// Panics if the proof has more than `MERKLE_STEPS_MAX` nodes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.nodes.len() <= MERKLE_STEPS_MAX, "{} nodes", self.nodes.len());
@@ -106,10 +110,10 @@ impl ConsistencyProof {
         bytes
     }
 
-    /// Reads what [`Self::encode`] wrote.
+    /// Decodes the output of [`Self::encode`].
     ///
     /// # Errors
-    /// If the bytes are not that.
+    /// Fails if the bytes are not a valid encoding.
     pub fn decode(bytes: &[u8]) -> Result<Self, ProofError> {
         Ok(Self { nodes: decode_nodes(bytes)? })
     }

@@ -1,4 +1,5 @@
-//! Finds the batch that holds an offset in a tree, and the proof of it: says which nodes it needs next and takes them.
+//! Finds the batch that contains an offset in a Merkle tree, and builds its inclusion proof. The search does no I/O: it
+//! lists the nodes that it needs next, and the caller supplies them.
 
 use super::ProofError;
 use super::hash::{Node, bag};
@@ -6,14 +7,14 @@ use super::inclusion::{InclusionProof, Place, Step};
 use super::numbering::{NodeId, cover};
 use crate::ids::Offset;
 
-/// A way down that is being looked for. Invariant: the offset lies at or above `first`, and below the wanted nodes unless
-/// the tree ends before it.
+/// A search in progress from the root to a leaf. Invariant: the offset is at least `first`, and belongs to the subtree
+/// of a wanted node unless the tree ends before the offset.
 #[derive(Clone, Debug)]
 pub struct Descent {
     offset: Offset,
-    /// What to read next, from left to right. None: found.
+    /// The nodes to read next, from left to right. Empty once the leaf is found.
     wanted: Vec<NodeId>,
-    /// Offset of the first record below the wanted nodes.
+    /// The offset of the first record in the subtrees of the wanted nodes.
     first: u64,
     steps: Vec<Step>,
     found: Option<Found>,
@@ -25,22 +26,22 @@ struct Found {
     leaf: Node,
 }
 
-/// A batch in a tree.
+/// A batch that was found in a tree, with its inclusion proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Located {
-    /// Where it is.
+    /// The leaf index and offsets of the batch.
     pub place: Place,
-    /// Its leaf.
+    /// The leaf of the batch.
     pub leaf: Node,
-    /// That it is there.
+    /// The proof that the batch is in the tree.
     pub proof: InclusionProof,
 }
 
 impl Descent {
-    /// Looks for `offset` in the tree of the first `size` leaves.
+    /// Starts a search for `offset` in the tree of the first `size` leaves.
     ///
     /// # Errors
-    /// If that tree is empty.
+    /// Fails if the tree is empty.
     pub fn new(size: u64, offset: Offset) -> Result<Self, ProofError> {
         let wanted = cover(0..size);
         if wanted.is_empty() {
@@ -49,28 +50,28 @@ impl Descent {
         Ok(Self { offset, wanted, first: 0, steps: Vec::new(), found: None })
     }
 
-    /// The nodes to take next. First the peaks, then two at a time.
+    /// Returns the nodes that the caller must supply next: first the peaks, and then two children at a time.
     #[must_use]
     pub fn wanted(&self) -> &[NodeId] {
         &self.wanted
     }
 
-    /// Takes the wanted nodes, in their order.
+    /// Continues the search with the wanted nodes, which must be in the requested order.
     ///
     /// # Errors
-    /// If the offset lies beyond the tree.
+    /// Fails if the offset is beyond the end of the tree.
     ///
     /// # Panics
-    /// If there are fewer than were wanted.
+    /// Panics if the number of nodes differs from the number of wanted nodes.
     pub fn take(&mut self, nodes: &[Node]) -> Result<(), ProofError> {
         let ids = std::mem::take(&mut self.wanted);
-        assert_eq!(ids.len(), nodes.len(), "as many nodes as were wanted");
+        assert_eq!(ids.len(), nodes.len(), "the caller must supply every wanted node");
         let last = nodes.len() - 1;
         for (at, (id, node)) in ids.into_iter().zip(nodes).enumerate() {
             let is_below = self.offset.get() - self.first < node.records;
             if is_below {
                 if at < last {
-                    // A step to the left: everything that follows is the sibling.
+                    // The path goes left, so all remaining nodes together form the sibling.
                     let sibling = bag(&nodes[at + 1..]).hash;
                     self.steps.push(Step { sibling, left_records: node.records });
                 }
@@ -92,7 +93,7 @@ impl Descent {
         }
     }
 
-    /// What was found, or `None` as long as nodes are wanted.
+    /// Returns the batch that was found, or `None` if the search still needs nodes.
     #[must_use]
     pub fn finish(self) -> Option<Located> {
         let Found { index, leaf } = self.found?;

@@ -1,9 +1,10 @@
-//! The right edge of a tree: all that appending needs, at most one node per level.
+//! The right edge of a Merkle tree. It has at most one node per level, and is all the state that appending needs.
 
 use super::hash::{Node, Root, bag, join};
 use super::numbering::cover;
 
-/// The peaks of a tree: its complete subtrees, the largest first. Invariant: as many as the size has ones.
+/// The peaks of a tree: the roots of its maximal complete subtrees, largest first. Invariant: there is one peak for
+/// each set bit in the size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frontier {
     size: u64,
@@ -11,20 +12,21 @@ pub struct Frontier {
 }
 
 impl Frontier {
-    /// That of a tree without leaves.
+    /// Creates the frontier of an empty tree.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// That of a tree of `size` leaves with these peaks, or `None` if a tree of that size has another number of them.
+    /// Creates the frontier of a tree with `size` leaves from its peaks. Returns `None` if the number of peaks does not
+    /// match the size.
     #[must_use]
     pub fn from_peaks(size: u64, peaks: Vec<Node>) -> Option<Self> {
         (peaks.len() == cover(0..size).len()).then_some(Self { size, peaks })
     }
 
-    /// Appends a leaf; the nodes that this completes, the leaf first, go to `completed` in the order of their numbers.
-    /// Two hashes on average.
+    /// Appends a leaf, which takes two hashes on average. Pushes the leaf and the nodes that it completes onto
+    /// `completed`, in node number order.
     pub fn append(&mut self, leaf: Node, completed: &mut Vec<Node>) {
         let mut node = leaf;
         completed.push(node);
@@ -38,25 +40,25 @@ impl Frontier {
         debug_assert_eq!(self.peaks.len(), self.size.count_ones() as usize);
     }
 
-    /// Leaves.
+    /// Returns the number of leaves.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// Records below all leaves: the offset of the next.
+    /// Returns the total number of records in the tree, which is also the offset of the next record.
     #[must_use]
     pub fn records(&self) -> u64 {
         self.peaks.iter().map(|peak| peak.records).sum()
     }
 
-    /// The peaks, the largest subtree first.
+    /// Returns the peaks, largest subtree first.
     #[must_use]
     pub fn peaks(&self) -> &[Node] {
         &self.peaks
     }
 
-    /// The root.
+    /// Computes the root.
     #[must_use]
     pub fn root(&self) -> Root {
         Root { size: self.size, node: bag(&self.peaks) }

@@ -1,4 +1,4 @@
-//! Hashes, nodes and roots, and the three ways in which they are made.
+//! Merkle hashes, nodes and roots, and the three hash functions for batches, leaves and inner nodes.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -10,17 +10,17 @@ use crate::batch::{BatchHeader, HEADER_BYTES};
 use crate::layout::{put, u64_at};
 use crate::limits::MERKLE_LEAVES_MAX;
 
-/// Bytes of a hash.
+/// Length of a hash in bytes.
 pub const HASH_BYTES: usize = 32;
 
-/// Bytes of a node as stored and sent: its hash, then its records, little-endian.
+/// Length in bytes of an encoded node: its hash, followed by its little-endian record count.
 pub const NODE_BYTES: usize = HASH_BYTES + 8;
 
-/// What separates leaves from everything else that is hashed.
+/// The domain separation key for leaf hashes.
 static LEAF: LazyLock<ContextKey> =
     LazyLock::new(|| hash_derive_key_context("pyralog 2026 merkle leaf"));
 
-/// What separates inner nodes from everything else that is hashed.
+/// The domain separation key for inner node hashes.
 static NODE: LazyLock<ContextKey> =
     LazyLock::new(|| hash_derive_key_context("pyralog 2026 merkle node"));
 
@@ -35,13 +35,13 @@ impl Hash {
         Self(bytes)
     }
 
-    /// Its bytes.
+    /// Returns the bytes of the hash.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; HASH_BYTES] {
         &self.0
     }
 
-    /// The hash that 64 hexadecimal digits stand for, or `None` if they are not that.
+    /// Parses a hash from 64 hexadecimal digits. Returns `None` for any other text.
     #[must_use]
     pub fn from_hex(text: &str) -> Option<Self> {
         blake3::Hash::from_hex(text).ok().map(|hash| Self(*hash.as_bytes()))
@@ -60,23 +60,23 @@ impl fmt::Debug for Hash {
     }
 }
 
-/// A node of the tree: the hash of what is below it, and how many records that are.
+/// A node of a Merkle tree: the hash of its subtree and the number of records in that subtree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
-    /// Its hash.
+    /// The hash of the subtree.
     pub hash: Hash,
-    /// Records below it.
+    /// The number of records in the subtree.
     pub records: u64,
 }
 
 impl Node {
-    /// The root of a tree without leaves.
+    /// Returns the root node of an empty tree.
     #[must_use]
     pub fn empty() -> Self {
         Self { hash: keyed(&NODE, &[]), records: 0 }
     }
 
-    /// As stored and sent.
+    /// Encodes the node for storage and transmission.
     #[must_use]
     pub fn encode(&self) -> [u8; NODE_BYTES] {
         let mut bytes = [0; NODE_BYTES];
@@ -85,7 +85,7 @@ impl Node {
         bytes
     }
 
-    /// Reads what [`Self::encode`] wrote.
+    /// Decodes the output of [`Self::encode`].
     #[must_use]
     pub fn decode(bytes: &[u8; NODE_BYTES]) -> Self {
         let mut hash = [0; HASH_BYTES];
@@ -94,26 +94,27 @@ impl Node {
     }
 }
 
-/// The root of a tree of a size: what a checkpoint is about.
+/// The root node and size of a tree, which a signed checkpoint attests to.
 ///
-/// The size is not in the hash, as in RFC 9162: it has to come from where the hash comes from.
+/// As in RFC 9162, the hash does not include the size. The size must therefore come from the same trusted source as the
+/// hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Root {
-    /// Leaves, which are batches.
+    /// The number of leaves, one per batch.
     pub size: u64,
-    /// Hash and records; the records are also the offset after the last one.
+    /// The root hash and the record count. The count is also the offset after the last record.
     pub node: Node,
 }
 
 impl Root {
-    /// The root of the tree without leaves.
+    /// Returns the root of an empty tree.
     #[must_use]
     pub fn empty() -> Self {
         Self { size: 0, node: Node::empty() }
     }
 
-    /// Whether no tree has it: every batch has a record, and a tree without batches has none. What a stranger says of a
-    /// tree is checked before anything is computed from it.
+    /// Returns whether no tree can have this root. Every batch has at least one record, and an empty tree has none.
+    /// Check an untrusted root before computing anything from it.
     #[must_use]
     pub fn is_impossible(&self) -> bool {
         let Self { size, node } = self;
@@ -121,8 +122,8 @@ impl Root {
     }
 }
 
-/// The hash of a batch: BLAKE3 of its header and body as stored, without the padding after them. `None` if `batch` does
-/// not begin with a sound header of a batch that is all there.
+/// Returns the BLAKE3 hash of a batch's stored header and body, without padding. Returns `None` if `batch` does not
+/// start with a valid header followed by the complete body.
 #[must_use]
 pub fn batch_hash(batch: &[u8]) -> Option<Hash> {
     let header = BatchHeader::parse(batch).ok()?;
@@ -130,25 +131,26 @@ pub fn batch_hash(batch: &[u8]) -> Option<Hash> {
     Some(Hash(*blake3::hash(bytes).as_bytes()))
 }
 
-/// The leaf of a batch of so many records.
+/// Computes the leaf for a batch that has the hash `batch` and `records` records.
 #[must_use]
 pub fn leaf(batch: Hash, records: u64) -> Node {
     Node { hash: keyed(&LEAF, &Node { hash: batch, records }.encode()), records }
 }
 
-/// The node above two nodes.
+/// Computes the parent of two nodes.
 #[must_use]
 pub fn join(left: Node, right: Node) -> Node {
     let mut bytes = [0; 2 * NODE_BYTES];
     put(&mut bytes, 0, left.encode());
     put(&mut bytes, NODE_BYTES, right.encode());
-    // The hash holds both counts, so a sum beyond the range, which only a forger can bring, makes another hash than any
-    // that was ever signed.
+    // Only a forged proof can overflow the sum. Saturating is safe because the hash includes both counts, so it differs
+    // from every hash that was ever signed.
     let records = left.records.saturating_add(right.records);
     Node { hash: keyed(&NODE, &bytes), records }
 }
 
-/// Joins the nodes of neighbouring complete subtrees, from the right: the root over them. That of none is the empty one.
+/// Joins adjacent complete subtrees from right to left, and returns their common root. Returns the empty root if
+/// `nodes` is empty.
 #[must_use]
 pub fn bag(nodes: &[Node]) -> Node {
     let joined = nodes.iter().rev().copied().reduce(|right, left| join(left, right));

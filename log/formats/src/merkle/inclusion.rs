@@ -1,4 +1,4 @@
-//! That the batch with an offset is in a tree.
+//! Inclusion proofs, which show that the batch at an offset is in a tree.
 
 use std::ops::Range;
 
@@ -9,46 +9,47 @@ use super::{ProofError, STEP_BYTES};
 use crate::ids::Offset;
 use crate::limits::MERKLE_STEPS_MAX;
 
-/// One step from the root down.
+/// One step on the path from the root to a leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Hash of the child that the way does not take.
+    /// The hash of the child that is not on the path.
     pub sibling: Hash,
-    /// Records below the left child, whichever the way takes. The offset decides.
+    /// The number of records under the left child, whichever child is on the path. The offset determines the direction.
     pub left_records: u64,
 }
 
-/// The way from the root of a tree down to the leaf that holds an offset.
+/// The path from the root of a tree to the leaf that contains an offset.
 ///
-/// It says nowhere which leaf that is or which offsets it holds: [`InclusionProof::verify`] finds out.
+/// The proof does not state the leaf's index or offsets. [`InclusionProof::verify`] computes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InclusionProof {
-    /// The steps, that below the root first.
+    /// The steps, starting at the root.
     pub steps: Vec<Step>,
 }
 
-/// Where a batch is.
+/// The position of a batch in a tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Batches before it.
+    /// The leaf index, which is the number of preceding batches.
     pub index: u64,
-    /// The offsets of its records.
+    /// The offsets of the batch's records.
     pub offsets: Range<Offset>,
 }
 
-/// A subtree on the way down.
+/// The ranges of leaves and records in a subtree on the path.
 struct Part {
     leaves: Range<u64>,
     records: Range<u64>,
 }
 
 impl InclusionProof {
-    /// Checks that the batch that holds `offset` in the tree of `root` has the hash `batch`, and tells its place.
+    /// Verifies that the batch that contains `offset` in the tree of `root` has the hash `batch`, and returns the
+    /// position of the batch.
     ///
-    /// Hashes once per step, and once for the leaf.
+    /// Computes one hash per step, and one for the leaf.
     ///
     /// # Errors
-    /// If this does not prove it.
+    /// Fails if the proof does not establish that the batch is in the tree.
     pub fn verify(&self, root: &Root, offset: Offset, batch: Hash) -> Result<Place, ProofError> {
         let records = root.node.records;
         if root.is_impossible() {
@@ -63,7 +64,8 @@ impl InclusionProof {
         if node == root.node { Ok(place) } else { Err(ProofError::Root) }
     }
 
-    /// As [`Self::verify`], of a leaf whose batch is not at hand.
+    /// Returns whether the proof leads from `leaf` to `root`. Use it instead of [`Self::verify`] when the batch is not
+    /// available.
     #[must_use]
     pub fn leads(&self, root: &Root, offset: Offset, leaf: Node) -> bool {
         let whole = Part { leaves: 0..root.size, records: 0..root.node.records };
@@ -74,9 +76,9 @@ impl InclusionProof {
         climbed.is_ok_and(|(node, _)| node == root.node)
     }
 
-    /// The tree of the leaves before the one that holds `offset`: the left siblings of the way are its peaks, so whoever
-    /// reads on from there needs nothing else. It is as true as the proof: [`Self::verify`] it. `None` if the steps or the
-    /// counts are not those of a way in the tree of `root`.
+    /// Returns the frontier of all leaves before the leaf that contains `offset`. The left siblings on the path are its
+    /// peaks, so a reader can continue from that leaf without other nodes. The result is trustworthy only if the proof
+    /// passes [`Self::verify`]. Returns `None` if the steps or counts do not form a path in the tree of `root`.
     #[must_use]
     pub fn before(&self, root: &Root, offset: Offset) -> Option<Frontier> {
         let (mut size, mut index, mut start, mut peaks) = (root.size, 0, 0_u64, Vec::new());
@@ -99,7 +101,8 @@ impl InclusionProof {
         Frontier::from_peaks(index, peaks)
     }
 
-    /// Goes down to the leaf by the counts, and comes back with hashes: the node over `part`.
+    /// Descends to the leaf by the record counts and hashes on the way back up. Returns the root node of `part` and the
+    /// position of the leaf.
     fn climb(
         &self,
         part: &Part,
@@ -120,7 +123,7 @@ impl InclusionProof {
         }
         let left_size = split(size);
         let right_records = records.checked_sub(step.left_records).ok_or(ProofError::Counts)?;
-        // Every batch has a record.
+        // Every batch has at least one record.
         if step.left_records < left_size || right_records < size - left_size {
             return Err(ProofError::Counts);
         }
@@ -145,10 +148,11 @@ impl InclusionProof {
         }
     }
 
-    /// As sent: the number of steps, then per step the hash of the sibling and the records on the left.
+    /// Encodes the proof for transmission: the number of steps, followed by the sibling hash and left record count of
+    /// each step.
     ///
     /// # Panics
-    /// If it has more steps than any tree.
+    /// Panics if the proof has more than `MERKLE_STEPS_MAX` steps.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.steps.len() <= MERKLE_STEPS_MAX, "{} steps", self.steps.len());
@@ -161,10 +165,10 @@ impl InclusionProof {
         bytes
     }
 
-    /// Reads what [`Self::encode`] wrote.
+    /// Decodes the output of [`Self::encode`].
     ///
     /// # Errors
-    /// If the bytes are not that.
+    /// Fails if the bytes are not a valid encoding.
     pub fn decode(bytes: &[u8]) -> Result<Self, ProofError> {
         let nodes = decode_nodes(bytes)?;
         let step = |node: Node| Step { sibling: node.hash, left_records: node.records };
@@ -172,7 +176,7 @@ impl InclusionProof {
     }
 }
 
-/// A number of nodes and so many of them, nothing after.
+/// Decodes a node count followed by exactly that many nodes. Trailing bytes are an error.
 pub(super) fn decode_nodes(bytes: &[u8]) -> Result<Vec<Node>, ProofError> {
     let (&count, rest) = bytes.split_first().ok_or(ProofError::Malformed)?;
     let count = usize::from(count);

@@ -1,4 +1,4 @@
-//! Where a node lies: complete subtrees in post-order, so that appending never moves what is there.
+//! Node numbering. Complete subtrees are numbered in post-order, so appending never moves an existing node.
 //!
 //! ```text
 //!          6              14
@@ -10,39 +10,39 @@
 
 use std::ops::Range;
 
-/// A complete subtree: `2^height` leaves, the `index`-th such from the left.
+/// Identifies a complete subtree of `2^height` leaves by its `index` among the subtrees of that height.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct NodeId {
-    /// Levels above the leaves.
+    /// The number of levels above the leaves.
     pub height: u32,
-    /// Subtrees of that height to its left.
+    /// The number of subtrees of the same height to the left of this subtree.
     pub index: u64,
 }
 
 impl NodeId {
-    /// The leaf of a batch.
+    /// Returns the id of the leaf for batch number `index`.
     #[must_use]
     pub const fn leaf(index: u64) -> Self {
         Self { height: 0, index }
     }
 
-    /// The leaves below it.
+    /// Returns the range of leaves in the subtree.
     #[must_use]
     pub const fn leaves(self) -> Range<u64> {
         self.index << self.height..(self.index + 1) << self.height
     }
 
-    /// Its number: nodes that are complete before it is.
+    /// Returns the post-order number of the node, which is the number of nodes completed before it.
     #[must_use]
     pub const fn number(self) -> u64 {
-        // It is complete when its last leaf is there, `height` joins after that.
+        // The node is completed `height` joins after its last leaf is appended.
         nodes_before(self.leaves().end - 1) + self.height as u64
     }
 
-    /// Its two children.
+    /// Returns the left and right child.
     ///
     /// # Panics
-    /// For a leaf.
+    /// Panics if the node is a leaf.
     #[must_use]
     pub const fn children(self) -> [Self; 2] {
         assert!(self.height > 0, "a leaf has no children");
@@ -51,13 +51,15 @@ impl NodeId {
     }
 }
 
-/// Nodes of a tree of `leaves` leaves that are complete; also the number of leaf `leaves`.
+/// Returns the number of complete nodes in a tree with `leaves` leaves. This is also the node number of the leaf at
+/// index `leaves`.
 #[must_use]
 pub const fn nodes_before(leaves: u64) -> u64 {
     2 * leaves - leaves.count_ones() as u64
 }
 
-/// The fewest complete subtrees that make up a range of leaves, from left to right. For `0..size` the peaks of the tree.
+/// Returns the fewest complete subtrees that cover a range of leaves, from left to right. For `0..size`, these are the
+/// peaks of the tree.
 #[must_use]
 pub fn cover(leaves: Range<u64>) -> Vec<NodeId> {
     let Range { mut start, end } = leaves;
@@ -70,11 +72,12 @@ pub fn cover(leaves: Range<u64>) -> Vec<NodeId> {
     nodes
 }
 
-/// Leaves of the left part of a tree of `size` leaves: the largest power of two below.
+/// Returns the number of leaves in the left subtree of a tree with `size` leaves: the largest power of two below
+/// `size`.
 ///
 /// # Panics
-/// If there are fewer than two.
+/// Panics if `size` is less than two.
 pub(super) const fn split(size: u64) -> u64 {
-    assert!(size > 1, "a tree of one leaf is a leaf");
+    assert!(size > 1, "a tree with fewer than two leaves cannot be split");
     1 << (size - 1).ilog2()
 }

@@ -1,48 +1,48 @@
-//! Why a proof is not accepted.
+//! Errors of Merkle proof verification.
 
 use std::fmt;
 
 use crate::ids::Offset;
 
-/// Why a proof is not accepted. Whichever it is, what it was to prove is not proven.
+/// The reason that a Merkle proof was rejected. Every variant means that the claim is not proven.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ProofError {
-    /// The bytes end too early or too late, or announce more steps than any tree has.
+    /// The encoded proof is too short or too long, or declares more steps than any tree can have.
     Malformed,
-    /// The tree holds no record with that offset.
+    /// The tree has no record at the requested offset.
     Beyond {
-        /// What was asked for.
+        /// The requested offset.
         offset: Offset,
         /// The offset after the last record of the tree.
         end: Offset,
     },
-    /// It has more or fewer steps than the way in a tree of that size.
+    /// The number of steps does not match the length of the path in a tree of that size.
     Steps {
-        /// How many it has.
+        /// The number of steps in the proof.
         found: usize,
     },
-    /// Record counts that no tree of that size has.
+    /// The record counts are impossible for a tree of that size.
     Counts,
-    /// The first tree is larger than the second, or there is no tree of that size.
+    /// The first tree is larger than the second, or a tree size is impossible.
     Size,
-    /// The hashes lead to another root.
+    /// The root computed from the proof differs from the expected root.
     Root,
 }
 
 impl fmt::Display for ProofError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Malformed => formatter.write_str("the proof has another length than its steps"),
+            Self::Malformed => formatter.write_str("the length of the proof does not match its number of steps"),
             Self::Beyond { offset, end } => {
-                write!(formatter, "the tree ends before offset {end}, and {offset} is not in it")
+                write!(formatter, "offset {offset} is not in the tree, which ends before offset {end}")
             }
             Self::Steps { found } => {
-                write!(formatter, "a tree of that size has no way of {found} steps there")
+                write!(formatter, "the proof has {found} steps, which does not match a tree of that size")
             }
             Self::Counts => formatter.write_str("the record counts do not fit the tree"),
             Self::Size => formatter.write_str("the sizes of the trees are impossible"),
-            Self::Root => formatter.write_str("the hashes lead to another root"),
+            Self::Root => formatter.write_str("the hashes do not lead to the expected root"),
         }
     }
 }

@@ -1,8 +1,7 @@
-//! A tree that is grown once more from its nodes: in the order of their numbers, each checked against those before it.
+//! Rebuilds a Merkle tree from its nodes in node number order, and verifies each node against the earlier nodes.
 //!
-//! Whoever has kept the nodes of a tree, or gets them from somebody, knows with two hashes per leaf that they are those of a
-//! tree and what its root is. That the root is the right one says a checkpoint, and that the leaves are those of some batches say
-//! the batches.
+//! With two hashes per leaf, a caller that has stored or received the nodes can verify that they form a tree, and
+//! compute its root. The caller must still compare the root with a signed checkpoint, and the leaves with the batches.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,41 +9,43 @@ use std::ops::Range;
 use super::{Frontier, Node, ProofError, nodes_before};
 use crate::ids::Offset;
 
-/// A tree that grows from nodes. Invariant: `expected` are the nodes that the last leaf has completed and that were not taken yet.
+/// A tree that is being rebuilt from its nodes. Invariant: `expected` holds the nodes that the last leaf completed and
+/// that have not been supplied yet.
 #[derive(Clone, Debug, Default)]
 pub struct Regrowth {
     frontier: Frontier,
     expected: VecDeque<Node>,
-    /// Room for what a leaf completes.
+    /// A reusable buffer for the nodes that a leaf completes.
     completed: Vec<Node>,
 }
 
-/// A leaf that was taken.
+/// A leaf that `Regrowth` has accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GrownLeaf {
-    /// The offsets of its batch.
+    /// The offsets of the leaf's batch.
     pub offsets: Range<Offset>,
-    /// The leaf.
+    /// The leaf node.
     pub node: Node,
 }
 
 impl Regrowth {
-    /// Goes on with the nodes behind those of a tree with this right edge.
+    /// Resumes rebuilding with the nodes that follow the tree whose right edge is `frontier`.
     #[must_use]
     pub fn behind(frontier: Frontier) -> Self {
         Self { frontier, ..Self::default() }
     }
 
-    /// Number of the node to take next.
+    /// Returns the number of the next node to supply.
     #[must_use]
     pub fn next_number(&self) -> u64 {
         nodes_before(self.frontier.size()) - self.expected.len() as u64
     }
 
-    /// Takes the next node. Returns it with its offsets if it is a leaf.
+    /// Adds the next node. If the node is a leaf, returns it with its offsets.
     ///
     /// # Errors
-    /// If it is not the node over those before it, or there are more records than offsets. Nothing more can be taken then.
+    /// Fails if an inner node is not the parent of the earlier nodes, or if a leaf's record count is zero or overflows
+    /// the offsets. No more nodes may be added after an error.
     pub fn take(&mut self, node: Node) -> Result<Option<GrownLeaf>, ProofError> {
         if let Some(expected) = self.expected.pop_front() {
             return if expected == node { Ok(None) } else { Err(ProofError::Root) };
@@ -60,10 +61,10 @@ impl Regrowth {
         Ok(Some(GrownLeaf { offsets: Offset::new(first)..Offset::new(next), node }))
     }
 
-    /// The right edge of the tree.
+    /// Returns the right edge of the rebuilt tree.
     ///
     /// # Errors
-    /// If nodes of the last leaf are missing.
+    /// Fails if some of the nodes that the last leaf completes were not supplied.
     pub fn finish(self) -> Result<Frontier, ProofError> {
         if self.expected.is_empty() { Ok(self.frontier) } else { Err(ProofError::Size) }
     }
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
     use crate::merkle::{Hash, leaf};
 
-    /// The tree of so many batches, and its nodes.
+    /// Returns the frontier and nodes of a tree with `size` batches.
     fn tree(size: u8) -> (Frontier, Vec<Node>) {
         let (mut frontier, mut nodes) = (Frontier::new(), Vec::new());
         for number in 0..size {

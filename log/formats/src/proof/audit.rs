@@ -1,8 +1,8 @@
-//! What an auditor remembers of each batch, and how it names what has changed.
+//! The data that an auditor stores for each batch, and the classification of changes.
 //!
-//! A batch is remembered by its leaf, which finds any change, and by a digest of its records that does not depend on their
-//! order, which tells a change of order from a change of content. The digest is a sum of hashes: good enough to name a
-//! difference that the leaf has found, and trusted for nothing else.
+//! For each batch, the auditor stores the leaf and an order-independent digest of the records. The leaf detects any
+//! change, and the digest distinguishes reordering from altered content. The digest is a sum of hashes, so it is only
+//! used to classify a difference that the leaf has already detected.
 
 use std::ops::Range;
 
@@ -10,23 +10,23 @@ use crate::batch::{Batch, BatchError, BodyKind, Decoder};
 use crate::ids::Offset;
 use crate::merkle::{Hash, NODE_BYTES, Node, leaf};
 
-/// Bytes of an [`Entry`] in a file.
+/// Length in bytes of an encoded [`Entry`].
 pub const ENTRY_BYTES: usize = NODE_BYTES + 16;
 
-/// What is remembered of a batch.
+/// The data that an auditor stores for one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its leaf in the tree.
+    /// The batch's leaf in the Merkle tree.
     pub leaf: Node,
-    /// The sum of the hashes of its records; `None` if only the leaf is known.
+    /// The sum of the hashes of the batch's records, or `None` if only the leaf is known.
     pub digest: Option<u128>,
 }
 
 impl Entry {
-    /// What is to be remembered of a batch, sealed and sound.
+    /// Computes the entry for a sealed, verified batch.
     ///
     /// # Errors
-    /// If its body cannot be opened.
+    /// Fails if the body of the batch cannot be decoded.
     pub fn of(batch: &Batch<'_>, decoder: &mut Decoder) -> Result<Self, BatchError> {
         let header = batch.header();
         let content = &batch.bytes()[..crate::batch::HEADER_BYTES + header.body_len as usize];
@@ -44,7 +44,7 @@ impl Entry {
         Ok(Self { leaf: leaf(hash, records), digest: Some(digest) })
     }
 
-    /// As kept in a file.
+    /// Encodes the entry for storage in a file.
     #[must_use]
     pub fn encode(&self) -> [u8; ENTRY_BYTES] {
         let mut bytes = [0; ENTRY_BYTES];
@@ -53,7 +53,7 @@ impl Entry {
         bytes
     }
 
-    /// Reads what [`Entry::encode`] wrote.
+    /// Decodes the output of [`Entry::encode`].
     #[must_use]
     pub fn decode(bytes: &[u8; ENTRY_BYTES]) -> Self {
         let (mut node, mut digest) = ([0; NODE_BYTES], [0; 16]);
@@ -66,7 +66,7 @@ impl Entry {
     }
 }
 
-/// A hash of what a producer said: key, value, time and headers, each with its length.
+/// Hashes the fields that the producer set: key, value, create time and headers, each prefixed with its length.
 fn record_hash(row: &crate::batch::RecordView<'_>) -> u128 {
     let mut hasher = blake3::Hasher::new();
     let mut part = |bytes: Option<&[u8]>| {
@@ -83,26 +83,26 @@ fn record_hash(row: &crate::batch::RecordView<'_>) -> u128 {
     short(hasher.finalize())
 }
 
-/// The first half of a hash, as a number.
+/// Returns the first half of a hash as a number.
 fn short(hash: blake3::Hash) -> u128 {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&hash.as_bytes()[..16]);
     u128::from_le_bytes(bytes)
 }
 
-/// What happened to records.
+/// The kind of change that was made to records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Their bytes are others.
+    /// The contents of the records changed.
     Altered,
-    /// They are not there any more.
+    /// The records are missing.
     Dropped,
-    /// They are there, in another order.
+    /// The records are present but in a different order.
     Reordered,
 }
 
 impl Change {
-    /// The word of reports.
+    /// Returns the name used in reports.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -113,8 +113,8 @@ impl Change {
     }
 }
 
-/// The first difference between the batches that were remembered from offset `from` on and those that were found there, and
-/// the offsets that it concerns. `None` if there is none.
+/// Compares the `remembered` and `found` batches, which both start at offset `from`. Returns the first difference and
+/// the affected offsets, or `None` if there is no difference.
 #[must_use]
 pub fn difference(
     from: Offset,
@@ -139,7 +139,7 @@ pub fn difference(
     if let Some(count) = reordered(&remembered[index..], &found[index..]) {
         return Some((Change::Reordered, offsets(count)));
     }
-    // What comes next has moved up.
+    // If the next remembered batch is found at this position, the current batch was dropped.
     let moved_up = remembered
         .get(index + 1)
         .is_some_and(|next| next.digest.is_some() && next.digest == is.digest);
@@ -149,7 +149,8 @@ pub fn difference(
     Some((Change::Altered, offsets(was.leaf.records)))
 }
 
-/// How many records, if the first batches hold the same records in another order: within one, or over some.
+/// Returns the number of affected records if the leading batches contain the same records in a different order, within
+/// one batch or across several.
 fn reordered(remembered: &[Entry], found: &[Entry]) -> Option<u64> {
     let mut sums = ((0_u128, 0_u64), (0_u128, 0_u64));
     for (was, is) in remembered.iter().zip(found) {
@@ -167,7 +168,7 @@ mod tests {
     use super::*;
     use crate::batch::{BuilderConfig, Owner, Record, RowsBuilder, seal};
 
-    /// Batches of these values, from offset 100 on.
+    /// Returns the entries of batches with these values, starting at offset 100.
     fn entries(batches: &[&[&str]]) -> Vec<Entry> {
         let mut builder = RowsBuilder::new(BuilderConfig::default());
         let mut base_offset = Offset::new(100);

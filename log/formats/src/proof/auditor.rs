@@ -1,10 +1,12 @@
-//! The auditor of one partition: reads every batch, computes every root, and says where the server's word does not hold.
+//! The auditor for one partition. It reads every batch, recomputes every root, and reports where the server's claims
+//! are false.
 //!
-//! It remembers an entry per batch and the last checkpoint that it believed. A round takes the newest checkpoint, reads the
-//! batches up to it, and compares the root that came of them: equal roots prove that the new checkpoint continues the last
-//! one, without any proof of the server's. If they differ, the leaves that the server claims tell where.
+//! The auditor stores one entry per batch and the last checkpoint that it accepted. Each round fetches the newest
+//! checkpoint, reads the batches up to it, and compares the computed root with the signed root. Equal roots prove that
+//! the new checkpoint extends the last one, without a consistency proof from the server. If the roots differ, the
+//! auditor locates the difference with the leaves that the server reports.
 //!
-//! What is asked of a server is the trait [`Source`], so that a test can be a dishonest one.
+//! All requests to the server go through the [`Source`] trait, so tests can simulate a dishonest server.
 
 use std::ops::Range;
 
@@ -18,55 +20,57 @@ mod alarm;
 
 pub use alarm::{Alarm, Kind};
 
-/// Most batches that are compared from a difference on, to give it a name.
+/// The maximum number of batches after a difference that are compared to classify it.
 const COMPARED_MAX: usize = 64;
 
-/// Most alarms of one reading: a log that is wrong everywhere is told so often and not for every batch.
+/// The maximum number of alarms in one pass, so that a log that differs everywhere does not raise an alarm for every
+/// batch.
 const ALARMS_MAX: usize = 100;
 
-/// What a read came to.
+/// The result of a read from the server.
 #[derive(Clone, Debug)]
 pub enum Read {
-    /// Batches and marks as they are stored, at least one batch. The first holds the offset that was asked for.
+    /// Batches and commit marks as stored, with at least one batch. The first batch contains the requested offset.
     Batches(Vec<u8>),
-    /// The partition ends here.
+    /// The partition ends at the requested offset.
     End,
-    /// It begins behind this offset.
+    /// The partition starts after the requested offset.
     Removed {
-        /// Its first offset.
+        /// The first offset of the partition.
         low: Offset,
     },
-    /// The server says that it cannot read these.
+    /// The server reports that it cannot read the records at the requested offset.
     Damaged {
-        /// The offset after the last of them.
+        /// The offset after the last unreadable record.
         next: Offset,
     },
 }
 
-/// What is asked of a server about one partition.
+/// The requests that an auditor sends to a server about one partition.
 pub trait Source {
-    /// Why it does not answer.
+    /// The error for a failed request.
     type Error;
 
-    /// The newest checkpoint, if there is one.
+    /// Returns the newest signed checkpoint, if there is one.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// Fails if the request to the server fails.
     fn checkpoint(&mut self) -> Result<Option<SignedCheckpoint>, Self::Error>;
-    /// Batches from an offset on.
+    /// Reads batches starting at the offset `from`.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// Fails if the request to the server fails.
     fn read(&mut self, from: Offset) -> Result<Read, Self::Error>;
-    /// The leaves that the server claims: fewer if it has not so many.
+    /// Returns the leaves in `range` as the server reports them. The result is shorter if the server has fewer leaves.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// Fails if the request to the server fails.
     fn leaves(&mut self, range: Range<u64>) -> Result<Vec<Node>, Self::Error>;
-    /// The server's proof that a tree continues another, if it gives one.
+    /// Returns the server's proof that the tree of size `second` extends the tree of size `first`, if the server
+    /// provides one.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// Fails if the request to the server fails.
     fn consistency(
         &mut self,
         first: u64,
@@ -74,35 +78,35 @@ pub trait Source {
     ) -> Result<Option<ConsistencyProof>, Self::Error>;
 }
 
-/// What a round did.
+/// The amount of data that the auditor has read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// Batches read.
+    /// The number of batches read.
     pub batches: u64,
-    /// Records in them.
+    /// The number of records in the batches read.
     pub records: u64,
-    /// Bytes of them.
+    /// The total size in bytes.
     pub bytes: u64,
 }
 
-/// A batch that was read: its offsets, and what is to be remembered of it, or why it is no sound batch.
+/// A batch that was read: its offsets, and either its entry or the reason that it is invalid.
 type Seen = (Range<Offset>, Result<Entry, String>);
 
-/// The auditor of one partition. Invariant: the frontier is that of the entries, and what lies beyond the last checkpoint
-/// that was believed is forgotten at the end of a round.
+/// The auditor for one partition. Invariant: the frontier matches the entries, and entries beyond the last accepted
+/// checkpoint are discarded at the end of each round.
 pub struct Auditor {
     trust: Trust,
     frontier: Frontier,
     entries: Vec<Entry>,
     decoder: Decoder,
-    /// What was found, in the order in which it was.
+    /// The alarms, in the order in which they were raised.
     pub alarms: Vec<Alarm>,
-    /// What was read.
+    /// The amount of data read so far.
     pub coverage: Coverage,
 }
 
 impl Auditor {
-    /// An auditor that goes on from what it remembers; nothing for a new one.
+    /// Creates an auditor that resumes from stored entries. `entries` is empty for a new auditor.
     #[must_use]
     pub fn new(trust: Trust, entries: Vec<Entry>) -> Self {
         let mut frontier = Frontier::new();
@@ -119,34 +123,34 @@ impl Auditor {
         }
     }
 
-    /// Whether what it remembers has the root of the checkpoint that it goes on from.
+    /// Returns whether the stored entries produce the root of the last accepted checkpoint.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.trust.last().is_none_or(|last| last.checkpoint().tree() == self.frontier.root())
     }
 
-    /// The last checkpoint that was believed.
+    /// Returns the last accepted checkpoint.
     #[must_use]
     pub fn last(&self) -> Option<&SignedCheckpoint> {
         self.trust.last().and_then(Stated::signed)
     }
 
-    /// What it remembers, one entry per batch of that checkpoint.
+    /// Returns the stored entries, one per batch of the last accepted checkpoint.
     #[must_use]
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
 
-    /// Reads up to the newest checkpoint and compares.
+    /// Reads the batches up to the newest checkpoint, and compares their root with the signed root.
     ///
     /// # Errors
-    /// If the server does not answer. What is wrong with the log is an alarm and no error.
+    /// Fails if a request to the server fails. A problem in the log raises an alarm and is not an error.
     pub fn round<S: Source>(&mut self, source: &mut S) -> Result<(), S::Error> {
         let Some(new) = source.checkpoint()? else {
             if let Some(last) = self.trust.last() {
                 let gone = Offset::ZERO..last.checkpoint().end_offset;
                 let what =
-                    "there was a signed checkpoint of these records, and there is none any more";
+                    "these records had a signed checkpoint, but the server no longer has one";
                 self.alarms.push(Alarm::new(Kind::RolledBack, gone, what));
             }
             return Ok(());
@@ -165,7 +169,8 @@ impl Auditor {
         read.map(drop)
     }
 
-    /// Takes a checkpoint whose batches were read, if they have its root; otherwise says where they differ.
+    /// Accepts a checkpoint if the batches that were read produce its root. Otherwise raises an alarm that locates the
+    /// difference.
     fn believe<S: Source>(&mut self, source: &mut S, new: &SignedCheckpoint) -> bool {
         let root = self.frontier.root();
         if self.trust.advance_by_reading(*new, &root).is_ok() {
@@ -176,7 +181,7 @@ impl Auditor {
         false
     }
 
-    /// A checkpoint that cannot be believed, whatever the batches are.
+    /// Raises the alarm for a checkpoint that cannot be accepted, regardless of the batches.
     fn refuse<S: Source>(&mut self, source: &mut S, new: &SignedCheckpoint, distrust: Distrust) {
         let what = distrust.to_string();
         let alarm = match distrust {
@@ -194,14 +199,15 @@ impl Auditor {
         self.alarms.push(alarm);
     }
 
-    /// Reads batches until there are as many as the checkpoint has; `false` with an alarm if that cannot be.
+    /// Reads batches until the tree has the checkpoint's size. Raises an alarm and returns `false` if that is not
+    /// possible.
     fn read_to<S: Source>(
         &mut self,
         source: &mut S,
         new: &SignedCheckpoint,
     ) -> Result<bool, S::Error> {
         let (size, end) = (new.checkpoint().tree_size, new.checkpoint().end_offset);
-        // What is left of a batch may begin within it.
+        // The low watermark can be in the middle of a batch.
         let mut low = Offset::ZERO;
         while self.frontier.size() < size {
             let from = Offset::new(self.frontier.records());
@@ -213,7 +219,7 @@ impl Auditor {
                     self.take_removed(source, low, new)?
                 }
                 Read::Damaged { next } => {
-                    let what = "the server says that it cannot read them";
+                    let what = "the server reports that it cannot read these records";
                     Some(Alarm::new(Kind::Changed(Change::Dropped), from..next.max(from), what))
                 }
                 Read::End => None,
@@ -221,7 +227,7 @@ impl Auditor {
             let stuck = (self.frontier.size(), low) == before;
             let missing = || {
                 let what = format!(
-                    "the log ends at offset {from}, a signed checkpoint covers the offsets below {end}"
+                    "the log ends at offset {from}, but a signed checkpoint covers the offsets below {end}"
                 );
                 Alarm::new(Kind::Changed(Change::Dropped), from..end.max(from), what)
             };
@@ -233,7 +239,8 @@ impl Auditor {
         Ok(true)
     }
 
-    /// Appends the batches of a payload, up to `size` of them all, or says which of them cannot follow.
+    /// Appends the batches of a payload until the tree has `size` leaves. Returns an alarm for the first batch that is
+    /// invalid or out of sequence.
     fn take(&mut self, bytes: &[u8], from: Offset, size: u64) -> Option<Alarm> {
         let mut expected = from;
         for (offsets, entry) in self.seen(bytes, from) {
@@ -254,7 +261,8 @@ impl Auditor {
         self.entries.push(entry);
     }
 
-    /// Records that were removed before they were audited: their leaves are the server's word, which the root has to bear.
+    /// Appends the server's leaves for records that were removed before they were audited. The root comparison later
+    /// verifies these leaves.
     fn take_removed<S: Source>(
         &mut self,
         source: &mut S,
@@ -274,13 +282,13 @@ impl Auditor {
             let first = self.frontier.size();
             let leaves = source.leaves(first..size.min(first + 1024))?;
             if leaves.is_empty() {
-                return gone("they are not there any more, and neither are their leaves");
+                return gone("the records and their Merkle leaves are missing");
             }
             for leaf in leaves {
                 let next = Offset::new(self.frontier.records().saturating_add(leaf.records));
                 if leaf.records == 0 || next > end {
                     return gone(
-                        "they are not there any more, and their leaves are those of no tree",
+                        "the records are missing, and their Merkle leaves are invalid",
                     );
                 }
                 if next > low || self.frontier.size() == size {
@@ -292,7 +300,7 @@ impl Auditor {
         Ok(None)
     }
 
-    /// The batches of a payload that end behind `from`.
+    /// Parses and verifies the batches of a payload that end after `from`.
     fn seen(&mut self, bytes: &[u8], from: Offset) -> Vec<Seen> {
         let mut seen = Vec::new();
         for item in Items::new(bytes) {
@@ -318,8 +326,8 @@ impl Auditor {
         seen
     }
 
-    /// The leaves that the server claims where this auditor has entries. There may be fewer: that roots differ is certain
-    /// already, and a server that does not say where does not silence the alarm.
+    /// Fetches the server's leaves for the batches that the auditor has entries for. The result may be incomplete: the
+    /// roots are already known to differ, so a server cannot suppress the alarm by withholding leaves.
     fn claimed<S: Source>(&self, source: &mut S) -> Vec<Node> {
         let size = self.entries.len() as u64;
         let mut leaves = Vec::new();
@@ -333,7 +341,8 @@ impl Auditor {
         leaves
     }
 
-    /// Where the tree of the checkpoint and what was read part, as far as the leaves that the server claims tell.
+    /// Returns an alarm for the point where the checkpoint's tree diverges from the batches that were read, as far as
+    /// the server's leaves show it.
     fn locate<S: Source>(&self, source: &mut S, new: &SignedCheckpoint) -> Alarm {
         let leaves = self.claimed(source);
         let audited = self.trust.last().map_or(0, |last| last.checkpoint().tree_size);
@@ -344,7 +353,7 @@ impl Auditor {
         let start: u64 = self.entries[..same].iter().map(|entry| entry.leaf.records).sum();
         let Some(entry) = self.entries.get(same).filter(|_| same < leaves.len()) else {
             let what = if leaves.is_empty() {
-                "what is read does not lead to the signed root, and the server does not show its tree"
+                "the records read do not produce the signed root, and the server does not provide its tree"
             } else {
                 "the signed root is not the root of the tree that is served"
             };
@@ -352,7 +361,7 @@ impl Auditor {
         };
         let offsets = Offset::new(start)..Offset::new(start.saturating_add(entry.leaf.records));
         if (same as u64) < audited {
-            let what = "the tree that is served now is not the one that was audited: this batch is the first that differs";
+            let what = "the served tree is not the tree that was audited: this batch is the first that differs";
             let alarm = Alarm::new(Kind::Forked, offsets, what);
             return self.with_past(source, alarm, new, &leaves);
         }
@@ -363,11 +372,11 @@ impl Auditor {
             .collect();
         let change = difference(offsets.start, &claimed, &self.entries[same..]);
         let (change, offsets) = change.unwrap_or((Change::Altered, offsets));
-        let what = "what is read is not what was signed";
+        let what = "the records read differ from the records that were signed";
         Alarm::new(Kind::Changed(change), offsets, what)
     }
 
-    /// Adds the evidence that a longer tree has another past than the one that was signed before.
+    /// Adds evidence that the new tree does not extend the tree that was signed earlier.
     fn with_past<S: Source>(
         &self,
         source: &mut S,
@@ -389,10 +398,11 @@ impl Auditor {
         alarm.with_evidence(Equivocation::with_past(*last, *new, (node, proof)))
     }
 
-    /// Reads again what was audited before, from the first record that is left, and compares with what is remembered.
+    /// Reads the audited records again, starting at the first retained record, and compares them with the stored
+    /// entries.
     ///
     /// # Errors
-    /// As [`Auditor::round`].
+    /// Returns the errors of [`Auditor::round`].
     pub fn reread<S: Source>(&mut self, source: &mut S) -> Result<(), S::Error> {
         let Some(end) = self.trust.last().map(|last| last.checkpoint().end_offset) else {
             return Ok(());
@@ -414,14 +424,14 @@ impl Auditor {
                 }
                 Read::Damaged { next } => {
                     let next = next.max(at);
-                    let what = "the server says that it cannot read them";
+                    let what = "the server reports that it cannot read these records";
                     self.alarms.push(Alarm::new(Kind::Changed(Change::Dropped), at..next, what));
                     (at, index) = (next, self.index_at(next));
                 }
                 Read::End => {}
             }
             if at == start {
-                let what = "they were audited and are not there any more";
+                let what = "the records were audited earlier and are now missing";
                 self.alarms.push(Alarm::new(Kind::Changed(Change::Dropped), at..end, what));
                 break;
             }
@@ -429,7 +439,7 @@ impl Auditor {
         Ok(())
     }
 
-    /// The number of the first batch that ends behind `offset`.
+    /// Returns the index of the first batch that ends after `offset`.
     fn index_at(&self, offset: Offset) -> usize {
         let mut records = 0_u64;
         let ends_before = |entry: &&Entry| {
@@ -439,7 +449,8 @@ impl Auditor {
         self.entries.iter().take_while(ends_before).count()
     }
 
-    /// Compares what was seen with what is remembered, as far as that reaches; the offsets of the first difference.
+    /// Compares the batches that were read with the stored entries, up to the last entry. Returns the offsets of the
+    /// first difference.
     fn compare<S: Source>(
         &mut self,
         source: &mut S,
@@ -450,7 +461,7 @@ impl Auditor {
         let mut same = 0;
         for (offsets, entry) in &seen {
             let Some(remembered) = self.entries.get(*index) else { return Ok(None) };
-            // The first one may begin before the first record that is left.
+            // The first batch may start before the first retained record.
             let is_here = offsets.start <= *at && offsets.end > *at;
             if !is_here || entry.as_ref().map(|entry| entry.leaf) != Ok(remembered.leaf) {
                 break;
@@ -467,7 +478,7 @@ impl Auditor {
             self.alarms.push(alarm);
             return Ok(Some(offsets));
         }
-        // More of what follows tells whether it has only moved.
+        // Read more batches to determine whether the records were only reordered.
         while rest.len() < COMPARED_MAX {
             let next = rest.last().map_or(expected, |(offsets, _)| offsets.end);
             let Read::Batches(bytes) = source.read(next)? else { break };
@@ -482,7 +493,7 @@ impl Auditor {
         let Some((change, offsets)) = difference(expected, remembered, &found) else {
             return Ok(None);
         };
-        let what = "they are not what they were when they were audited";
+        let what = "the records have changed since they were audited";
         self.alarms.push(Alarm::new(Kind::Changed(change), offsets.clone(), what));
         Ok(Some(offsets))
     }
@@ -496,21 +507,22 @@ fn with_evidence(alarm: Alarm, evidence: Option<Box<Equivocation>>) -> Alarm {
     }
 }
 
-/// The entry of a batch that was read where `expected` is the next offset, or why it cannot stand there.
+/// Returns the entry of a batch that should start at `expected`, or an alarm if the batch is invalid or starts
+/// elsewhere.
 fn follows(
     expected: Offset,
     offsets: &Range<Offset>,
     entry: &Result<Entry, String>,
 ) -> Result<Entry, Alarm> {
     if offsets.start > expected {
-        let what = format!("what follows begins at offset {}", offsets.start);
+        let what = format!("the next batch begins at offset {}", offsets.start);
         return Err(Alarm::new(Kind::Changed(Change::Dropped), expected..offsets.start, what));
     }
     let here = expected..offsets.end.max(expected);
     match entry {
         Err(problem) => Err(Alarm::new(Kind::Changed(Change::Altered), here, problem.clone())),
         Ok(_) if offsets.start < expected => {
-            let what = format!("the batch there says that it begins at offset {}", offsets.start);
+            let what = format!("the batch at this position has the base offset {} in its header", offsets.start);
             Err(Alarm::new(Kind::Changed(Change::Altered), here, what))
         }
         Ok(entry) => Ok(*entry),

@@ -1,4 +1,4 @@
-//! The signed checkpoint: what a node states about a partition, in bytes that can only be read one way.
+//! The signed checkpoint: a node's statement about a partition, in a canonical encoding.
 //!
 //! ```text
 //!       0          8         16     24           28  32      40          48           56     88     96              128
@@ -7,12 +7,12 @@
 //!       | public key | signature of 0..128 |
 //! ```
 //!
-//! The magic is in what is signed, and the key signs nothing else than checkpoints, so that no other bytes of Pyralog can
-//! be passed off as one. `previous` is the hash of the checkpoint before it: a node that shows two histories has to sign
-//! two checkpoints after one. A time is the signer's word and nothing more.
+//! The signed bytes include the magic, and the key signs only checkpoints, so no other Pyralog data can be passed off
+//! as a checkpoint. `previous` is the hash of the preceding checkpoint, so a node that presents two histories must sign
+//! two successors of the same checkpoint. The time is only the signer's claim.
 //!
-//! Rejected: a structure of a library (CBOR, rkyv) around it. A canonical form would have to be proven, 224 fixed bytes are
-//! their own.
+//! A serialization library (CBOR, rkyv) was rejected because its encoding would have to be proven canonical. A fixed
+//! layout of 224 bytes is canonical by construction.
 
 use std::fmt;
 
@@ -21,10 +21,10 @@ use crate::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{i64_at, put, u32_at, u64_at};
 use crate::merkle::{Hash, Node, Root};
 
-/// Length of a signed checkpoint.
+/// Length of a signed checkpoint in bytes.
 pub const CHECKPOINT_BYTES: usize = STATEMENT_BYTES + KEY_BYTES + SIGNATURE_BYTES;
 
-/// Length of what is signed.
+/// Length in bytes of the statement that is signed.
 pub const STATEMENT_BYTES: usize = 128;
 
 const MAGIC: [u8; 8] = *b"PYSCP001";
@@ -41,43 +41,44 @@ const ROOT: usize = 56;
 const TIME: usize = 88;
 const PREVIOUS: usize = 96;
 
-/// What a node states about a partition.
+/// A node's statement about the Merkle tree of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The cluster.
+    /// The cluster id.
     pub cluster: u64,
-    /// The log, by its id: a name can be given to another log.
+    /// The log id. A name is not used because it can be reused for another log.
     pub log: LogId,
-    /// The partition.
+    /// The partition id.
     pub partition: PartitionId,
-    /// Under which ownership it was signed.
+    /// The ownership epoch in which the checkpoint was signed.
     pub epoch: Epoch,
-    /// Batches in the tree.
+    /// The number of batches in the tree.
     pub tree_size: u64,
-    /// The offset after the last record of the tree, which begins at offset 0: how many offsets it commits to.
+    /// The offset after the last record in the tree. The tree starts at offset 0, so this is also the number of offsets
+    /// that it commits to.
     pub end_offset: Offset,
-    /// The root of the tree.
+    /// The root hash of the tree.
     pub root: [u8; 32],
-    /// When it was signed, by the signer's clock.
+    /// The time of signing, according to the signer's clock.
     pub time: Timestamp,
-    /// [`Checkpoint::hash`] of the checkpoint of this partition that was signed before; zeros for the first.
+    /// The [`Checkpoint::hash`] of the partition's previous signed checkpoint, or zeros for the first checkpoint.
     pub previous: [u8; 32],
 }
 
-/// Why bytes are not a signed checkpoint.
+/// The reason that bytes are not a valid signed checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CheckpointError {
-    /// They are not [`CHECKPOINT_BYTES`] long.
+    /// The input is not [`CHECKPOINT_BYTES`] long.
     Length {
-        /// How many there are.
+        /// The actual length in bytes.
         found: usize,
     },
-    /// The magic is another, a reserved byte is not zero, or no tree has that size and that end.
+    /// The magic is wrong, a reserved byte is not zero, or the tree size and end offset are an impossible combination.
     Format,
-    /// The public key is none.
+    /// The public key is invalid.
     Key,
-    /// The signature does not fit the statement and the key.
+    /// The signature is not valid for the statement and the key.
     Signature,
 }
 
@@ -99,7 +100,7 @@ impl fmt::Display for CheckpointError {
 impl std::error::Error for CheckpointError {}
 
 impl Checkpoint {
-    /// The bytes that are signed.
+    /// Encodes the statement. These are the bytes that are signed.
     #[must_use]
     pub fn encode(&self) -> [u8; STATEMENT_BYTES] {
         let mut bytes = [0; STATEMENT_BYTES];
@@ -116,20 +117,20 @@ impl Checkpoint {
         bytes
     }
 
-    /// The tree that it is about.
+    /// Returns the root and size of the tree that the checkpoint describes.
     #[must_use]
     pub fn tree(&self) -> Root {
         let records = self.end_offset.get();
         Root { size: self.tree_size, node: Node { hash: Hash::new(self.root), records } }
     }
 
-    /// Its name: a hash of what is signed, without key and signature.
+    /// Returns the hash that identifies the checkpoint. It covers the statement, but not the key or the signature.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         blake3::derive_key(CONTEXT, &self.encode())
     }
 
-    /// Signs it.
+    /// Signs the checkpoint with `key`.
     #[must_use]
     pub fn sign(self, key: &NodeKey) -> SignedCheckpoint {
         SignedCheckpoint {
@@ -139,10 +140,11 @@ impl Checkpoint {
         }
     }
 
-    /// Reads what [`Self::encode`] wrote: a statement without a signature, which is worth what its bearer is.
+    /// Decodes the output of [`Self::encode`]. The statement has no signature, so it is only as trustworthy as its
+    /// source.
     ///
     /// # Errors
-    /// [`CheckpointError::Format`].
+    /// Returns [`CheckpointError::Format`] if the bytes are not a valid statement.
     pub fn decode(bytes: &[u8; STATEMENT_BYTES]) -> Result<Self, CheckpointError> {
         if bytes[..CLUSTER] != MAGIC || bytes[RESERVED..EPOCH] != [0; EPOCH - RESERVED] {
             return Err(CheckpointError::Format);
@@ -158,13 +160,14 @@ impl Checkpoint {
             time: Timestamp::new(i64_at(bytes, TIME)),
             previous: array_at(bytes, PREVIOUS),
         };
-        // Whoever trusts a key on first sight computes with what its holder says.
+        // With trust on first use, a client computes with values from an unknown signer, so the tree must be validated
+        // here.
         if found.tree().is_impossible() { Err(CheckpointError::Format) } else { Ok(found) }
     }
 }
 
-/// A checkpoint with a signature that holds. Invariant: it holds for the key that is named here, and whether that key is to
-/// be trusted is the reader's decision.
+/// A checkpoint with a valid signature. Invariant: the signature is valid for the key stored here. The reader must
+/// decide whether to trust that key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SignedCheckpoint {
     checkpoint: Checkpoint,
@@ -173,19 +176,19 @@ pub struct SignedCheckpoint {
 }
 
 impl SignedCheckpoint {
-    /// What was signed.
+    /// Returns the statement that was signed.
     #[must_use]
     pub const fn checkpoint(&self) -> &Checkpoint {
         &self.checkpoint
     }
 
-    /// Who signed it.
+    /// Returns the signer's public key.
     #[must_use]
     pub const fn key(&self) -> PublicKey {
         self.key
     }
 
-    /// Its bytes.
+    /// Encodes the statement, the key and the signature.
     #[must_use]
     pub fn encode(&self) -> [u8; CHECKPOINT_BYTES] {
         let mut bytes = [0; CHECKPOINT_BYTES];
@@ -195,10 +198,11 @@ impl SignedCheckpoint {
         bytes
     }
 
-    /// Reads a signed checkpoint and checks its signature, strictly: no bytes but those that were signed are accepted.
+    /// Decodes a signed checkpoint and verifies its signature strictly, so that only the exact bytes that were signed
+    /// are accepted.
     ///
     /// # Errors
-    /// [`CheckpointError`].
+    /// Returns a [`CheckpointError`] if the length, format, key or signature is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, CheckpointError> {
         if bytes.len() != CHECKPOINT_BYTES {
             return Err(CheckpointError::Length { found: bytes.len() });
@@ -215,17 +219,17 @@ impl SignedCheckpoint {
     }
 }
 
-/// What a server states about a partition: with its signature, or on its word alone if the log is not signed.
+/// A server's statement about a partition. It has a signature if the log is signed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stated {
-    /// Without a signature.
+    /// An unsigned checkpoint.
     Plain(Checkpoint),
-    /// With one that holds.
+    /// A checkpoint with a valid signature.
     Signed(SignedCheckpoint),
 }
 
 impl Stated {
-    /// What is stated.
+    /// Returns the statement.
     #[must_use]
     pub const fn checkpoint(&self) -> &Checkpoint {
         match self {
@@ -234,7 +238,7 @@ impl Stated {
         }
     }
 
-    /// The same with its signature, if it has one.
+    /// Returns the signed checkpoint, or `None` if the statement is unsigned.
     #[must_use]
     pub const fn signed(&self) -> Option<&SignedCheckpoint> {
         match self {
@@ -243,7 +247,8 @@ impl Stated {
         }
     }
 
-    /// Its bytes: [`CHECKPOINT_BYTES`] with a signature, [`STATEMENT_BYTES`] without.
+    /// Encodes the checkpoint. The result has [`CHECKPOINT_BYTES`] bytes if it is signed, and [`STATEMENT_BYTES`]
+    /// otherwise.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         match self {
@@ -252,10 +257,10 @@ impl Stated {
         }
     }
 
-    /// Reads either, and checks the signature of what has one.
+    /// Decodes a signed or unsigned checkpoint, and verifies the signature if there is one.
     ///
     /// # Errors
-    /// [`CheckpointError`].
+    /// Returns a [`CheckpointError`] if the length, format, key or signature is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, CheckpointError> {
         match <&[u8; STATEMENT_BYTES]>::try_from(bytes) {
             Ok(statement) => Checkpoint::decode(statement).map(Self::Plain),
@@ -276,7 +281,7 @@ impl From<SignedCheckpoint> for Stated {
     }
 }
 
-/// The bytes at `at`.
+/// Copies `LEN` bytes from position `at`.
 fn array_at<const LEN: usize>(bytes: &[u8], at: usize) -> [u8; LEN] {
     let mut array = [0; LEN];
     array.copy_from_slice(&bytes[at..at + LEN]);
@@ -370,7 +375,7 @@ mod tests {
 
     #[test]
     fn a_signature_with_another_encoding_of_its_number_is_refused() {
-        // s + L is the same number modulo the order of the group: without the strict check one statement would have two
+        // s + L equals s modulo the group order. Without strict verification, one statement would have two valid
         // signatures.
         let order: [u8; 32] = [
             0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9,

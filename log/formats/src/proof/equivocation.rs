@@ -1,11 +1,11 @@
-//! Evidence that a node broke its word: two checkpoints of one partition, signed by one key, that cannot both be true.
+//! Evidence that a node equivocated: two contradictory checkpoints of one partition, signed with the same key.
 //!
-//! It convinces anybody who knows the key, without the server and without whoever found it.
+//! Anyone who has the public key can verify the evidence, without the server or the party that found it.
 //!
-//! - Same size, other tree: a fork.
-//! - The later one (by the signer's own clock) is smaller: a rollback.
-//! - The larger one had another root when it was as small as the other: a fork. That it had is a consistency proof from
-//!   that other root.
+//! - A fork: the checkpoints have the same size but different trees.
+//! - A rollback: the later checkpoint (by the signer's own clock) is smaller.
+//! - A fork: the larger tree had a different root when it was the size of the smaller tree. A consistency proof from
+//!   that root establishes this.
 //!
 //! ```text
 //! | magic 8 | first checkpoint 224 | second checkpoint 224 | has a past u32 | 0 u32 | [past root 40 | proof] |
@@ -21,16 +21,16 @@ use crate::merkle::{ConsistencyProof, NODE_BYTES, Node, Root};
 const MAGIC: [u8; 8] = *b"PYEQV001";
 const FIXED_BYTES: usize = 8 + 2 * CHECKPOINT_BYTES + 8;
 
-/// What was done.
+/// The kind of misbehavior that the evidence proves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misdeed {
-    /// Two histories were signed.
+    /// Two conflicting histories were signed.
     Fork,
-    /// A history was signed that is shorter than one signed before.
+    /// A history was signed that is shorter than an earlier signed history.
     Rollback,
 }
 
-/// Why bytes are no evidence, or evidence of nothing.
+/// The error for evidence that is malformed or does not prove a contradiction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoEvidence;
 
@@ -47,18 +47,19 @@ impl std::error::Error for NoEvidence {}
 pub struct Equivocation {
     first: SignedCheckpoint,
     second: SignedCheckpoint,
-    /// What the tree of the second was at the size of the first, and the proof of that.
+    /// The root that the second tree had at the size of the first tree, and the consistency proof for that root.
     past: Option<(Node, ConsistencyProof)>,
 }
 
 impl Equivocation {
-    /// Two checkpoints in the order in which they were seen.
+    /// Creates evidence from two checkpoints, in the order in which they were seen.
     #[must_use]
     pub const fn pair(first: SignedCheckpoint, second: SignedCheckpoint) -> Self {
         Self { first, second, past: None }
     }
 
-    /// A checkpoint, a larger one, and the root that the larger one's tree had at the size of the other.
+    /// Creates evidence from a checkpoint, a larger checkpoint, and the root that the larger tree had at the size of
+    /// the smaller tree.
     #[must_use]
     pub const fn with_past(
         first: SignedCheckpoint,
@@ -68,16 +69,16 @@ impl Equivocation {
         Self { first, second, past: Some(past) }
     }
 
-    /// The checkpoints.
+    /// Returns the two checkpoints.
     #[must_use]
     pub const fn checkpoints(&self) -> [&SignedCheckpoint; 2] {
         [&self.first, &self.second]
     }
 
-    /// What it is evidence of.
+    /// Verifies the evidence and returns the misbehavior that it proves.
     ///
     /// # Errors
-    /// If it is none: the checkpoints may both be true, or are not one key's about one partition.
+    /// Fails if the checkpoints can both be true, or if they have different keys or partitions.
     pub fn verify(&self) -> Result<Misdeed, NoEvidence> {
         let (first, second) = (self.first.checkpoint(), self.second.checkpoint());
         if self.first.key() != self.second.key() || Subject::of(first) != Subject::of(second) {
@@ -100,7 +101,7 @@ impl Equivocation {
         }
     }
 
-    /// Its bytes.
+    /// Returns the encoded bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
@@ -115,10 +116,10 @@ impl Equivocation {
         bytes
     }
 
-    /// Reads what [`Equivocation::encode`] wrote; both signatures hold then.
+    /// Decodes the output of [`Equivocation::encode`] and verifies both signatures.
     ///
     /// # Errors
-    /// If the bytes are not that.
+    /// Fails if the bytes are not a valid encoding.
     pub fn decode(bytes: &[u8]) -> Result<Self, NoEvidence> {
         if bytes.len() < FIXED_BYTES || bytes[..8] != MAGIC {
             return Err(NoEvidence);
@@ -149,7 +150,7 @@ mod tests {
     use crate::merkle::{Frontier, Hash, leaf};
     use crate::proof::{Checkpoint, NodeKey};
 
-    /// A tree of batches with these marks, one record each, signed at `time`.
+    /// Returns a checkpoint, signed at `time`, of a tree that has one single-record batch for each byte in `marks`.
     fn signed(marks: &[u8], time: i64) -> SignedCheckpoint {
         let mut frontier = Frontier::new();
         for mark in marks {

@@ -1,7 +1,8 @@
-//! The node's Ed25519 key: the secret half with its file format, and the public half that clients pin.
+//! The node's Ed25519 key pair: the secret key with its file format, and the public key that clients pin.
 //!
-//! The file is `magic 8 | version u32 | CRC32C u32 | seed 32 | public key 32`. The public key is there so that a seed with
-//! a flipped bit is found: it would be another key, sound in itself, and every client would take the node for an impostor.
+//! The file layout is `magic 8 | version u32 | CRC32C u32 | seed 32 | public key 32`. The public key is stored to
+//! detect a flipped bit in the seed. A corrupt seed would still be a valid key, and every client would treat the node
+//! as an impostor.
 
 use std::fmt;
 
@@ -9,30 +10,30 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 
 use crate::layout::{Builder, Fields, FormatError};
 
-/// Bytes of a key, public or secret.
+/// Length of a public or secret key in bytes.
 pub const KEY_BYTES: usize = 32;
 
-/// Bytes of a signature.
+/// Length of a signature in bytes.
 pub const SIGNATURE_BYTES: usize = 64;
 
-/// Length of the file with the secret key.
+/// Length of the secret key file in bytes.
 pub const KEY_FILE_BYTES: usize = 16 + 2 * KEY_BYTES;
 
 const KEY_MAGIC: [u8; 8] = *b"PYKEY001";
 const VERSION: u32 = 1;
 const FINGERPRINT_CONTEXT: &str = "pyralog 2026 key fingerprint";
 
-/// Why bytes are not a key.
+/// The reason that a key cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyError {
     /// The text is not 64 hexadecimal digits.
     Text,
-    /// The 32 bytes are no public key, or one that signs for anybody.
+    /// The 32 bytes are not a valid public key, or are a weak key for which anyone can forge signatures.
     NotAKey,
-    /// The file is not what was written.
+    /// The key file is corrupt or has the wrong format.
     File(FormatError),
-    /// The file's secret key is not the one of its public key.
+    /// The secret key in the file does not match the public key in the file.
     Halves,
 }
 
@@ -45,7 +46,7 @@ impl fmt::Display for KeyError {
             Self::NotAKey => formatter.write_str("these 32 bytes are not an Ed25519 public key"),
             Self::File(error) => error.fmt(formatter),
             Self::Halves => {
-                formatter.write_str("the secret key is not the one of the public key beside it")
+                formatter.write_str("the secret key does not match the public key in the same file")
             }
         }
     }
@@ -60,44 +61,46 @@ impl std::error::Error for KeyError {
     }
 }
 
-/// A public key, as it is written: the point itself is six times as long, and is computed again for every signature, which
-/// costs a tenth of checking it. Invariant: a point that is not weak, so that a signature holds for one message only.
+/// An Ed25519 public key in compressed form. The decompressed point is six times as large, so it is recomputed for
+/// every signature, at a tenth of the cost of verification. Invariant: the point is not weak, so a signature is valid
+/// for only one message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct PublicKey([u8; KEY_BYTES]);
 
 impl PublicKey {
-    /// The key of these bytes.
+    /// Creates a public key from its bytes.
     ///
     /// # Errors
-    /// [`KeyError::NotAKey`].
+    /// Returns [`KeyError::NotAKey`] if the bytes are not a valid key or are a weak key.
     pub fn from_bytes(bytes: &[u8; KEY_BYTES]) -> Result<Self, KeyError> {
         let key = VerifyingKey::from_bytes(bytes).map_err(|_| KeyError::NotAKey)?;
         if key.is_weak() { Err(KeyError::NotAKey) } else { Ok(Self(*bytes)) }
     }
 
-    /// The key of 64 hexadecimal digits, as [`PublicKey`] displays.
+    /// Parses a key from 64 hexadecimal digits, the form in which [`PublicKey`] is displayed.
     ///
     /// # Errors
-    /// [`KeyError::Text`], [`KeyError::NotAKey`].
+    /// Returns [`KeyError::Text`] if the text is malformed, and [`KeyError::NotAKey`] if it is not a valid key.
     pub fn parse(text: &str) -> Result<Self, KeyError> {
         let bytes = blake3::Hash::from_hex(text.trim()).map_err(|_| KeyError::Text)?;
         Self::from_bytes(bytes.as_bytes())
     }
 
-    /// Its bytes.
+    /// Returns the bytes of the key.
     #[must_use]
     pub const fn to_bytes(self) -> [u8; KEY_BYTES] {
         self.0
     }
 
-    /// A short name for people to compare: 16 hexadecimal digits in groups of four.
+    /// Returns a short fingerprint for manual comparison: 16 hexadecimal digits in groups of four.
     #[must_use]
     pub fn fingerprint(self) -> String {
         let digits = hex(&blake3::derive_key(FINGERPRINT_CONTEXT, &self.to_bytes())[..8]);
         [&digits[..4], &digits[4..8], &digits[8..12], &digits[12..]].join("-")
     }
 
-    /// Whether `signature` is this key's for `message`. Strict: of all encodings of a signature only one is accepted.
+    /// Returns whether `signature` is a valid signature of `message` by this key. Verification is strict, so only the
+    /// canonical encoding of a signature is accepted.
     #[must_use]
     pub fn verifies(self, message: &[u8], signature: &[u8; SIGNATURE_BYTES]) -> bool {
         let key = VerifyingKey::from_bytes(&self.0);
@@ -117,18 +120,18 @@ impl fmt::Debug for PublicKey {
     }
 }
 
-/// The secret key of a node. Wiped from memory when dropped; prints without its secret.
+/// The secret key of a node. It is zeroed when dropped, and its `Debug` output omits the secret.
 #[derive(Clone)]
 pub struct NodeKey(SigningKey);
 
 impl NodeKey {
-    /// The key of this secret, which must be entropy.
+    /// Creates a key from `seed`, which must be random.
     #[must_use]
     pub fn from_seed(seed: &[u8; KEY_BYTES]) -> Self {
         Self(SigningKey::from_bytes(seed))
     }
 
-    /// The half that is shown.
+    /// Returns the public key.
     #[must_use]
     pub fn public(&self) -> PublicKey {
         PublicKey(self.0.verifying_key().to_bytes())
@@ -140,7 +143,7 @@ impl NodeKey {
         self.0.sign(message).to_bytes()
     }
 
-    /// The file that keeps it.
+    /// Encodes the contents of the key file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut builder = Builder::new(KEY_MAGIC, VERSION);
@@ -152,10 +155,10 @@ impl NodeKey {
         builder.finish()
     }
 
-    /// Reads the file.
+    /// Decodes the contents of a key file.
     ///
     /// # Errors
-    /// [`KeyError`] if it is not exactly what was written.
+    /// Returns a [`KeyError`] if the bytes are not exactly the output of `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Self, KeyError> {
         let mut fields = Fields::open(bytes, KEY_MAGIC, VERSION).map_err(KeyError::File)?;
         let mut halves = [[0; KEY_BYTES]; 2];
@@ -175,12 +178,12 @@ impl fmt::Debug for NodeKey {
     }
 }
 
-/// Lower-case hexadecimal digits of `bytes`.
+/// Formats `bytes` as lowercase hexadecimal digits.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     use fmt::Write;
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes every digit");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     })
 }
@@ -189,7 +192,7 @@ pub fn hex(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    /// The first test of RFC 8032, section 7.1.
+    /// The first test vector of RFC 8032, section 7.1.
     const SEED: &str = "9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60";
     const PUBLIC: &str = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";
     const EMPTY_SIGNED: &str = "e5564300c360ac729086e2cc806e828a84877f1eb8e5d974d873e06522490155\
@@ -233,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_key_that_signs_for_anybody_is_refused() {
-        // The neutral element: every message has a signature that it accepts.
+        // This is the identity element. For that key, anyone can create a valid signature for any message.
         let mut neutral = [0; KEY_BYTES];
         neutral[0] = 1;
         assert_eq!(PublicKey::from_bytes(&neutral), Err(KeyError::NotAKey));

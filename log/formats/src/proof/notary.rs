@@ -1,13 +1,13 @@
-//! The notary: a commitment to a file in a record, and the receipt that proves when it was there.
+//! Notarization: a record that holds a commitment to a file, and a receipt that proves when the record was in the log.
 //!
-//! The record holds `magic 8 | commitment 32`, the commitment is a hash of a salt, the file's hash and length, and what the
-//! receipt says about the file. Without the receipt the commitment tells nobody anything: the salt is 32 bytes of entropy.
-//! With it, every word of the receipt is bound.
+//! The record holds `magic 8 | commitment 32`. The commitment is a hash of a salt, the file's hash and length, and the
+//! receipt's description of the file. The salt is 32 random bytes, so the commitment reveals nothing without the
+//! receipt. Given the receipt, the commitment binds the whole description.
 //!
-//! What a receipt proves: whoever holds the key stated that a record with this commitment was in this log when the
-//! checkpoint was signed. If it brings an earlier checkpoint that ends before the record, then also that it was not yet
-//! there then, by the same signer's clock. It does not prove that the signer's clock was right, who made the file, or that
-//! nobody else had it before.
+//! A receipt proves that the key holder stated that a record with this commitment was in this log when the checkpoint
+//! was signed. If the receipt includes an earlier checkpoint that ends before the record, it also proves that the
+//! record was not yet in the log at that time, by the same signer's clock. It does not prove that the signer's clock
+//! was correct, who created the file, or that nobody had the file earlier.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -18,30 +18,30 @@ use super::trust::Subject;
 use crate::ids::Offset;
 use crate::merkle::{ConsistencyProof, ProofError};
 
-/// What begins the value of a notary record.
+/// The magic at the start of the value of a notary record.
 pub const NOTARY_MAGIC: [u8; 8] = *b"PYNOT001";
 
 const COMMITMENT_CONTEXT: &str = "pyralog 2026 notary commitment";
 
-/// What a commitment is about. Every part of it is hashed, with its length.
+/// The data that a commitment covers. Every field is hashed, and variable-length fields are prefixed with their length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// Entropy, so that a file cannot be guessed from its commitment.
+    /// Random bytes that prevent guessing the file from its commitment.
     pub salt: [u8; 32],
-    /// BLAKE3 of the file.
+    /// The BLAKE3 hash of the file.
     pub hash: [u8; 32],
-    /// Its length in bytes.
+    /// The length of the file in bytes.
     pub length: u64,
-    /// Its name, as it was given.
+    /// The file name, as the user gave it.
     pub name: String,
-    /// What the notarizer wanted to say about it.
+    /// The user's note about the file.
     pub note: String,
 }
 
-/// BLAKE3 and length of what `input` has, read to its end, 256 KiB at a time.
+/// Reads `input` to its end, 256 KiB at a time, and returns its BLAKE3 hash and length.
 ///
 /// # Errors
-/// If it cannot be read.
+/// Fails if `input` cannot be read.
 pub fn hash_of(mut input: impl Read) -> io::Result<([u8; 32], u64)> {
     let mut hasher = blake3::Hasher::new();
     let mut buffer = vec![0; 256 << 10];
@@ -56,7 +56,7 @@ pub fn hash_of(mut input: impl Read) -> io::Result<([u8; 32], u64)> {
 }
 
 impl Committed {
-    /// The value of the record.
+    /// Returns the value of the notary record: the magic, followed by the commitment.
     #[must_use]
     pub fn value(&self) -> Vec<u8> {
         let mut hasher = blake3::Hasher::new_derive_key(COMMITMENT_CONTEXT);
@@ -70,30 +70,30 @@ impl Committed {
     }
 }
 
-/// A receipt: everything that is needed to verify it, but the file.
+/// A notary receipt. It contains everything needed for verification except the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// What was committed to.
+    /// The data that the commitment covers.
     pub committed: Committed,
-    /// The record with the commitment.
+    /// The proof of the record that holds the commitment.
     pub proof: RecordProof,
-    /// The checkpoint that it is proven against.
+    /// The checkpoint that the record is proven against.
     pub checkpoint: SignedCheckpoint,
-    /// An earlier checkpoint, and that the other one continues it.
+    /// An earlier checkpoint, and the proof that `checkpoint` extends it.
     pub before: Option<(SignedCheckpoint, ConsistencyProof)>,
 }
 
-/// Why a receipt proves nothing.
+/// The reason that a receipt failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReceiptError {
     /// The record is not in the tree of the checkpoint.
     Record(RecordProofError),
-    /// The record holds another commitment, or none: the receipt was altered, or is about another record.
+    /// The record holds a different commitment or none. The receipt was altered or refers to another record.
     Commitment,
-    /// The earlier checkpoint is another partition's or another key's, or covers the record too, or is not earlier.
+    /// The earlier checkpoint has a different partition or key, already covers the record, or is not actually earlier.
     Before,
-    /// The earlier checkpoint is not the beginning of the other.
+    /// The tree of the earlier checkpoint is not a prefix of the tree of the later checkpoint.
     Consistency(ProofError),
 }
 
@@ -104,12 +104,12 @@ impl fmt::Display for ReceiptError {
             Self::Commitment => formatter
                 .write_str("the record holds another commitment than the receipt describes"),
             Self::Before => {
-                formatter.write_str("the earlier checkpoint of the receipt does not belong to it")
+                formatter.write_str("the receipt's earlier checkpoint does not belong to this receipt")
             }
             Self::Consistency(error) => {
                 write!(
                     formatter,
-                    "the checkpoint does not continue the earlier one of the receipt: {error}"
+                    "the checkpoint does not extend the receipt's earlier checkpoint: {error}"
                 )
             }
         }
@@ -127,17 +127,17 @@ impl std::error::Error for ReceiptError {
 }
 
 impl Receipt {
-    /// The offset of the record.
+    /// Returns the offset of the record.
     #[must_use]
     pub const fn offset(&self) -> Offset {
         self.proof.offset()
     }
 
-    /// Checks all of the receipt but the file, and returns the record. Whether the key of the checkpoint is to be trusted,
-    /// and whether the file has the hash, is the caller's matter.
+    /// Verifies the receipt and returns the record. The caller must separately check that the checkpoint's key is
+    /// trusted and that the file has the committed hash.
     ///
     /// # Errors
-    /// [`ReceiptError`].
+    /// Returns a [`ReceiptError`] if any part of the receipt fails verification.
     pub fn verify(&self) -> Result<ProvenRecord, ReceiptError> {
         let checkpoint = self.checkpoint.checkpoint();
         let record = self.proof.verify(checkpoint, self.offset()).map_err(ReceiptError::Record)?;

@@ -1,15 +1,17 @@
-//! The proof of one record: the chunks of its batch that hold it, and the way from the batch to the root.
+//! The proof of a single record: the chunks of its batch that contain it, and the Merkle path from the batch to the
+//! root.
 //!
 //! ```text
 //! | magic 8 | offset u64 | bytes of the way u32 | bytes of the slice u32 | the way | the slice |
 //! ```
 //!
-//! Of a batch that is not compressed the chunks with header, directory, the record's entries in the columns and its bytes
-//! are disclosed; of any other the whole batch. Neighbours in the same chunks are disclosed too: 1 KiB is the grain.
+//! For an uncompressed batch, the proof discloses the chunks that contain the header, the directory, the record's
+//! column entries and the record's bytes. For any other batch, it discloses the whole batch. Chunks are 1 KiB, so
+//! neighboring records in the same chunks are disclosed too.
 //!
-//! What a verifier takes from the proof is never a place. The way says how many records lie on its left, the root says how
-//! many there are, both are hashed; so the offset that was asked for decides which leaf it is, and the header in the
-//! disclosed chunk has to agree with what follows from the tree.
+//! A verifier never trusts a position from the proof. The path gives the number of records to its left, the root gives
+//! the total, and the hashes cover both. The requested offset therefore determines the leaf, and the header in the
+//! disclosed chunk must match the offsets computed from the tree.
 
 use std::fmt;
 use std::ops::Range;
@@ -28,28 +30,28 @@ use crate::merkle::{Hash, InclusionProof, ProofError};
 const MAGIC: [u8; 8] = *b"PYRPF001";
 const FIXED_BYTES: usize = 24;
 
-/// Why a record is not proven.
+/// The reason that a record proof failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RecordProofError {
-    /// The bytes are no proof of a record.
+    /// The bytes are not a valid record proof.
     Format,
-    /// The slice of the batch is none.
+    /// The slice of the batch is invalid.
     Slice(SliceError),
-    /// The way does not lead from the batch to the root.
+    /// The Merkle path does not lead from the batch to the root.
     Tree(ProofError),
-    /// The disclosed chunks are not those of a batch with this record.
+    /// The disclosed chunks are not part of a valid batch that contains this record.
     Batch(BatchError),
-    /// The header of the batch says other offsets than the tree.
+    /// The offsets in the batch header differ from the offsets computed from the tree.
     Place {
-        /// What follows from the tree: the first and the offset after the last.
+        /// The first offset and the end offset (exclusive), as computed from the tree.
         tree: (Offset, Offset),
-        /// What the header says.
+        /// The first offset and the end offset (exclusive), according to the header.
         header: (Offset, Offset),
     },
     /// A part of the record is not disclosed.
     Hidden,
-    /// The batch holds a table of Arrow, not rows: it is proven as a whole, and has no single records.
+    /// The batch holds an Arrow table instead of rows. It has no individual records, and can only be proven as a whole.
     NotRows,
 }
 
@@ -62,12 +64,12 @@ impl fmt::Display for RecordProofError {
             Self::Batch(error) => error.fmt(formatter),
             Self::Place { tree, header } => write!(
                 formatter,
-                "the batch says that it holds offsets {} to {}, in the tree it holds {} to {} (exclusive)",
+                "the batch header has offsets {} to {}, but the tree has {} to {} (exclusive)",
                 header.0, header.1, tree.0, tree.1
             ),
             Self::Hidden => formatter.write_str("a part of the record is not disclosed"),
             Self::NotRows => {
-                formatter.write_str("the batch is a table of Arrow, it has no single records")
+                formatter.write_str("the batch is an Arrow table and has no individual records")
             }
         }
     }
@@ -99,28 +101,28 @@ impl From<LoneError> for RecordProofError {
     }
 }
 
-/// A record that is in a tree.
+/// A record that is proven to be in a Merkle tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProvenRecord {
-    /// Its offset.
+    /// The offset of the record.
     pub offset: Offset,
-    /// Its key, or `None` without one.
+    /// The key, or `None` if the record has no key.
     pub key: Option<Vec<u8>>,
-    /// Its value, or `None` for a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<Vec<u8>>,
-    /// Its headers, in the producer's order.
+    /// The headers, in the producer's order.
     pub headers: Vec<(String, Option<Vec<u8>>)>,
-    /// When its producer made it, by the producer's clock.
+    /// The time at which the producer created the record, according to the producer's clock.
     pub create_time: Timestamp,
-    /// When the owner of the partition took its batch, by the owner's clock.
+    /// The time at which the partition's owner appended the batch, according to the owner's clock.
     pub append_time: Timestamp,
-    /// Under which ownership it was taken.
+    /// The ownership epoch in which the batch was appended.
     pub epoch: Epoch,
-    /// The Scarab id of the first record of its batch, or zero.
+    /// The Scarab id of the first record in the batch, or zero.
     pub scarab_base: u64,
-    /// Its place in the batch: its id is so many ticks after `scarab_base`.
+    /// The index of the record in its batch. The record's id is `index` ticks after `scarab_base`.
     pub index: u32,
-    /// The hash of its batch.
+    /// The hash of the batch that contains the record.
     pub batch_hash: Hash,
 }
 
@@ -129,18 +131,19 @@ pub struct ProvenRecord {
 pub struct RecordProof {
     offset: Offset,
     inclusion: InclusionProof,
-    /// As [`slice::disclose`] makes it.
+    /// The disclosed chunks, as encoded by [`slice::disclose`].
     slice: Vec<u8>,
 }
 
 impl RecordProof {
-    /// Discloses record `offset` of `batch`, a whole batch as it is stored, to which `inclusion` leads. Hashes the batch.
+    /// Builds the proof for the record at `offset`. `batch` is the whole stored batch, and `inclusion` is its inclusion
+    /// proof. Hashes the whole batch.
     ///
     /// # Errors
-    /// If it is not a sound batch of rows.
+    /// Fails if `batch` is not a valid batch with a rows body.
     ///
     /// # Panics
-    /// If the batch does not hold the offset.
+    /// Panics if the batch does not contain `offset`.
     pub fn new(
         batch: &[u8],
         offset: Offset,
@@ -168,20 +171,20 @@ impl RecordProof {
         Ok(Self { offset, inclusion, slice: slice::disclose(content, &ranges) })
     }
 
-    /// The offset of the record.
+    /// Returns the offset of the record.
     #[must_use]
     pub const fn offset(&self) -> Offset {
         self.offset
     }
 
-    /// Its bytes.
+    /// Returns the encoded bytes.
     ///
     /// # Panics
-    /// Never: what a proof is made of is limited.
+    /// Never panics, because every part of a proof has a size limit.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let inclusion = self.inclusion.encode();
-        let number = |len: usize| u32::try_from(len).expect("proofs are short").to_le_bytes();
+        let number = |len: usize| u32::try_from(len).expect("the length of a proof fits in u32").to_le_bytes();
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&self.offset.get().to_le_bytes());
         bytes.extend_from_slice(&number(inclusion.len()));
@@ -191,10 +194,10 @@ impl RecordProof {
         bytes
     }
 
-    /// Reads what [`RecordProof::encode`] wrote. It is proven by [`RecordProof::verify`] only.
+    /// Decodes the output of [`RecordProof::encode`]. Nothing is proven until [`RecordProof::verify`] succeeds.
     ///
     /// # Errors
-    /// If the bytes are not that.
+    /// Fails if the bytes are not a valid encoding.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordProofError> {
         if bytes.len() > RECORD_PROOF_BYTES_MAX || bytes.len() < FIXED_BYTES || bytes[..8] != MAGIC
         {
@@ -210,8 +213,8 @@ impl RecordProof {
         Ok(Self { offset: Offset::new(u64_at(fixed, 8)), inclusion, slice: slice.to_vec() })
     }
 
-    /// Checks that the record at `offset`, which is what the caller wants proven, is in the tree of `checkpoint`, and returns
-    /// it. Who signed the checkpoint, and for which log, is the caller's matter.
+    /// Verifies that the record at `offset`, which the caller chooses, is in the tree of `checkpoint`, and returns the
+    /// record. The caller must separately check the checkpoint's signer and log.
     ///
     /// # Errors
     /// [`RecordProofError`]: then nothing is proven.
@@ -261,20 +264,21 @@ impl RecordProof {
     }
 }
 
-/// The place of `offset` in the batch with this header, which holds it, if it has rows and no gaps.
+/// Returns the index of `offset` in the batch that has this header. The batch must contain the offset. Fails unless the
+/// batch has a rows body without gaps.
 fn index_of(header: &BatchHeader, offset: Offset) -> Result<usize, RecordProofError> {
     let base = header.owner.base_offset;
     if header.body_kind != BodyKind::Rows {
         return Err(RecordProofError::NotRows);
     }
     if header.next_offset().since(base) != u64::from(header.record_count) {
-        // Compaction left gaps. Logs with proofs are not compacted.
+        // The batch has gaps from compaction, but logs with proofs are never compacted.
         return Err(RecordProofError::Format);
     }
     usize::try_from(offset.since(base)).map_err(|_| RecordProofError::Format)
 }
 
-/// The record, with what the header of its batch says of it.
+/// Combines a record with the metadata from its batch header.
 fn proven(
     record: &LoneRecord<'_>,
     header: &BatchHeader,
@@ -295,7 +299,7 @@ fn proven(
         append_time: header.owner.append_time,
         epoch: header.owner.epoch,
         scarab_base: header.owner.scarab_base,
-        index: u32::try_from(index).expect("it is below the records of a batch"),
+        index: u32::try_from(index).expect("the index is below the record count of the batch"),
         batch_hash,
     }
 }

@@ -1,19 +1,21 @@
-//! Chunk slices: some bytes of a content, and proof that they are in the content with a given BLAKE3 hash.
+//! Chunk slices: parts of some content, with a proof that they belong to the content that has a given BLAKE3 hash.
 //!
-//! BLAKE3 hashes chunks of 1 KiB and joins them in a binary tree. A slice is a walk through that tree, parents before
-//! children, left before right: a subtree without a disclosed chunk is its chaining value, one that is disclosed as a whole
-//! is its bytes, any other is its two halves. The walk computes the hash of the whole.
+//! BLAKE3 hashes 1 KiB chunks and combines them in a binary tree. A slice is a pre-order traversal (walk) of that tree,
+//! left before right. A subtree with no disclosed chunk is encoded as its chaining value, a fully disclosed subtree as
+//! its bytes, and any other subtree as its two halves. Replaying the traversal computes the hash of the whole content.
 //!
 //! ```text
 //! | content length u32 | runs u32 | runs x (first chunk u32, chunks u32) | the walk |
 //! ```
 //!
-//! A chunk's chaining value depends on its place in the content. So a disclosed chunk that leads to the right hash *is* the
-//! chunk of that place, whatever length the slice claims. The length itself is proven only if the last chunk is disclosed;
-//! whoever needs it takes it from the disclosed bytes (a batch's header has it) and compares.
+//! A chunk's chaining value depends on its position in the content. A disclosed chunk that leads to the correct hash
+//! therefore *is* the chunk at that position, whatever length the slice claims. The length itself is proven only if the
+//! last chunk is disclosed. A caller that needs the length must read it from the disclosed bytes (a batch header has
+//! it) and compare.
 //!
-//! The crate `bao-tree` was rejected: it keeps the tree in a file beside the content and encodes for streams over networks.
-//! Here the whole content is at hand on one side and a few chunks on the other; `blake3::hazmat` and one recursion do.
+//! The `bao-tree` crate was rejected because it keeps the tree in a file next to the content and encodes for network
+//! streaming. Here the prover has the whole content and the verifier has a few chunks, so `blake3::hazmat` and one
+//! recursion are enough.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -27,24 +29,24 @@ use blake3::{CHUNK_LEN, Hash, Hasher};
 use crate::layout::u32_at;
 use crate::limits::{BATCH_BYTES_MAX, SLICE_RUNS_MAX};
 
-/// Bytes before the runs.
+/// Length in bytes of the fixed fields before the run table.
 const FIXED_BYTES: usize = 8;
 
-/// Bytes of a run.
+/// Length in bytes of one entry in the run table.
 const RUN_BYTES: usize = 8;
 
-/// Why bytes are not a slice.
+/// The reason that bytes are not a valid slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SliceError {
-    /// They end within the slice, or go on behind it.
+    /// The input ends within the slice, or has extra bytes after it.
     Length,
-    /// The content is empty or longer than any batch.
+    /// The content is empty or exceeds the maximum batch size.
     Content {
-        /// Its length, as claimed.
+        /// The claimed length of the content in bytes.
         found: usize,
     },
-    /// There is no run, or too many, or they are not in order, apart from each other and within the content.
+    /// There are no runs or too many, or the runs are out of order, touch each other or extend beyond the content.
     Runs,
 }
 
@@ -52,12 +54,13 @@ impl fmt::Display for SliceError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Length => {
-                formatter.write_str("the slice has another length than its content needs")
+                formatter.write_str("the length of the slice does not match its content")
             }
             Self::Content { found } => {
                 write!(
                     formatter,
-                    "a content of {found} bytes: at least 1, at most {BATCH_BYTES_MAX}"
+                    "the slice claims {found} bytes of content, but it must have 1 to \
+                     {BATCH_BYTES_MAX}"
                 )
             }
             Self::Runs => {
@@ -69,21 +72,21 @@ impl fmt::Display for SliceError {
 
 impl std::error::Error for SliceError {}
 
-/// A run of chunks, counted from 0.
+/// A range of consecutive chunk indexes, counted from 0.
 type Run = Range<usize>;
 
-/// Discloses the chunks of `content` that hold `ranges`, which may overlap and be in any order. Hashes all of the content:
-/// 0.2 ms for a MiB.
+/// Builds a slice that discloses the chunks of `content` that contain `ranges`. The ranges may overlap and be in any
+/// order. Hashes the whole content, which takes 0.2 ms per MiB.
 ///
 /// # Panics
-/// If the content is empty or longer than [`BATCH_BYTES_MAX`], if a range is empty or leaves it, or if there is none: what
-/// is disclosed is chosen by this program.
+/// Panics if the content is empty or longer than [`BATCH_BYTES_MAX`], if `ranges` is empty, or if a range is empty or
+/// out of bounds. These arguments are never untrusted input.
 #[must_use]
 pub fn disclose(content: &[u8], ranges: &[Range<usize>]) -> Vec<u8> {
-    assert!((1..=BATCH_BYTES_MAX).contains(&content.len()), "a content of {} bytes", content.len());
+    assert!((1..=BATCH_BYTES_MAX).contains(&content.len()), "invalid content length: {} bytes", content.len());
     let runs = runs_of(content.len(), ranges);
     let number =
-        |value: usize| u32::try_from(value).expect("it is below BATCH_BYTES_MAX").to_le_bytes();
+        |value: usize| u32::try_from(value).expect("the value is below BATCH_BYTES_MAX").to_le_bytes();
     let mut out = Vec::new();
     out.extend_from_slice(&number(content.len()));
     out.extend_from_slice(&number(runs.len()));
@@ -95,10 +98,10 @@ pub fn disclose(content: &[u8], ranges: &[Range<usize>]) -> Vec<u8> {
     out
 }
 
-/// The runs of chunks that hold `ranges`, in order, apart from each other.
+/// Returns the sorted, non-adjacent runs of chunks that contain `ranges`.
 fn runs_of(len: usize, ranges: &[Range<usize>]) -> Vec<Run> {
     let chunks = ranges.iter().map(|range| {
-        assert!(range.start < range.end && range.end <= len, "{range:?} of {len} bytes");
+        assert!(range.start < range.end && range.end <= len, "invalid range {range:?} for content of {len} bytes");
         range.start / CHUNK_LEN..range.end.div_ceil(CHUNK_LEN)
     });
     let mut sorted: Vec<Run> = chunks.collect();
@@ -114,7 +117,7 @@ fn runs_of(len: usize, ranges: &[Range<usize>]) -> Vec<Run> {
     runs
 }
 
-/// How much of a subtree is disclosed.
+/// The extent to which a subtree is disclosed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shown {
     Nothing,
@@ -122,7 +125,7 @@ enum Shown {
     All,
 }
 
-/// How much of the bytes of `place`, a subtree, the runs disclose.
+/// Returns the extent to which `runs` disclose the subtree that covers the byte range `place`.
 fn shown(place: &Range<usize>, runs: &[Run]) -> Shown {
     let chunks = place.start / CHUNK_LEN..place.end.div_ceil(CHUNK_LEN);
     let touched = |run: &&Run| run.start < chunks.end && chunks.start < run.end;
@@ -133,26 +136,28 @@ fn shown(place: &Range<usize>, runs: &[Run]) -> Shown {
     }
 }
 
-/// The two halves of a subtree of more than one chunk.
+/// Splits a subtree of more than one chunk into its left and right halves.
 fn halves(place: &Range<usize>) -> (Range<usize>, Range<usize>) {
     let left =
-        usize::try_from(left_subtree_len(place.len() as u64)).expect("it is below the whole");
+        usize::try_from(left_subtree_len(place.len() as u64)).expect("the left half is smaller than the subtree");
     let middle = place.start + left;
     (place.start..middle, middle..place.end)
 }
 
-/// The chaining value of the subtree `bytes` that begins at `start` and is not the whole content.
+/// Computes the chaining value of the subtree `bytes`, which begins at `start`. The subtree must not be the whole
+/// content.
 fn chaining_value(start: usize, bytes: &[u8]) -> ChainingValue {
     Hasher::new().set_input_offset(start as u64).update(bytes).finalize_non_root()
 }
 
-/// Appends the subtree of `place` as the runs want it.
+/// Appends the encoding of the subtree at `place` to `out`, disclosing the chunks in `runs`.
 fn walk_out(content: &[u8], place: Range<usize>, runs: &[Run], out: &mut Vec<u8>) {
     match shown(&place, runs) {
         Shown::Nothing => out.extend_from_slice(&chaining_value(place.start, &content[place])),
         Shown::All => out.extend_from_slice(&content[place]),
         Shown::Part => {
-            // One chunk is shown or not, so there are two halves. The depth is at most 13: 8 MiB have 2^13 chunks.
+            // A single chunk is never partly disclosed, so this subtree has two halves. The recursion depth is at most
+            // 13, because 8 MiB is 2^13 chunks.
             let (left, right) = halves(&place);
             walk_out(content, left, runs, out);
             walk_out(content, right, runs, out);
@@ -160,21 +165,21 @@ fn walk_out(content: &[u8], place: Range<usize>, runs: &[Run], out: &mut Vec<u8>
     }
 }
 
-/// A slice that was walked through. Invariant: if [`Slice::hash`] is the hash of a content, what [`Slice::read`] returns are
-/// bytes of that content at that place.
+/// A decoded slice. Invariant: if [`Slice::hash`] equals the hash of some content, [`Slice::read`] returns that
+/// content's bytes at the requested positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slice<'a> {
     hash: Hash,
     content_len: usize,
-    /// The runs by their place in the content, in order.
+    /// The byte range and bytes of each disclosed run, in order.
     runs: Vec<(Range<usize>, Cow<'a, [u8]>)>,
 }
 
 impl<'a> Slice<'a> {
-    /// Walks through a slice of unknown origin.
+    /// Decodes an untrusted slice and computes its hash.
     ///
     /// # Errors
-    /// [`SliceError`] unless it is exactly what [`disclose`] writes for some content.
+    /// Returns a [`SliceError`] unless the bytes are exactly what [`disclose`] writes for some content.
     pub fn open(bytes: &'a [u8]) -> Result<Self, SliceError> {
         let (fixed, rest) = bytes.split_at_checked(FIXED_BYTES).ok_or(SliceError::Length)?;
         let (content_len, count) = (u32_at(fixed, 0) as usize, u32_at(fixed, 4) as usize);
@@ -195,19 +200,19 @@ impl<'a> Slice<'a> {
         Ok(Self { hash, content_len, runs })
     }
 
-    /// The hash of the content that this is a slice of.
+    /// Returns the hash of the whole content, as computed from the slice.
     #[must_use]
     pub const fn hash(&self) -> Hash {
         self.hash
     }
 
-    /// The length of the content as claimed; see the module about what that is worth.
+    /// Returns the claimed length of the content. The module documentation explains when this length is proven.
     #[must_use]
     pub const fn content_len(&self) -> usize {
         self.content_len
     }
 
-    /// The bytes of `range`, or `None` if not all of them are disclosed.
+    /// Returns the bytes in `range`, or `None` if any of them is not disclosed.
     #[must_use]
     pub fn read(&self, range: Range<usize>) -> Option<&[u8]> {
         let within = |place: &Range<usize>| place.start <= range.start && range.end <= place.end;
@@ -222,7 +227,7 @@ fn read_runs(table: &[u8], content_len: usize) -> Result<Vec<Run>, SliceError> {
     let mut runs: Vec<Run> = Vec::with_capacity(table.len() / RUN_BYTES);
     for run in table.as_chunks::<RUN_BYTES>().0 {
         let (first, count) = (u32_at(run, 0) as usize, u32_at(run, 4) as usize);
-        // Runs that touch would be one.
+        // Adjacent runs are invalid, because they would have been encoded as one run.
         let is_after = runs.last().is_none_or(|last| first > last.end);
         if count == 0 || !is_after || first >= chunks || count > chunks - first {
             return Err(SliceError::Runs);
@@ -232,7 +237,7 @@ fn read_runs(table: &[u8], content_len: usize) -> Result<Vec<Run>, SliceError> {
     Ok(runs)
 }
 
-/// The parts that touch, joined: a run may lie in several subtrees.
+/// Merges adjacent parts, because one run can span several subtrees.
 fn join(parts: Vec<(Range<usize>, &[u8])>) -> Vec<(Range<usize>, Cow<'_, [u8]>)> {
     let mut runs: Vec<(Range<usize>, Cow<'_, [u8]>)> = Vec::new();
     for (place, bytes) in parts {
@@ -247,7 +252,7 @@ fn join(parts: Vec<(Range<usize>, &[u8])>) -> Vec<(Range<usize>, Cow<'_, [u8]>)>
     runs
 }
 
-/// A walk through the tree of a slice.
+/// The state of a traversal of a slice's tree.
 struct Walk<'a, 'r> {
     rest: &'a [u8],
     runs: &'r [Run],
@@ -255,7 +260,7 @@ struct Walk<'a, 'r> {
 }
 
 impl<'a> Walk<'a, '_> {
-    /// The hash of the content, all of which is `place`.
+    /// Computes the hash of the content. `place` is the byte range of the whole content.
     fn root(&mut self, place: Range<usize>) -> Result<Hash, SliceError> {
         if shown(&place, self.runs) == Shown::All {
             return Ok(blake3::hash(self.take_part(place)?));
@@ -265,7 +270,7 @@ impl<'a> Walk<'a, '_> {
         Ok(merge_subtrees_root(&left, &right, Mode::Hash))
     }
 
-    /// The chaining value of a subtree.
+    /// Computes the chaining value of a subtree.
     fn subtree(&mut self, place: Range<usize>) -> Result<ChainingValue, SliceError> {
         match shown(&place, self.runs) {
             Shown::Nothing => {
@@ -285,7 +290,7 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    /// Takes the bytes of a disclosed subtree.
+    /// Consumes the bytes of a fully disclosed subtree.
     fn take_part(&mut self, place: Range<usize>) -> Result<&'a [u8], SliceError> {
         let (bytes, rest) = self.rest.split_at_checked(place.len()).ok_or(SliceError::Length)?;
         self.rest = rest;

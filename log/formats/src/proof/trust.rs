@@ -1,12 +1,14 @@
-//! What a client believes of a partition, and when it stops: keys that are pinned, the last checkpoint, and no way back.
+//! A client's trust state for a partition: the pinned keys and the last accepted checkpoint, which can only move
+//! forward.
 //!
-//! A checkpoint is taken if its signature is a pinned key's, it is about the same partition, its tree is not smaller than
-//! the last one's, and it is proven to continue it. Without pinned keys the first key seen is the one (trust on first use):
-//! that finds a change later, not a lie at the beginning.
+//! A checkpoint is accepted if it is signed by a pinned key, refers to the same partition, and has a tree that is at
+//! least as large as the last tree and is proven to extend it. Without pinned keys, the first key seen is pinned (trust
+//! on first use). That detects later changes, but not a server that was dishonest from the start.
 //!
-//! A log without signatures is held to what it stated before in the same way; only, nobody else is convinced by it.
+//! The checkpoints of an unsigned log are checked against its earlier checkpoints in the same way, but a violation
+//! cannot be proven to a third party.
 //!
-//! The state of a partition is a checkpoint, which can be kept in a file between two runs.
+//! The trust state of a partition is one checkpoint, which can be saved in a file between runs.
 
 use std::fmt;
 
@@ -16,66 +18,67 @@ use super::key::PublicKey;
 use crate::ids::{LogId, Offset, PartitionId};
 use crate::merkle::{ConsistencyProof, ProofError, Root};
 
-/// What a checkpoint is about.
+/// The partition that a checkpoint refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Subject {
-    /// The cluster.
+    /// The cluster id.
     pub cluster: u64,
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition.
+    /// The partition id.
     pub partition: PartitionId,
 }
 
 impl Subject {
-    /// What this checkpoint is about.
+    /// Returns the subject of `checkpoint`.
     #[must_use]
     pub const fn of(checkpoint: &Checkpoint) -> Self {
         Self { cluster: checkpoint.cluster, log: checkpoint.log, partition: checkpoint.partition }
     }
 }
 
-/// Why a checkpoint is not believed. Each is a reason to stop and to look.
+/// The reason that a checkpoint was rejected. Every variant is a reason to stop and investigate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Distrust {
-    /// It is about something else than was asked for.
+    /// The checkpoint refers to a different cluster, log or partition than was requested.
     Foreign {
-        /// What was asked for.
+        /// The requested subject.
         expected: Subject,
-        /// What it is about.
+        /// The subject of the checkpoint.
         found: Subject,
     },
-    /// It is signed by a key that is not pinned.
+    /// The checkpoint is signed by a key that is not pinned.
     Key {
-        /// The key.
+        /// The key that signed the checkpoint.
         found: PublicKey,
     },
-    /// It is not signed: a key is pinned, or one before it was signed.
+    /// The checkpoint is unsigned, but a key is pinned or an earlier checkpoint was signed.
     Unsigned,
-    /// It has fewer batches than one that was seen before: the log was rolled back.
+    /// The checkpoint has fewer batches than an earlier checkpoint, so the log was rolled back.
     Rollback {
-        /// The end that was seen before.
+        /// The end offset of the earlier checkpoint.
         known: Offset,
-        /// The end now.
+        /// The end offset of the new checkpoint.
         found: Offset,
-        /// Both checkpoints, for others to see, if they are signed.
+        /// Both checkpoints as evidence for third parties, if they are signed.
         evidence: Option<Box<Equivocation>>,
     },
-    /// It has as many batches as one that was seen before, and another root: there are two histories.
+    /// The checkpoint has the same number of batches as an earlier checkpoint but a different root, so there are two
+    /// histories.
     Fork {
-        /// The offsets below this differ somewhere.
+        /// The histories differ somewhere below this offset.
         end: Offset,
-        /// Both checkpoints, for others to see, if they are signed.
+        /// Both checkpoints as evidence for third parties, if they are signed.
         evidence: Option<Box<Equivocation>>,
     },
-    /// It is not proven that its tree continues the one that was seen before.
+    /// The tree of the checkpoint is not proven to extend the previously accepted tree.
     Inconsistent {
-        /// The end that was seen before.
+        /// The end offset of the earlier checkpoint.
         known: Offset,
-        /// The end now.
+        /// The end offset of the new checkpoint.
         found: Offset,
-        /// What is wrong with the proof.
+        /// The reason that the consistency proof failed.
         source: ProofError,
     },
 }
@@ -99,7 +102,8 @@ impl fmt::Display for Distrust {
                 found.fingerprint()
             ),
             Self::Unsigned => formatter.write_str(
-                "the checkpoint is not signed, and it has to be: a key is pinned, or it was signed before",
+                "the checkpoint is not signed, but a signature is required because a key is \
+                 pinned or an earlier checkpoint was signed",
             ),
             Self::Rollback { known, found, .. } => write!(
                 formatter,
@@ -127,36 +131,37 @@ impl std::error::Error for Distrust {
     }
 }
 
-/// A proof that is needed before a checkpoint is believed: that the tree of `first` batches is the beginning of the tree of
-/// `second` batches.
+/// A consistency proof that is required before a checkpoint is accepted. It must show that the tree of `first` batches
+/// is a prefix of the tree of `second` batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Need {
-    /// Batches of the tree that is believed.
+    /// The number of batches in the accepted tree.
     pub first: u64,
-    /// Batches of the new tree.
+    /// The number of batches in the new tree.
     pub second: u64,
 }
 
-/// The trust in one partition.
+/// The trust state of one partition.
 #[derive(Clone, Debug)]
 pub struct Trust {
     subject: Subject,
-    /// Keys that may sign; empty until the first one is seen.
+    /// The keys that may sign checkpoints. If no key was pinned, this is empty until the first key is seen.
     keys: Vec<PublicKey>,
     last: Option<Stated>,
 }
 
 impl Trust {
-    /// Trust in the signatures of `keys`, or of the first key that is seen if there are none.
+    /// Creates a state that trusts signatures by `keys`, or by the first key seen if `keys` is empty.
     #[must_use]
     pub const fn new(subject: Subject, keys: Vec<PublicKey>) -> Self {
         Self { subject, keys, last: None }
     }
 
-    /// Goes on from a checkpoint that was believed before, by this or an earlier life.
+    /// Resumes from a checkpoint that was accepted earlier, in this or a previous run of the process.
     ///
     /// # Errors
-    /// [`Distrust::Foreign`], [`Distrust::Key`], [`Distrust::Unsigned`].
+    /// Returns [`Distrust::Foreign`], [`Distrust::Key`] or [`Distrust::Unsigned`] if the checkpoint's subject or signer
+    /// is not acceptable.
     pub fn resume(&mut self, last: impl Into<Stated>) -> Result<(), Distrust> {
         let last = last.into();
         self.check(&last)?;
@@ -164,16 +169,17 @@ impl Trust {
         Ok(())
     }
 
-    /// The last checkpoint that was believed.
+    /// Returns the last accepted checkpoint.
     #[must_use]
     pub const fn last(&self) -> Option<&Stated> {
         self.last.as_ref()
     }
 
-    /// What has to be proven before `new` is believed: nothing if it is the first, or the same again.
+    /// Returns the proof that is required to accept `new`, or `None` if `new` is the first checkpoint or has the same
+    /// tree as the last.
     ///
     /// # Errors
-    /// If no proof can help.
+    /// Fails if no proof can make the checkpoint acceptable.
     pub fn need(&self, new: impl Into<Stated>) -> Result<Option<Need>, Distrust> {
         let new = new.into();
         self.check(&new)?;
@@ -194,10 +200,11 @@ impl Trust {
         Err(Distrust::Fork { end: found.end_offset.max(known.end_offset), evidence })
     }
 
-    /// Believes `new`, with the proof that was needed.
+    /// Accepts `new`, after verifying `proof` if a proof is required.
     ///
     /// # Errors
-    /// As [`Trust::need`], and [`Distrust::Inconsistent`]: then the last one stays.
+    /// Returns the errors of [`Trust::need`], or [`Distrust::Inconsistent`] if the proof fails. The last accepted
+    /// checkpoint is then unchanged.
     pub fn advance(
         &mut self,
         new: impl Into<Stated>,
@@ -215,10 +222,11 @@ impl Trust {
         Ok(())
     }
 
-    /// Believes `new` because the caller has read every batch of its tree itself, and `root` is what came of it.
+    /// Accepts `new` without a proof. The caller must have read every batch of the tree and computed `root` from them.
     ///
     /// # Errors
-    /// As [`Trust::need`], and [`Distrust::Inconsistent`] if the roots differ: then the last one stays.
+    /// Returns the errors of [`Trust::need`], or [`Distrust::Inconsistent`] if the roots differ. The last accepted
+    /// checkpoint is then unchanged.
     pub fn advance_by_reading(
         &mut self,
         new: impl Into<Stated>,
@@ -236,7 +244,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Whether it is about the partition, by a key that is trusted.
+    /// Checks that `new` refers to this partition and, if any key is pinned, is signed by a pinned key.
     fn check(&self, new: &Stated) -> Result<(), Distrust> {
         let (expected, found) = (self.subject, Subject::of(new.checkpoint()));
         if expected != found {
@@ -260,7 +268,7 @@ impl Trust {
     }
 }
 
-/// Both checkpoints, if both are signed.
+/// Returns both checkpoints as evidence if both are signed.
 fn evidence(last: &Stated, new: &Stated) -> Option<Box<Equivocation>> {
     Some(Box::new(Equivocation::pair(*last.signed()?, *new.signed()?)))
 }
@@ -275,7 +283,7 @@ mod tests {
     const SUBJECT: Subject =
         Subject { cluster: 1, log: LogId::new(2), partition: PartitionId::new(3) };
 
-    /// The tree of `size` batches, of which the one numbered `odd` differs from those of other trees.
+    /// Builds a tree of `size` batches, in which the batch at index `odd` differs from that batch in other trees.
     fn tree(size: u64, odd: Option<u64>) -> (Frontier, Vec<Node>) {
         let (mut frontier, mut nodes) = (Frontier::new(), Vec::new());
         for number in 0..size {
@@ -359,7 +367,7 @@ mod tests {
             "{refused}"
         );
 
-        // A longer tree with another past: its own proof does not fit the root that is believed.
+        // This longer tree has a different history, so its proof does not match the accepted root.
         let (longer, other_nodes) = tree(13, Some(3));
         let refused =
             trust.advance(signed(&longer, 6, 1), &proof(&other_nodes, 8, 13)).unwrap_err();

@@ -55,7 +55,7 @@ fn ids_are_positive_as_signed_numbers_until_2059_and_end_in_2094() {
     assert_eq!(Tick::MAX.time_ms() + EPOCH_UNIX_MS + 1, EXHAUSTED_UNIX_MS);
 }
 
-/// Year, month and day of a moment of this century.
+/// Returns the year, month and day of a time in this century.
 fn date(unix_ms: u64) -> (u64, usize, u64) {
     let mut days = unix_ms / 86_400_000;
     let mut year = 1970;
@@ -122,7 +122,7 @@ quickcheck! {
 
     fn text_sorts_as_the_number(one: u64, other: u64) -> bool {
         let text = |number| ScarabId::from_raw(number).to_string();
-        // Neighbours too: random numbers differ in their first digits.
+        // Also compare adjacent ids, because random ids already differ in their first digits.
         text(one).cmp(&text(other)) == one.cmp(&other)
             && text(one).cmp(&text(one ^ 1)) == one.cmp(&(one ^ 1))
     }

@@ -1,4 +1,4 @@
-//! Building, verifying, sealing and reading allocate nothing per record: a counting allocator says so.
+//! Uses a counting allocator to check that building, verifying, sealing and reading do not allocate per record.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -12,33 +12,33 @@ thread_local! {
     static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The system's allocator, counting per thread.
+/// The system allocator, with a per-thread count of allocations.
 struct Counting;
 
 #[global_allocator]
 static COUNTING: Counting = Counting;
 
-// SAFETY: every call goes to `System` unchanged; counting does not allocate.
+// SAFETY: every call is forwarded to `System` unchanged, and counting does not allocate.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: the caller's promise is the one that `System` asks for.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract, which is all that `System` requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: the caller's promise is the one that `System` asks for.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract, which is all that `System` requires.
         unsafe { System.realloc(pointer, layout, size) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise is the one that `System` asks for.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract, which is all that `System` requires.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
 
-/// Allocations of this thread while `work` runs.
+/// Returns the number of allocations that this thread makes while `work` runs.
 fn count(work: impl FnOnce()) -> usize {
     let before = ALLOCATIONS.get();
     work();
@@ -64,7 +64,7 @@ fn thousand(builder: &mut RowsBuilder, out: &mut Vec<u8>) {
 fn a_batch_of_a_thousand_records_is_built_with_a_handful_of_allocations() {
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     let mut out = Vec::new();
-    // Two buffers take turns; both have grown after two batches.
+    // The builder alternates between two buffers, so both have reached their full size after two batches.
     for _ in 0..2 {
         thousand(&mut builder, &mut out);
     }

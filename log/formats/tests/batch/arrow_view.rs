@@ -1,4 +1,4 @@
-//! Rows as Arrow columns.
+//! Tests of the conversion of rows to Arrow columns.
 
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
@@ -11,7 +11,7 @@ use crate::model::{
     Input, Model, aligned, build, property_runner, read, read_arrow, sealed, value,
 };
 
-/// Records that have every column.
+/// Returns records that use every column.
 fn full() -> Vec<Model> {
     let record = |i: i64| Model {
         key: (i % 3 != 0).then(|| vec![1; 5]),
@@ -53,7 +53,7 @@ fn every_column_of_an_uncompressed_batch_shares_the_received_buffer() {
         assert!(range.contains(&pointer), "column {index} was copied");
         assert_eq!(pointer.addr() % 64, 0, "column {index} is not aligned");
     }
-    // And it is not merely inside: the values of Arrow are the values of the rows.
+    // The Arrow values are not only within the buffer, but at the same address as the values of the rows.
     let bytes = Batch::parse(&buffer).unwrap();
     let mut decoder = Decoder::new();
     let first = decoder.rows(&bytes).unwrap().get(1).unwrap();

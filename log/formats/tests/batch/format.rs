@@ -1,4 +1,4 @@
-//! Checks of header, seal, checksums and lengths.
+//! Tests of the header, sealing, checksums and lengths.
 
 use pyralog_formats::batch::{
     Batch, BatchError, BatchHeader, Codec, Decoder, HEADER_BYTES, Owner, Session, restamp, seal,
@@ -9,7 +9,7 @@ use pyralog_formats::limits::BATCH_BYTES_MAX;
 
 use crate::model::{build, owner, sealed, session, sign, value};
 
-/// A small batch with `bytes` at `position`, unsigned.
+/// Returns a small batch with `bytes` written at `position`. The checksum is not updated.
 fn patched(position: usize, bytes: &[u8]) -> Vec<u8> {
     let mut batch = build(&[value(b"abc"), value(b"def")], Codec::None, Some(session()));
     batch[position..position + bytes.len()].copy_from_slice(bytes);

@@ -1,4 +1,4 @@
-//! Hostile bytes: nothing panics, and what a checksum covers cannot change unnoticed.
+//! Fuzz tests: malformed input never causes a panic, and every change to checksummed bytes is detected.
 
 use pyralog_formats::batch::{
     ArrowRows, Batch, BatchError, BatchHeader, Decoder, Items, verify_header,
@@ -8,12 +8,12 @@ use quickcheck::{Arbitrary, Gen};
 use crate::model::{Input, aligned, build, property_runner, read, read_arrow, sealed, sign};
 use crate::thinned::thinned;
 
-/// A change of bytes.
+/// A mutation of a byte string.
 #[derive(Clone, Debug)]
 enum Mutation {
     /// Flips a bit.
     Flip(usize, u8),
-    /// Overwrites four bytes at a multiple of four, where most fields and offsets lie.
+    /// Overwrites a 4-byte aligned word, because most fields and offsets are aligned that way.
     Word(usize, u32),
     /// Overwrites one byte.
     Byte(usize, u8),
@@ -41,7 +41,7 @@ impl Arbitrary for Mutation {
 }
 
 impl Mutation {
-    /// Applies the change somewhere in `bytes[from..]`.
+    /// Applies the mutation at some position in `bytes[from..]`.
     fn apply(&self, bytes: &mut Vec<u8>, from: usize) {
         let len = bytes.len() - from;
         if len < 4 {
@@ -63,7 +63,7 @@ impl Mutation {
     }
 }
 
-/// Puts bytes through every decoder, as far as each lets them. Returns how the deepest one ended.
+/// Runs every decoder that accepts the bytes, and returns the result of the last stage reached.
 fn decode(bytes: &[u8]) -> Result<(), BatchError> {
     Items::new(bytes).for_each(drop);
     BatchHeader::parse(bytes).map(drop).ok();
@@ -80,7 +80,7 @@ fn decode(bytes: &[u8]) -> Result<(), BatchError> {
     Ok(())
 }
 
-/// The batch of an input; of more than one record and for half of the inputs, without every second one.
+/// Builds the batch for an input. If `thin` is set and there are several records, every second record is removed.
 fn built(input: &Input, thin: bool) -> Vec<u8> {
     let bytes = build(&input.records, input.codec, input.session);
     if thin && input.records.len() > 1 {
@@ -114,8 +114,8 @@ fn mutated_batches_do_not_panic() {
     property_runner(5000).quickcheck(property as fn(Input, Vec<Mutation>, bool));
 }
 
-/// The producer signs what it forged, so that only the checks of the columns stand in the way. The
-/// directory, where one bit matters most, is aimed at half of the time.
+/// The forged body gets a valid checksum, so only the column checks can reject it. Half of the cases target the
+/// directory, where a single bit has the most effect.
 #[test]
 fn forged_bodies_with_true_checksums_do_not_panic() {
     fn property(input: Input, mutations: Vec<Mutation>, (directory, thin): (bool, bool)) {

@@ -1,5 +1,5 @@
-//! Bytes of the format, kept for good. `UPDATE_GOLDEN=1 cargo test -p pyralog-formats --test batch golden`
-//! rewrites the files in `tests/golden`; read the diff.
+//! Golden files that pin the batch format permanently. `UPDATE_GOLDEN=1 cargo test -p pyralog-formats --test batch
+//! golden` rewrites the files in `tests/golden`. Review the diff afterwards.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use pyralog_formats::batch::{Batch, Codec, Decoder};
 use crate::model::{Model, build, read, sealed, session, value};
 use crate::thinned::thinned;
 
-/// Records without keys and headers.
+/// Returns records without keys or headers.
 fn plain() -> Vec<Model> {
     let record = |i: i64, text: &str| Model {
         create_time: 1_753_000_000_000_000 + i,
@@ -18,7 +18,7 @@ fn plain() -> Vec<Model> {
     vec![record(0, "GET /index.html 200"), record(250, ""), record(125, "POST /login 302")]
 }
 
-/// Records with everything: nulls, duplicates, empties.
+/// Returns records that include nulls, duplicates and empty values.
 fn everything() -> Vec<Model> {
     let header =
         |key: &str, value: Option<&str>| (key.to_owned(), value.map(|v| v.as_bytes().to_vec()));
@@ -30,23 +30,23 @@ fn everything() -> Vec<Model> {
     records
 }
 
-/// Records that compress.
+/// Returns records that compress well.
 fn repetitive() -> Vec<Model> {
     (0..40).map(|i| Model { create_time: i, ..value(b"127.0.0.1 - - GET / 200 512") }).collect()
 }
 
-/// All but the second.
+/// Removes the second record.
 fn without(mut records: Vec<Model>) -> Vec<Model> {
     records.remove(1);
     records
 }
 
-/// A batch behind a gap of 17 offsets, whose second record compaction has taken.
+/// Returns a batch that follows a gap of 17 offsets, and whose second record was removed by compaction.
 fn without_the_second() -> Vec<u8> {
     thinned(&sealed(build(&everything(), Codec::None, Some(session()))), |row| row != 1, 17)
 }
 
-/// Every golden file: name, bytes as built today, records in it, whether it is sealed.
+/// Returns every golden case: its name, the bytes that the current code builds, its records, and whether it is sealed.
 fn cases() -> Vec<(&'static str, Vec<u8>, Vec<Model>, bool)> {
     let case = |name, records: Vec<Model>, codec, session| {
         (name, build(&records, codec, session), records, false)
@@ -62,12 +62,12 @@ fn cases() -> Vec<(&'static str, Vec<u8>, Vec<Model>, bool)> {
     ]
 }
 
-/// Where a golden file lies.
+/// Returns the path of a golden file.
 fn path(name: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "tests", "golden", &format!("{name}.hex")].iter().collect()
 }
 
-/// Bytes as text, 32 a line.
+/// Formats bytes as hexadecimal text, 32 bytes per line.
 fn to_hex(bytes: &[u8]) -> String {
     let mut text = String::new();
     for line in bytes.chunks(32) {
@@ -79,7 +79,7 @@ fn to_hex(bytes: &[u8]) -> String {
     text
 }
 
-/// The bytes of a golden file.
+/// Reads the bytes of a golden file.
 fn load(name: &str) -> Vec<u8> {
     let text = std::fs::read_to_string(path(name)).unwrap();
     let digits: Vec<_> = text.bytes().filter(u8::is_ascii_hexdigit).collect();

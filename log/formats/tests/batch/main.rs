@@ -1,4 +1,4 @@
-//! Claims about batches, tested through the public interface of the crate.
+//! Tests of batches through the public interface of the crate.
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail the test that calls them")]
 #![expect(clippy::needless_pass_by_value, reason = "properties own what quickcheck made")]
 

@@ -1,4 +1,4 @@
-//! Records as plain owned values, made at random, built into batches and read back.
+//! A test model of records as owned values, with helpers that generate them, build batches and read them back.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::UInt32Type;
@@ -10,7 +10,7 @@ use pyralog_formats::batch::{
 use pyralog_formats::ids::{Epoch, Offset, SessionId, Timestamp};
 use quickcheck::{Arbitrary, Gen, QuickCheck, Tester, seeded};
 
-/// A record.
+/// An owned record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Model {
     pub(crate) key: Option<Vec<u8>>,
@@ -19,7 +19,7 @@ pub(crate) struct Model {
     pub(crate) headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
-/// What goes into a batch.
+/// The inputs for building one batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Input {
     pub(crate) records: Vec<Model>,
@@ -27,13 +27,13 @@ pub(crate) struct Input {
     pub(crate) session: Option<Session>,
 }
 
-/// Runs a property so many times on batches of up to some dozens of short records: what can go wrong
-/// with columns goes wrong with few, and thousands of runs take seconds.
+/// Returns a runner that checks a property `tests` times, on batches of up to a few dozen short records. Column bugs
+/// appear with few records, and thousands of runs take only seconds.
 pub(crate) fn property_runner(tests: u64) -> Tester {
     QuickCheck::new().rng(seeded(20)).tests(tests).max_tests(tests)
 }
 
-/// A record with nothing but a value.
+/// Returns a record that has only a value.
 pub(crate) fn value(bytes: &[u8]) -> Model {
     Model { value: Some(bytes.to_vec()), ..Model::default() }
 }
@@ -60,7 +60,7 @@ pub(crate) fn build(records: &[Model], codec: Codec, session: Option<Session>) -
     builder.finish(session).unwrap()
 }
 
-/// An owner with all fields set.
+/// Returns an `Owner` with all fields set.
 pub(crate) fn owner() -> Owner {
     Owner {
         base_offset: Offset::new(1_000_000),
@@ -70,18 +70,18 @@ pub(crate) fn owner() -> Owner {
     }
 }
 
-/// A session with all fields set.
+/// Returns a `Session` with all fields set.
 pub(crate) fn session() -> Session {
     Session { id: SessionId::new(0xFEED), epoch: 3, first_sequence: 42 }
 }
 
-/// The batch, sealed.
+/// Seals the batch and returns it.
 pub(crate) fn sealed(mut batch: Vec<u8>) -> Vec<u8> {
     seal(&mut batch, owner());
     batch
 }
 
-/// Computes the producer's checksum again after a change.
+/// Recomputes the producer's checksum after a change.
 pub(crate) fn sign(batch: &mut [u8]) {
     let stored = u32::from_le_bytes(batch[72..76].try_into().unwrap()) as usize;
     let end = batch.len().min(HEADER_BYTES + stored);
@@ -89,14 +89,14 @@ pub(crate) fn sign(batch: &mut [u8]) {
     batch[64..68].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The bytes in a buffer that Arrow can share.
+/// Copies the bytes into an aligned buffer that Arrow can share.
 pub(crate) fn aligned(bytes: &[u8]) -> Buffer {
     let mut buffer = MutableBuffer::from_len_zeroed(bytes.len());
     buffer.as_slice_mut().copy_from_slice(bytes);
     buffer.into()
 }
 
-/// The records that a view shows.
+/// Returns the records in a `Rows` view.
 pub(crate) fn read(rows: &Rows<'_>) -> Vec<Model> {
     let models = rows.iter().map(|row| Model {
         key: row.key.map(<[u8]>::to_vec),
@@ -111,7 +111,7 @@ pub(crate) fn read(rows: &Rows<'_>) -> Vec<Model> {
     models.collect()
 }
 
-/// The records that Arrow columns show.
+/// Returns the records in Arrow columns.
 pub(crate) fn read_arrow(batch: &RecordBatch, base_create_time: i64) -> Vec<Model> {
     let at = |array: &BinaryArray, row| array.is_valid(row).then(|| array.value(row).to_vec());
     let deltas = batch.column(2).as_primitive::<UInt32Type>();
@@ -155,7 +155,7 @@ impl Arbitrary for Input {
     fn arbitrary(g: &mut Gen) -> Self {
         let mut records = Vec::<Model>::arbitrary(g);
         records.push(Model::arbitrary(g));
-        // Often some kind of column is absent, which random records alone hardly ever show.
+        // Often omit a whole column, which purely random records would almost never do.
         let (keyless, headerless, timeless, whole) =
             (bool::arbitrary(g), bool::arbitrary(g), bool::arbitrary(g), bool::arbitrary(g));
         let base = *g.choose(&[0, -5_000_000_000, i64::MIN, 1_753_000_000_000_000]).unwrap();
@@ -175,7 +175,7 @@ impl Arbitrary for Input {
 
     fn shrink(&self) -> Box<dyn Iterator<Item = Self>> {
         let base = self.clone();
-        // Shrinking records one by one would leave the span of create times.
+        // Shrinking individual records could move their create times outside the allowed span.
         let halves = [self.records.len() / 2, self.records.len() - 1];
         Box::new(halves.into_iter().filter(|len| *len > 0).flat_map(move |len| {
             let from = |records: &[Model]| Self { records: records.to_vec(), ..base.clone() };

@@ -1,4 +1,4 @@
-//! What a builder takes and what the rows show of it.
+//! Tests of the records that a builder accepts, and of reading them back as rows.
 
 use pyralog_formats::batch::{
     ArrowBody, Batch, BatchError, BodyKind, BuilderConfig, Codec, Decoder, Flags, PushError,
@@ -14,7 +14,7 @@ use crate::model::{
     ALL_FLAGS, Input, Model, build, property_runner, push, read, sealed, session, value,
 };
 
-/// Builds and reads back.
+/// Builds a batch from the records and reads them back.
 fn round_trip(records: &[Model]) -> Vec<Model> {
     let bytes = build(records, Codec::None, None);
     let batch = Batch::parse(&bytes).unwrap().verify_unsealed().unwrap();
@@ -25,7 +25,7 @@ fn round_trip(records: &[Model]) -> Vec<Model> {
 fn a_thousand_keyless_records_of_100_bytes_cost_8352_bytes() {
     let record = |i: i64| Model { create_time: i, ..value(&[0xAB; 100]) };
     let bytes = build(&(0..1000).map(record).collect::<Vec<_>>(), Codec::None, None);
-    // Header 128, directory 128, offsets and deltas 4032 each, padding of the values 32.
+    // The overhead is 128 bytes of header, 128 of directory, 4032 each of offsets and deltas, and 32 of value padding.
     assert_eq!(bytes.len() - 100_000, 8352);
 }
 
@@ -235,7 +235,7 @@ fn a_body_that_does_not_shrink_is_stored_plain() {
         let small = *Batch::parse(&bytes).unwrap().header();
         let bytes = build(&vec![value(&[3; 500]); 50], codec, None);
         let large = *Batch::parse(&bytes).unwrap().header();
-        // Even one record shrinks: most of its body is padding.
+        // Even a single record compresses, because most of its body is padding.
         assert_eq!((small.codec, large.codec), (codec, codec));
         assert!(large.body_len < large.uncompressed_len / 10);
     }

@@ -1,10 +1,10 @@
-//! Splitting streams of batches and marks.
+//! Tests of splitting streams into batches and commit marks.
 
 use pyralog_formats::batch::{Batch, BatchError, Codec, Item, Items, MARK_MAGIC, split_first};
 
 use crate::model::{build, value};
 
-/// A mark as far as a stream cares.
+/// Returns a commit mark that has only a valid magic, which is all that a stream checks.
 fn mark() -> Vec<u8> {
     let mut mark = vec![9; 64];
     mark[..4].copy_from_slice(&MARK_MAGIC.to_le_bytes());

@@ -1,4 +1,4 @@
-//! Batches that compaction has taken records from.
+//! Tests of batches from which compaction has removed records.
 
 use arrow_array::types::UInt64Type;
 use arrow_array::{Array, PrimitiveArray};
@@ -12,7 +12,7 @@ use crate::model::{
     value,
 };
 
-/// The batch without the records that `keep` does not name, sealed as it was and behind a gap.
+/// Returns the batch with only the rows that `keep` accepts, sealed with the same owner after a gap of `gap` offsets.
 pub(crate) fn thinned(batch: &[u8], keep: impl Fn(usize) -> bool, gap: u64) -> Vec<u8> {
     let batch = Batch::parse(batch).unwrap();
     let mut decoder = Decoder::new();
@@ -23,7 +23,7 @@ pub(crate) fn thinned(batch: &[u8], keep: impl Fn(usize) -> bool, gap: u64) -> V
     out
 }
 
-/// Which of so many rows stay: at least one, and not all.
+/// Returns the indexes of the rows to keep out of `len`, or `None` if that would be none or all of them.
 fn kept(mask: &[bool], len: usize) -> Option<Vec<usize>> {
     let keep = |row: &usize| mask.get(*row).copied().unwrap_or(row % 3 == 1);
     let kept: Vec<usize> = (0..len).filter(keep).collect();
@@ -37,7 +37,7 @@ fn what_stays_keeps_its_offset_and_everything_else() {
         let Some(first) = kept(&masks.0, input.records.len()) else { return };
         let once = thinned(&whole, |row| first.contains(&row), gap.into());
         check(&input, &first, &once, gap.into());
-        // The second time indexes count what the first one has left.
+        // In the second pass, indexes refer to the rows that the first pass kept.
         let Some(second) = kept(&masks.1, first.len()) else { return };
         let twice = thinned(&once, |row| second.contains(&row), 7);
         let left: Vec<usize> = second.iter().map(|row| first[*row]).collect();
@@ -46,7 +46,7 @@ fn what_stays_keeps_its_offset_and_everything_else() {
     property_runner(3000).quickcheck(property as fn(Input, (Vec<bool>, Vec<bool>), u16));
 }
 
-/// The batch has these rows of the input and nothing else, and says so in every way.
+/// Checks that the batch has exactly the `kept` rows of the input, and that its header and every accessor agree.
 fn check(input: &Input, kept: &[usize], bytes: &[u8], gap: u64) {
     let batch = Batch::parse(bytes).unwrap().verify().unwrap();
     let (header, base) = (batch.header(), owner().base_offset.get());
@@ -124,7 +124,7 @@ fn deltas_that_are_no_offsets_of_the_batch_are_refused() {
     let records: Vec<Model> = (0..4_u8).map(|byte| value(&[byte])).collect();
     let whole = sealed(build(&records, Codec::None, None));
     let good = thinned(&whole, |row| row != 1, 0);
-    let at = good.len() - 64; // The column comes last.
+    let at = good.len() - 64; // The offset delta column is the last column.
     let rows = |deltas: [u32; 3]| {
         let mut bytes = good.clone();
         for (index, delta) in deltas.iter().enumerate() {
@@ -138,7 +138,7 @@ fn deltas_that_are_no_offsets_of_the_batch_are_refused() {
     for wrong in [[0, 0, 3], [2, 0, 3], [0, 2, 4], [0, 2, u32::MAX]] {
         assert!(matches!(rows(wrong), Err(BatchError::Column { .. })), "{wrong:?}");
     }
-    // A column of deltas that no header speaks of, and a header whose column is not there.
+    // Test a delta column that the header does not declare, and a header that declares a missing delta column.
     let mut complete = good.clone();
     complete[124..128].fill(0);
     sign(&mut complete);

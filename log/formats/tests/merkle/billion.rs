@@ -1,4 +1,4 @@
-//! A billion batches, of which none is stored: equal leaves make equal nodes on every level.
+//! Tests a tree of a billion batches without storing it. All leaves are equal, so all nodes of a level are equal.
 
 use pyralog_formats::ids::Offset;
 use pyralog_formats::merkle::{
@@ -8,7 +8,7 @@ use pyralog_formats::merkle::{
 const BATCHES: u64 = 1_000_000_000;
 const RECORDS: u64 = 1000;
 
-/// The node of every height.
+/// Returns the node for each height.
 fn levels() -> Vec<Node> {
     let mut levels = vec![leaf(Hash::default(), RECORDS)];
     for height in 0..62 {
@@ -39,7 +39,7 @@ fn a_record_of_a_trillion_is_proven_with_thirty_one_hashes() {
         }
         let located = descent.finish().unwrap();
         assert_eq!(located.place.index, index);
-        // One hash a step, and the leaf: that is all that a verifier does besides hashing the batch.
+        // Besides hashing the batch, a verifier computes only one hash per step and one for the leaf.
         assert!(located.proof.steps.len() < 31, "{} steps", located.proof.steps.len());
         assert!(reads <= 30 + 2 * 30, "{reads} nodes read");
         assert_eq!(located.proof.verify(&root, offset, Hash::default()), Ok(located.place));

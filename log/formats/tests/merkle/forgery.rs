@@ -1,4 +1,4 @@
-//! What a forger may try: none of it is accepted.
+//! Tests that forged Merkle proofs are rejected.
 
 use pyralog_formats::ids::Offset;
 use pyralog_formats::merkle::{
@@ -7,7 +7,7 @@ use pyralog_formats::merkle::{
 
 use crate::model::{Tree, batch, records};
 
-/// Numbers from a seed, the same in every run.
+/// A seeded random number generator that gives the same numbers in every run.
 struct Dice(u64);
 
 impl Dice {
@@ -22,7 +22,7 @@ impl Dice {
     }
 }
 
-/// Changes bytes: one bit, several bytes, cuts, grows, swaps two steps, repeats one.
+/// Applies a random mutation: flips a bit, overwrites bytes, truncates, extends, swaps two steps or repeats a step.
 fn mutate(bytes: &mut Vec<u8>, dice: &mut Dice) {
     let len = bytes.len();
     match dice.below(6) {
@@ -118,7 +118,7 @@ fn ten_thousand_mutations_of_consistency_proofs_are_refused() {
 
 #[test]
 fn a_last_batch_that_is_there_twice_makes_another_root() {
-    // The shape of CVE-2012-2459: a tree that pairs an odd node with itself has one root for both.
+    // This is the attack of CVE-2012-2459: a tree that pairs an odd node with itself has the same root for both lists.
     for size in [1, 3, 5, 6, 7] {
         let tree = Tree::new(size);
         let mut doubled = Tree::new(size);
@@ -132,13 +132,13 @@ fn a_last_batch_that_is_there_twice_makes_another_root() {
 fn an_inner_node_is_not_taken_for_a_batch() {
     let tree = Tree::new(4);
     let root = tree.root(4);
-    // The node over the first two batches as if it were one leaf of a tree of three.
+    // Present the parent of the first two batches as a single leaf of a smaller tree.
     let inner = tree.over(0..2);
     let forged = Root { size: 2, node: root.node };
     let step = Step { sibling: tree.over(2..4).hash, left_records: inner.records };
     let proof = InclusionProof { steps: vec![step] };
     assert_eq!(proof.verify(&forged, Offset::ZERO, inner.hash), Err(ProofError::Root));
-    // And bytes that hash, as a batch, to what an inner node hashes: the contexts differ.
+    // Hashing the input of an inner node as a batch gives a different hash, because the contexts differ.
     let mut bytes = tree.leaves[0].encode().to_vec();
     bytes.extend_from_slice(&tree.leaves[1].encode());
     let as_batch = Hash::new(*blake3::hash(&bytes).as_bytes());
@@ -151,7 +151,7 @@ fn counts_that_say_another_offset_are_refused() {
     let tree = Tree::new(8);
     let root = tree.root(8);
     let located = tree.locate(8, 9);
-    // One record is moved from the right to the left, at every step: the batch then seems to hold other offsets.
+    // At each step, shift one record between the two sides, so that the batch appears to hold other offsets.
     for at in 0..located.proof.steps.len() {
         for moved in [-1_i64, 1] {
             let mut proof = located.proof.clone();
@@ -167,7 +167,7 @@ fn counts_that_say_another_offset_are_refused() {
             }
         }
     }
-    // A left side with no records, or with all of them, is impossible whatever hashes it has.
+    // A left subtree with no records, or with all records, is impossible regardless of its hashes.
     for left_records in [0, root.node.records, u64::MAX] {
         let step = Step { sibling: Hash::default(), left_records };
         let proof = InclusionProof { steps: vec![step; 3] };
@@ -216,7 +216,7 @@ fn roots_of_absurd_sizes_make_nobody_panic_and_prove_nothing() {
                     for offset in extremes {
                         assert!(way.verify(&root, Offset::new(offset), batch(1)).is_err());
                         assert!(!way.leads(&root, Offset::new(offset), node(offset)), "{root:?}");
-                        // Whatever it says, it must not panic.
+                        // The result does not matter, but the call must not panic.
                         let before = way.before(&root, Offset::new(offset));
                         assert!(before.is_none_or(|before| before.size() < size));
                     }

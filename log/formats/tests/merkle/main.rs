@@ -1,4 +1,5 @@
-//! The Merkle tree: against a direct model, against another language, against forgers, and at a billion batches.
+//! Tests of the Merkle tree against a reference model, a Python implementation and forged proofs, and with a billion
+//! batches.
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail the test that calls them")]
 
 mod billion;

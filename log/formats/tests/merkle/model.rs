@@ -1,4 +1,4 @@
-//! A tree that keeps all of its nodes, and the definitions of RFC 9162 as they are written.
+//! A reference model: a tree that stores all its nodes, and a literal implementation of the definitions in RFC 9162.
 
 use pyralog_formats::ids::Offset;
 use pyralog_formats::merkle::{
@@ -6,17 +6,17 @@ use pyralog_formats::merkle::{
     join, leaf,
 };
 
-/// The hash of the batch with an index: any that differs from the others does.
+/// Returns a hash for the batch at `index`. Any hash that differs from the others will do.
 pub(crate) fn batch(index: u64) -> Hash {
     Hash::new(*blake3::hash(format!("batch {index}").as_bytes()).as_bytes())
 }
 
-/// How many records it has.
+/// Returns the record count of the batch at `index`.
 pub(crate) fn records(index: u64) -> u64 {
     1 + index * 7 % 5
 }
 
-/// The root by definition.
+/// Computes the root directly from the definition.
 pub(crate) fn root_of(leaves: &[Node]) -> Node {
     match leaves {
         [] => Node::empty(),
@@ -28,7 +28,7 @@ pub(crate) fn root_of(leaves: &[Node]) -> Node {
     }
 }
 
-/// A tree with everything that a node file holds.
+/// A tree that stores all the nodes that a node file would hold.
 #[derive(Default)]
 pub(crate) struct Tree {
     pub(crate) frontier: Frontier,
@@ -54,7 +54,7 @@ impl Tree {
         self.nodes[usize::try_from(number).unwrap()]
     }
 
-    /// The root over a range of leaves, from stored nodes.
+    /// Computes the root of a range of leaves from the stored nodes.
     pub(crate) fn over(&self, leaves: std::ops::Range<u64>) -> Node {
         let nodes: Vec<Node> = cover(leaves).iter().map(|id| self.node(id.number())).collect();
         bag(&nodes)

@@ -1,4 +1,4 @@
-//! Roots, node numbers and proofs of every shape against the definitions.
+//! Compares roots, node numbers and proofs with their definitions, for every tree shape.
 
 use pyralog_formats::ids::Offset;
 use pyralog_formats::merkle::{
@@ -9,7 +9,7 @@ use quickcheck::{QuickCheck, TestResult};
 
 use crate::model::{Tree, batch, root_of};
 
-/// Every size up to 20, and what lies about powers of two.
+/// Returns every size up to 20, and the sizes around powers of two.
 fn sizes() -> Vec<u64> {
     let mut sizes: Vec<u64> = (0..=20).collect();
     for height in 5..=9 {
@@ -146,7 +146,7 @@ fn every_pair_of_sizes_is_proven_consistent_and_of_nothing_else() {
                     "{second} before {first}"
                 );
             }
-            // The proof of another pair is none of this one.
+            // A proof must not verify for a different pair of sizes.
             for (m, n) in [(first + 1, second), (first, second + 1), (first / 2, second)] {
                 let differs = (m, n) != (first, second) && m <= n && n <= 66 && m > 0 && first > 0;
                 if differs {
@@ -174,7 +174,7 @@ fn random_pairs_of_sizes_are_consistent_and_forks_are_not() {
         if first == 0 {
             return TestResult::discard();
         }
-        // The same tree, but one of the first leaves is another.
+        // Build the same tree, except that one leaf of the first tree differs.
         let mut other = Tree::default();
         for (index, leaf) in tree.leaves.iter().enumerate() {
             let is_forked = index as u64 == u64::from(fork) % first;

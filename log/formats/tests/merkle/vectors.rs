@@ -1,5 +1,5 @@
-//! The vectors of `tests/merkle_vectors.py`, an implementation in another language. The stored ones are always checked;
-//! where Python has, or can get, the `blake3` package, they are made anew and compared as well.
+//! Test vectors from `tests/merkle_vectors.py`, an independent implementation in Python. The stored vectors are always
+//! checked. If Python has or can install the `blake3` package, they are also regenerated and compared.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -71,10 +71,10 @@ fn the_stored_vectors_of_another_implementation_hold() {
     for line in vectors.lines() {
         check(&tree, line);
     }
-    assert!(vectors.lines().count() > 400, "all of them are there");
+    assert!(vectors.lines().count() > 400, "all vectors must be present");
 }
 
-/// A Python that has the package: the one of the machine, or one in the target directory.
+/// Returns a Python that has the `blake3` package: the system's, or a virtual environment in the target directory.
 fn python() -> Option<PathBuf> {
     let has_package = |python: &Path| {
         let output = Command::new(python).args(["-c", "import blake3"]).output();

@@ -1,12 +1,13 @@
-//! The bytes of one partition.
+//! The encoding of one PPHM partition.
 //!
 //! ```text
 //! 0         4             5      8            16
 //! | attempt | value bytes | zero | least value | pilots | names | values | keys |
 //! ```
 //!
-//! Names are hashes or, in exact mode, the ends of the keys; keys are there in exact mode alone. Values
-//! are differences from the least one, in as many bytes as the largest needs.
+//! The `names` column holds the key hashes or, in exact mode, the end position of each key. The `keys` column is
+//! present only in exact mode. Values are stored as differences from the smallest value, using as many bytes as the
+//! largest difference needs.
 
 use super::format::Mode;
 use super::function::{bucket, buckets, pilots, scatter, slot};
@@ -21,7 +22,7 @@ const PILOT_BYTES: usize = 2;
 const HASH_BYTES: usize = 8;
 const KEY_END_BYTES: usize = 4;
 
-/// A partition, borrowed. Invariant: the columns have the lengths that the number of keys asks for.
+/// A borrowed PPHM partition. Invariant: the length of each column matches the number of keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Blob<'a> {
     mode: Mode,
@@ -48,7 +49,7 @@ impl<'a> Blob<'a> {
         let (head, rest) = bytes.split_at_checked(HEAD_BYTES).ok_or(FormatError::Length)?;
         let (attempt, value_bytes) = (u32_at(head, 0), usize::from(head[VALUE_BYTES]));
         if attempt >= ATTEMPTS_MAX || value_bytes > 8 || head[VALUE_BYTES + 1..LEAST] != [0; 3] {
-            return Err(FormatError::Field { field: "head of a partition" });
+            return Err(FormatError::Field { field: "the partition header" });
         }
         let split = |bytes: &'a [u8], len| bytes.split_at_checked(len).ok_or(FormatError::Length);
         let (pilots, rest) = split(rest, buckets(len) * PILOT_BYTES)?;
@@ -71,7 +72,7 @@ impl<'a> Blob<'a> {
         Self { mode, len: 0, attempt: 0, value_bytes: 0, least: 0, pilots, names, values, keys }
     }
 
-    /// The value of the key, or of another with the same hash if there are hashes alone.
+    /// Returns the value for the key. In fingerprint mode, it may be the value of another key with the same hash.
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Result<Option<u64>, FormatError> {
         if self.len == 0 {
             return Ok(None);
@@ -87,24 +88,24 @@ impl<'a> Blob<'a> {
         if found { self.value(slot).map(Some) } else { Ok(None) }
     }
 
-    /// Number of slots.
+    /// Returns the number of slots.
     pub(super) const fn len(&self) -> usize {
         self.len
     }
 
-    /// The hash in a slot of a map by fingerprint.
+    /// Returns the hash stored in a slot. Valid only in fingerprint mode.
     pub(super) fn hash(&self, slot: usize) -> u64 {
         u64_at(self.names, slot * HASH_BYTES)
     }
 
-    /// The key in a slot of an exact map.
+    /// Returns the key stored in a slot. Valid only in exact mode.
     pub(super) fn key(&self, slot: usize) -> Result<&'a [u8], FormatError> {
         let end = |slot: usize| u32_at(self.names, slot * KEY_END_BYTES) as usize;
         let start = if slot == 0 { 0 } else { end(slot - 1) };
         self.keys.get(start..end(slot)).ok_or(FormatError::Field { field: "key" })
     }
 
-    /// The value in a slot.
+    /// Returns the value stored in a slot.
     pub(super) fn value(&self, slot: usize) -> Result<u64, FormatError> {
         let (mut raw, at) = ([0; 8], slot * self.value_bytes);
         raw[..self.value_bytes].copy_from_slice(&self.values[at..at + self.value_bytes]);
@@ -120,7 +121,7 @@ const fn name_bytes(mode: Mode) -> usize {
     }
 }
 
-/// Appends the bytes of a partition of `entries`, whose hashes all differ, to `out`.
+/// Encodes a partition of `entries` and appends it to `out`. The hashes of the entries must be distinct.
 pub(super) fn encode(
     mode: Mode,
     entries: &[Entry<'_>],
@@ -143,7 +144,7 @@ pub(super) fn encode(
         let scattered = scatter(entry.hash, attempt);
         let slot = slot(scattered, pilots[bucket(scattered, len)], len);
         let before = by_slot[slot].replace(entry);
-        assert!(before.is_none(), "two keys in slot {slot}");
+        assert!(before.is_none(), "two keys map to slot {slot}");
     }
     let by_slot = || by_slot.iter().flatten();
     let span = by_slot().map(|entry| entry.value - least).max().unwrap_or(0);

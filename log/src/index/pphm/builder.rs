@@ -1,31 +1,31 @@
-//! Building a map from entries in any order, with duplicates.
+//! Builds a map from entries that may be in any order and may contain duplicate keys.
 
 use super::writer::{BuildError, Entry, Writer};
 use super::{ATTEMPTS_MAX, Header, Mode, hash, partition_bits, partition_of};
 use crate::limits::KEY_BYTES_MAX;
 
-/// What becomes of several values of one key: a left fold over them, by source and then by the order in
-/// which the source gave them.
+/// The rule for combining several values of one key. It is applied as a left fold, ordered by source and then by
+/// insertion order within each source.
 ///
-/// Values are numbers: offsets, positions, counts. Reducers that append, merge documents or choose by a
-/// time or a priority within the value are for values with an inside, and are not here.
+/// Values are plain numbers such as offsets, positions and counts. Reducers for structured values, which append, merge
+/// documents or select by an embedded time or priority, are not provided.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Reducer {
-    /// The first value of the lowest source.
+    /// Keeps the first value from the lowest-numbered source.
     First,
-    /// The last value of the highest source. Newest only if sources are numbered by age; of offsets,
-    /// [`Self::Max`] is the newest.
+    /// Keeps the last value from the highest-numbered source. This is the newest value only if sources are numbered by
+    /// age. For offsets, use [`Self::Max`] to get the newest.
     Last,
-    /// The largest: the newest offset.
+    /// Keeps the largest value. For offsets, this is the newest.
     #[default]
     Max,
-    /// The smallest.
+    /// Keeps the smallest value.
     Min,
-    /// The sum; the build fails if it passes 2^64.
+    /// Adds the values. The build fails if the sum overflows `u64`.
     Sum,
-    /// There must be one value, even if a second equals it.
+    /// Fails the build if a key has more than one value, even if the values are equal.
     ErrorOnDuplicate,
-    /// Any associative function.
+    /// Combines the values with an associative function.
     Custom(fn(u64, u64) -> u64),
 }
 
@@ -43,27 +43,28 @@ impl Reducer {
     }
 }
 
-/// What a builder makes.
+/// Options for building a map.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// What slots say of their keys.
+    /// Whether slots store whole keys or only their hashes.
     pub mode: Mode,
-    /// What becomes of several values of one key. By fingerprint, two keys with one hash are one key.
+    /// The rule for combining several values of one key. In fingerprint mode, keys with the same hash count as one key.
     pub reducer: Reducer,
-    /// Seed of the hash; secret if keys come from strangers. If two keys of an exact map have the same
-    /// hash, the next number is tried.
+    /// The hash seed, which must be secret if the keys are untrusted. If two keys of an exact map have the same hash,
+    /// the next seed is tried.
     pub seed: u64,
-    /// Least number of partitions; rounded up to a power of two, and to what the keys need.
+    /// The minimum number of partitions. It is rounded up to a power of two, and raised if the keys need more.
     pub partitions_min: u32,
-    /// Whatever the maker recognises the file by.
+    /// Opaque bytes that the creator uses to identify the file.
     pub tag: [u8; 32],
-    /// Most bytes of entries held: 40 for each, duplicates included, and in exact mode its key. The file
-    /// comes on top, and two partitions.
+    /// The maximum memory for buffered entries, in bytes. Each entry, including duplicates, takes 40 bytes, plus its
+    /// key in exact mode. The output file and two partitions need additional memory.
     pub bytes_max: usize,
 }
 
 impl Options {
-    /// A map of the mode: the largest value of a key, seed and tag zero, at most 64 MiB.
+    /// Returns the default options for `mode`: keep the largest value of each key, use a zero seed and tag, and buffer
+    /// at most 64 MiB.
     #[must_use]
     pub const fn new(mode: Mode) -> Self {
         let (reducer, bytes_max) = (Reducer::Max, 64 << 20);
@@ -71,23 +72,22 @@ impl Options {
     }
 }
 
-/// An entry that was pushed.
+/// An entry that the builder has buffered.
 #[derive(Clone, Copy, Debug)]
 struct Pushed {
     hash: u64,
     value: u64,
-    /// Where its key starts in the builder's, in exact mode.
+    /// The start of the key in the builder's key buffer, in exact mode.
     key_start: usize,
     key_len: u32,
     source: u32,
-    /// Among all that were pushed.
+    /// The index of the entry among all pushed entries.
     position: u32,
 }
 
-const _: () = assert!(size_of::<Pushed>() == 40, "what the options say");
+const _: () = assert!(size_of::<Pushed>() == 40, "the documentation of `Options::bytes_max` states this size");
 
-/// Builds a map. The file depends on what was pushed from each source in which order, and on nothing
-/// else.
+/// Builds a map. The file depends only on the entries of each source and their order within that source.
 #[derive(Debug)]
 pub struct Builder {
     options: Options,
@@ -96,16 +96,16 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// A builder of a map without entries.
+    /// Creates an empty builder.
     #[must_use]
     pub const fn new(options: Options) -> Self {
         Self { options, pushed: Vec::new(), keys: Vec::new() }
     }
 
-    /// Adds an entry of a source. Sources may take turns.
+    /// Adds an entry from `source`. Entries from different sources may be interleaved.
     ///
     /// # Errors
-    /// If the key is longer than [`KEY_BYTES_MAX`], or the memory is used up; then nothing was added.
+    /// Fails if the key is longer than [`KEY_BYTES_MAX`] or the memory limit is reached. The entry is then not added.
     pub fn push(&mut self, source: u32, key: &[u8], value: u64) -> Result<(), BuildError> {
         let Options { mode, seed, bytes_max, .. } = self.options;
         let key_len = u32::try_from(key.len()).ok().filter(|_| key.len() <= KEY_BYTES_MAX);
@@ -121,10 +121,10 @@ impl Builder {
         Ok(())
     }
 
-    /// The file.
+    /// Builds the map and returns the contents of its file.
     ///
     /// # Errors
-    /// If the reducer fails, or there is no function.
+    /// Fails if the reducer fails or no perfect hash function is found.
     pub fn finish(mut self) -> Result<Vec<u8>, BuildError> {
         for attempt in 0..ATTEMPTS_MAX {
             let seed = self.options.seed.wrapping_add(u64::from(attempt));
@@ -141,7 +141,7 @@ impl Builder {
     }
 
     fn key<'a>(keys: &'a [u8], pushed: &Pushed) -> &'a [u8] {
-        // By fingerprint no key was kept, and all are equal that have the same hash.
+        // Fingerprint mode stores no keys, so all entries with the same hash compare as equal.
         keys.get(pushed.key_start..pushed.key_start + pushed.key_len as usize).unwrap_or_default()
     }
 
@@ -160,7 +160,7 @@ impl Builder {
         self.pushed.sort_unstable_by(order);
     }
 
-    /// Whether two keys have the same hash.
+    /// Returns whether two different keys have the same hash.
     fn has_collision(&self) -> bool {
         self.pushed.windows(2).any(|pair| {
             let keys = || Self::key(&self.keys, &pair[0]) != Self::key(&self.keys, &pair[1]);
@@ -168,7 +168,7 @@ impl Builder {
         })
     }
 
-    /// Leaves one value of each key.
+    /// Reduces the values of each key to a single value.
     fn reduce(&mut self) -> Result<(), BuildError> {
         let (reducer, mut result) = (self.options.reducer, Ok(()));
         self.pushed.dedup_by(|second, first| {

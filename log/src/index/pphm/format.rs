@@ -1,4 +1,4 @@
-//! The frame of a file: its header, its directory and its trailer.
+//! The framing of a PPHM file: its header, directory and trailer.
 
 use std::ops::Range;
 
@@ -8,13 +8,13 @@ use super::blob::Blob;
 use super::{PARTITION_BITS_MAX, PARTITION_KEYS_MAX, hash, partition_of};
 use crate::layout::{FormatError, put, u32_at, u64_at};
 
-/// Magic at the start of a file.
+/// Magic at the start of a PPHM file.
 pub const PPHM_MAGIC: [u8; 8] = *b"PYPHM001";
 
-/// Version of the format.
+/// Version of the PPHM format.
 pub const PPHM_VERSION: u32 = 1;
 
-/// Length of the header.
+/// Length of the header in bytes.
 pub const HEADER_BYTES: usize = 64;
 
 const VERSION: usize = 8;
@@ -25,18 +25,18 @@ const SEED: usize = 16;
 const TAG: Range<usize> = 24..56;
 const HEADER_CHECKSUM: usize = 56;
 
-/// Length of what the directory says of a partition.
+/// Length in bytes of a partition's entry in the directory.
 const PART_BYTES: usize = 16;
 
-/// Length of the trailer: keys, BLAKE3, XXH3-64.
+/// Length in bytes of the trailer: the key count, the BLAKE3 hash and the XXH3-64 checksum.
 const TRAILER_BYTES: usize = 48;
 
-/// What a slot says of its key.
+/// The information that a slot stores to identify its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// All of it.
+    /// A slot stores the whole key.
     Exact,
-    /// Its 64-bit hash.
+    /// A slot stores the key's 64-bit hash.
     Fingerprint,
 }
 
@@ -49,21 +49,21 @@ impl Mode {
     }
 }
 
-/// What a file says before its first partition.
+/// The header of a PPHM file, which precedes the first partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// What its slots say of their keys.
+    /// Whether slots store whole keys or only their hashes.
     pub mode: Mode,
-    /// Bits of a hash that choose the partition; at most [`PARTITION_BITS_MAX`].
+    /// The number of hash bits that select the partition. At most [`PARTITION_BITS_MAX`].
     pub partition_bits: u8,
-    /// Seed of the hash of keys.
+    /// The seed for hashing keys.
     pub seed: u64,
-    /// Whatever its maker recognises it by.
+    /// Opaque bytes that the creator uses to identify the file.
     pub tag: [u8; 32],
 }
 
 impl Header {
-    /// The first bytes of the file.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
@@ -77,10 +77,10 @@ impl Header {
         bytes
     }
 
-    /// Reads the first bytes of a file; more may follow.
+    /// Decodes the header at the start of `bytes`. Any further bytes are ignored.
     ///
     /// # Errors
-    /// Why it cannot be used.
+    /// Fails if the header is truncated, corrupt or has an unsupported version.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let bytes = bytes.get(..HEADER_BYTES).ok_or(FormatError::Length)?;
         if bytes[..VERSION] != PPHM_MAGIC {
@@ -100,28 +100,28 @@ impl Header {
         };
         let partition_bits = bytes[BITS];
         if partition_bits > PARTITION_BITS_MAX || bytes[ZERO] != [0, 0] {
-            return Err(FormatError::Field { field: "partition bits" });
+            return Err(FormatError::Field { field: "the number of partition bits" });
         }
         let mut tag = [0; 32];
         tag.copy_from_slice(&bytes[TAG]);
         Ok(Self { mode, partition_bits, seed: u64_at(bytes, SEED), tag })
     }
 
-    /// Number of partitions.
+    /// Returns the number of partitions.
     #[must_use]
     pub const fn partitions(&self) -> usize {
         1 << self.partition_bits
     }
 
-    /// Length of directory and trailer.
+    /// Returns the combined length of the directory and trailer in bytes.
     const fn tail_bytes(&self) -> usize {
         self.partitions() * PART_BYTES + TRAILER_BYTES
     }
 
-    /// Where directory and trailer are in a file of `file_len` bytes.
+    /// Returns the byte range of the directory and trailer in a file of `file_len` bytes.
     ///
     /// # Errors
-    /// If it is too short for them.
+    /// Fails if the file is too short to contain them.
     pub fn tail(&self, file_len: u64) -> Result<Range<u64>, FormatError> {
         let start = file_len.checked_sub(self.tail_bytes() as u64);
         let start = start.filter(|start| *start >= HEADER_BYTES as u64);
@@ -129,27 +129,27 @@ impl Header {
     }
 }
 
-/// A partition, as the directory has it.
+/// A partition's entry in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Part {
-    /// Where it starts in the file; not stored, for partitions follow each other.
+    /// The position of the partition in the file. It is computed rather than stored, because partitions are contiguous.
     pub(super) start: u64,
     pub(super) len: u32,
     pub(super) keys: u32,
     pub(super) checksum: u64,
 }
 
-/// Where the entry of a key is, if there is one.
+/// The location in the file at which a key's entry is stored, if the key exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place<'a> {
     key: &'a [u8],
-    /// The bytes of the file to give to [`Directory::get`]; none if there is no such key.
+    /// The byte range of the file to pass to [`Directory::get`]. If the range is empty, the key is absent.
     pub bytes: Range<u64>,
     hash: u64,
     partition: usize,
 }
 
-/// What one keeps of a file to look keys up in it: 24 bytes per partition.
+/// The in-memory part of a PPHM file that lookups need. It takes 24 bytes per partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Directory {
     header: Header,
@@ -158,10 +158,10 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Reads the bytes at [`Header::tail`].
+    /// Decodes the directory and trailer from the bytes at [`Header::tail`].
     ///
     /// # Errors
-    /// Why the file cannot be used.
+    /// Fails if the bytes are corrupt or inconsistent with the header or the file length.
     pub fn decode(header: Header, tail: &[u8], file_len: u64) -> Result<Self, FormatError> {
         let range = header.tail(file_len)?;
         if tail.len() != header.tail_bytes() {
@@ -190,7 +190,8 @@ impl Directory {
         Ok(Self { header, parts, keys: total })
     }
 
-    /// The directory and the trailer of a file whose other bytes went through `file`.
+    /// Encodes the directory and the trailer. The hasher `file` must already have consumed all preceding bytes of the
+    /// file.
     pub(super) fn encode(parts: &[Part], mut file: blake3::Hasher) -> Vec<u8> {
         let mut tail = Vec::with_capacity(parts.len() * PART_BYTES + TRAILER_BYTES);
         for part in parts {
@@ -205,19 +206,19 @@ impl Directory {
         tail
     }
 
-    /// Whether the whole file is what its BLAKE3 says.
+    /// Returns whether the whole file matches the BLAKE3 hash in its trailer.
     pub(super) fn vouches_for(bytes: &[u8]) -> bool {
         let Some((file, tail)) = bytes.split_last_chunk::<40>() else { return false };
         tail[..32] == *blake3::hash(file).as_bytes()
     }
 
-    /// What the file says of itself.
+    /// Returns the file header.
     #[must_use]
     pub const fn header(&self) -> &Header {
         &self.header
     }
 
-    /// Number of keys.
+    /// Returns the number of keys.
     #[must_use]
     pub const fn keys(&self) -> u64 {
         self.keys
@@ -227,7 +228,7 @@ impl Directory {
         &self.parts
     }
 
-    /// Where to look for `key`.
+    /// Returns the location to read for a lookup of `key`.
     #[must_use]
     pub fn place<'a>(&self, key: &'a [u8]) -> Place<'a> {
         let hash = hash(self.header.seed, key);
@@ -236,10 +237,11 @@ impl Directory {
         Place { key, bytes: start..start + u64::from(len), hash, partition }
     }
 
-    /// The value of the key in the bytes of its place. By fingerprint it may be that of another key.
+    /// Looks up the key in `bytes`, which must be the file's bytes at `place`. In fingerprint mode, the result may be
+    /// the value of another key.
     ///
     /// # Errors
-    /// If the bytes are not those that were written there.
+    /// Fails if the bytes differ from the bytes that were written at that location.
     pub fn get(&self, place: &Place<'_>, bytes: &[u8]) -> Result<Option<u64>, FormatError> {
         let part = &self.parts[place.partition];
         if bytes.len() != part.len as usize {
@@ -251,7 +253,7 @@ impl Directory {
         self.find(place, bytes)
     }
 
-    /// The same, of bytes that were checked.
+    /// Looks up the key like `get`, in bytes whose checksum has already been verified.
     pub(super) fn find(&self, place: &Place<'_>, bytes: &[u8]) -> Result<Option<u64>, FormatError> {
         let keys = self.parts[place.partition].keys;
         Blob::parse(self.header.mode, keys, bytes)?.find(place.hash, place.key)

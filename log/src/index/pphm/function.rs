@@ -1,50 +1,50 @@
-//! The minimal perfect hash function of a partition: buckets and their pilots.
+//! The minimal perfect hash function of a partition, which consists of buckets and their pilots.
 //!
-//! Buckets are settled largest first, while there is room: the last are of one key each, and find one of
-//! the few free slots after some thousand tries. Over buckets of four the pilots take 4 bits a key and
-//! the search about a hundred tries; buckets of five would save 0.8 bits and cost five times the tries.
+//! Buckets are placed largest first, while many slots are still free. The last buckets have one key each, and find one
+//! of the few free slots after a few thousand attempts. With four keys per bucket, the pilots take 4 bits per key and
+//! the search takes about a hundred attempts. Five keys per bucket would save 0.8 bits and need five times as many
+//! attempts.
 
-/// Keys per bucket, on average.
+/// The average number of keys per bucket.
 const BUCKET_KEYS: usize = 4;
 
-/// Told apart from the seed of the file, so that partition and slot are independent.
+/// The seed of the second hash. It differs from the file's seed, so that a key's partition and slot are independent.
 const SEED: u64 = 0x5048_4153_4853_4c4f;
 
-/// Number of buckets of a partition.
+/// Returns the number of buckets in a partition with `keys` keys.
 pub(super) const fn buckets(keys: usize) -> usize {
     keys.div_ceil(BUCKET_KEYS)
 }
 
-/// The second hash of a key. Two keys have the same only if they have the same first one: every step
-/// can be undone.
+/// Computes the second hash of a key. Every step is invertible, so second hashes collide only if the first hashes do.
 pub(super) const fn scatter(hash: u64, attempt: u32) -> u64 {
     mix(hash ^ mix(SEED.wrapping_add(attempt as u64)))
 }
 
-/// The finaliser of `SplitMix64`.
+/// Applies the `SplitMix64` finalizer.
 const fn mix(value: u64) -> u64 {
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ (value >> 31)
 }
 
-/// `0..bound`, evenly, by the 32 high bits.
+/// Maps the high 32 bits of `value` uniformly to `0..bound`.
 const fn within(value: u64, bound: usize) -> usize {
     (((value >> 32) * bound as u64) >> 32) as usize
 }
 
-/// The bucket of a second hash.
+/// Returns the bucket for a second hash.
 pub(super) const fn bucket(scattered: u64, keys: usize) -> usize {
     within(scattered, buckets(keys))
 }
 
-/// The slot of a second hash whose bucket has this pilot.
+/// Returns the slot for a second hash, given the pilot of its bucket.
 pub(super) const fn slot(scattered: u64, pilot: u16, keys: usize) -> usize {
     let turn = (pilot as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     within((scattered ^ turn).wrapping_mul(0xd6e8_feb8_6659_fd93), keys)
 }
 
-/// The pilot of each bucket, for second hashes of which no two are equal; `None` if a bucket has none.
+/// Finds a pilot for each bucket. The second hashes must be distinct. Returns `None` if some bucket has no valid pilot.
 pub(super) fn pilots(scattered: &[u64]) -> Option<Vec<u16>> {
     let keys = scattered.len();
     let by_bucket = sort_by_bucket(scattered);
@@ -63,7 +63,8 @@ pub(super) fn pilots(scattered: &[u64]) -> Option<Vec<u16>> {
                 !std::mem::replace(&mut taken[slot], true)
             });
             if !settled {
-                // The last was taken already: by another bucket, or by one of these that is freed now.
+                // The last slot was already taken, so skip it. It belongs to another bucket, or to an earlier key that
+                // is freed below.
                 slots.pop();
                 for slot in &slots {
                     taken[*slot] = false;
@@ -75,10 +76,10 @@ pub(super) fn pilots(scattered: &[u64]) -> Option<Vec<u16>> {
     Some(pilots)
 }
 
-/// The second hashes, those of a bucket together, buckets in order.
+/// Returns the second hashes sorted by bucket.
 fn sort_by_bucket(scattered: &[u64]) -> Vec<u64> {
     let mut sorted = scattered.to_vec();
-    // The bucket is in the high bits.
+    // The high bits determine the bucket, so sorting by value also sorts by bucket.
     sorted.sort_unstable();
     sorted
 }

@@ -1,19 +1,19 @@
-//! A map over a file that is in memory, whole.
+//! A map over a PPHM file that is entirely in memory.
 
 use super::blob::Blob;
 use super::format::{Directory, HEADER_BYTES, Header, Mode};
 use crate::layout::FormatError;
 
-/// What a map knows of one of its keys.
+/// A key in the form in which the map stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key<'a> {
-    /// All of it.
+    /// The whole key.
     Exact(&'a [u8]),
-    /// Its hash.
+    /// The hash of the key.
     Fingerprint(u64),
 }
 
-/// A map, borrowed from the bytes of its file.
+/// A map that borrows the bytes of its file.
 #[derive(Clone, Debug)]
 pub struct Map<'a> {
     directory: Directory,
@@ -21,10 +21,10 @@ pub struct Map<'a> {
 }
 
 impl<'a> Map<'a> {
-    /// Opens a file, all of which is checked against its BLAKE3.
+    /// Opens a file and verifies all of it against its BLAKE3 hash.
     ///
     /// # Errors
-    /// Why it cannot be used.
+    /// Fails if the file is corrupt, invalid or has an unsupported version.
     pub fn open(bytes: &'a [u8]) -> Result<Self, FormatError> {
         let header = Header::decode(bytes)?;
         let tail = header.tail(bytes.len() as u64)?;
@@ -36,26 +36,26 @@ impl<'a> Map<'a> {
         Ok(Self { directory, bytes })
     }
 
-    /// The frame of the file.
+    /// Returns the header and directory of the file.
     #[must_use]
     pub const fn directory(&self) -> &Directory {
         &self.directory
     }
 
-    /// The value of `key`. By fingerprint it may be that of another key, once in 2^64 absent ones per
-    /// key of the map.
+    /// Returns the value for `key`. In fingerprint mode, an absent key may return another key's value, with a
+    /// probability of 2^-64 per key in the map.
     ///
     /// # Errors
-    /// If whoever made the file did not make it as we do.
+    /// Fails if the partition is malformed, which means that this implementation did not write the file.
     pub fn get(&self, key: &[u8]) -> Result<Option<u64>, FormatError> {
         let place = self.directory.place(key);
         self.directory.find(&place, self.slice(place.bytes.start, place.bytes.end)?)
     }
 
-    /// All entries, by partition and slot.
+    /// Iterates over all entries, ordered by partition and slot.
     ///
     /// # Errors
-    /// If whoever made the file did not make it as we do.
+    /// Yields an error if a partition is malformed, which means that this implementation did not write the file.
     pub fn entries(
         &self,
     ) -> impl Iterator<Item = Result<(Key<'a>, u64), FormatError>> + use<'a, '_> {

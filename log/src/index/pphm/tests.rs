@@ -1,4 +1,4 @@
-//! Maps against a model, against absent keys and against bytes that nobody wrote.
+//! Tests of maps against a model, with absent keys, and with corrupt or forged files.
 
 use hashbrown::HashMap;
 use quickcheck::{Arbitrary, Gen, QuickCheck};
@@ -16,7 +16,7 @@ fn build(options: Options, entries: &[(u32, Vec<u8>, u64)]) -> Result<Vec<u8>, B
     builder.finish()
 }
 
-/// `count` entries with different keys.
+/// Returns `count` entries with distinct keys.
 fn numbered(count: u64) -> Vec<(u32, Vec<u8>, u64)> {
     (0..count).map(|at| (0, format!("key {at}").into_bytes(), at * 3)).collect()
 }
@@ -104,7 +104,7 @@ fn reducers_fold_from_the_left_by_source_and_position() {
     let entries: Vec<_> = [(1, 7), (0, 9), (1, 2), (0, 4)]
         .map(|(source, value)| (source, b"key".to_vec(), value))
         .to_vec();
-    // In order: 9, 4, 7, 2.
+    // The values are reduced in the order 9, 4, 7, 2.
     let minus: fn(u64, u64) -> u64 = u64::saturating_sub;
     for (reducer, expected) in [
         (Reducer::First, Ok(9)),
@@ -155,7 +155,7 @@ fn keys_that_share_the_high_bits_by_design_are_refused_and_not_searched_for_ever
         (0..=PARTITION_KEYS_MAX as u64).map(|hash| Entry { hash, key: &[], value: 0 }).collect();
     let found = entries.len();
     assert_eq!(writer.partition(&entries, &mut out), Err(BuildError::Crowded { found }));
-    // One fewer is a partition, however badly the hashes are chosen.
+    // With one key fewer, the partition can be built, however badly the hashes are distributed.
     assert_eq!(writer.partition(&entries[1..], &mut out), Ok(()));
     assert_eq!(writer.partition(&[], &mut out), Ok(()));
     writer.finish(&mut out);
@@ -194,7 +194,7 @@ fn a_partition_is_found_in_a_file_that_is_not_in_memory_and_rot_in_it_is_said() 
     }
 }
 
-/// What befalls the bytes of a file.
+/// A corruption of the bytes of a file.
 #[derive(Clone, Debug)]
 enum Blow {
     Flip(u16, u8),
@@ -243,7 +243,7 @@ impl Blow {
     }
 }
 
-/// Makes every checksum of a file of one partition right, as somebody does who means harm.
+/// Recomputes every checksum in a single-partition file, as an attacker would.
 fn forge(bytes: &mut [u8]) {
     use xxhash_rust::xxh3::xxh3_64;
     let len = bytes.len();
@@ -276,7 +276,7 @@ fn no_bytes_make_the_decoder_panic_and_changed_ones_are_refused() {
         match Map::open(&bytes) {
             Ok(map) => {
                 assert!(forged || bytes == original, "changed bytes are refused");
-                // Whatever it says, it says it.
+                // The results do not matter, but the calls must not panic.
                 for key in entries.iter().map(|entry| entry.1.as_slice()).chain([&b"absent"[..]]) {
                     std::hint::black_box(map.get(key).is_ok());
                 }

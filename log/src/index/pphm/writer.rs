@@ -1,4 +1,4 @@
-//! Writing a file partition by partition, in memory for one.
+//! Writes a file one partition at a time, so that only one partition is in memory.
 
 use std::fmt;
 
@@ -7,19 +7,19 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::format::{Directory, HEADER_BYTES, Header, Part};
 use super::{blob, partition_of};
 
-/// An entry of the map: a key without its like, and its value.
+/// An entry of the map: a unique key and its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// [`hash`](super::hash) of the key by the seed of the file.
+    /// The [`hash`](super::hash) of the key with the file's seed.
     pub hash: u64,
-    /// The key; not looked at if the map is by fingerprint.
+    /// The key. It is ignored in fingerprint mode.
     pub key: &'a [u8],
     /// The value.
     pub value: u64,
 }
 
-/// Makes a file, in order: header, each partition, directory. What it appends to a buffer is the next
-/// part of the file; the buffer may be written out and cleared in between.
+/// Writes a file in order: the header, each partition, and the directory. Each call appends the next part of the file
+/// to a buffer, which the caller may write out and clear between calls.
 #[derive(Debug)]
 pub struct Writer {
     header: Header,
@@ -29,7 +29,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins a file: appends its header to `out`.
+    /// Starts a file and appends its header to `out`.
     pub fn begin(header: Header, out: &mut Vec<u8>) -> Self {
         let bytes = header.encode();
         let mut file = blake3::Hasher::new();
@@ -39,24 +39,24 @@ impl Writer {
         Self { header, parts, position: HEADER_BYTES as u64, file }
     }
 
-    /// Appends the next partition, of these entries, to `out`.
+    /// Encodes `entries` as the next partition and appends it to `out`.
     ///
     /// # Errors
-    /// If they have no function; then the file cannot be made.
+    /// Fails if no perfect hash function can be built for the entries. The file then cannot be completed.
     ///
     /// # Panics
-    /// If their hashes do not rise strictly, or are those of another partition: the caller lost track of
-    /// its entries.
+    /// Panics if the hashes are not strictly increasing or belong to another partition, which indicates a bug in the
+    /// caller.
     pub fn partition(
         &mut self,
         entries: &[Entry<'_>],
         out: &mut Vec<u8>,
     ) -> Result<(), BuildError> {
         let (number, start) = (self.parts.len(), out.len());
-        assert!(entries.is_sorted_by(|one, other| one.hash < other.hash), "hashes rise");
+        assert!(entries.is_sorted_by(|one, other| one.hash < other.hash), "the hashes must be strictly increasing");
         let ours = |entry: &Entry<'_>| partition_of(entry.hash, self.header.partition_bits);
         for entry in [entries.first(), entries.last()].into_iter().flatten() {
-            assert_eq!(ours(entry), number, "the partition of {:#018x}", entry.hash);
+            assert_eq!(ours(entry), number, "the hash {:#018x} belongs to another partition", entry.hash);
         }
         blob::encode(self.header.mode, entries, out)?;
         let bytes = &out[start..];
@@ -68,49 +68,49 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends the file: appends directory and trailer to `out`.
+    /// Finishes the file by appending the directory and trailer to `out`.
     ///
     /// # Panics
-    /// If a partition is missing.
+    /// Panics if a partition has not been written.
     pub fn finish(self, out: &mut Vec<u8>) {
-        assert_eq!(self.parts.len(), self.header.partitions(), "partitions written");
+        assert_eq!(self.parts.len(), self.header.partitions(), "every partition must be written");
         out.extend_from_slice(&Directory::encode(&self.parts, self.file));
     }
 }
 
-/// Why there is no map of these entries.
+/// The reason that a map could not be built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BuildError {
-    /// The entries take more memory than the builder may have. Nothing was added.
+    /// The entries exceed the builder's memory limit. The entry was not added.
     Full {
-        /// What it may have, in bytes.
+        /// The memory limit in bytes.
         bytes_max: usize,
     },
-    /// A key is longer than keys may be. Nothing was added.
+    /// A key exceeds the maximum key length. The entry was not added.
     KeyTooLong {
         /// The limit, in bytes.
         max: usize,
-        /// The length.
+        /// The actual length, in bytes.
         found: usize,
     },
-    /// A key has two values, and the reducer allows one.
+    /// A key has two values, but the reducer allows only one.
     Duplicate {
-        /// One of them.
+        /// The first value.
         first: u64,
-        /// The other.
+        /// The second value.
         second: u64,
     },
-    /// A sum passes 2^64.
+    /// The sum of a key's values overflows `u64`.
     Overflow,
-    /// So many keys share the high bits of their hash that it is no accident.
+    /// More keys share the high bits of their hash than can occur by chance.
     Crowded {
-        /// How many.
+        /// The number of keys in the partition.
         found: usize,
     },
-    /// A partition has more bytes than its format counts.
+    /// A partition exceeds the maximum size that the format can represent.
     TooLarge,
-    /// No seed gave a function, or different hashes.
+    /// No seed produced distinct hashes and a perfect hash function.
     NoFunction,
 }
 
@@ -118,17 +118,17 @@ impl fmt::Display for BuildError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Full { bytes_max } => {
-                write!(formatter, "the entries take over {bytes_max} bytes")
+                write!(formatter, "the entries exceed the memory limit of {bytes_max} bytes")
             }
             Self::KeyTooLong { max, found } => {
-                write!(formatter, "a key of {found} bytes, at most {max}")
+                write!(formatter, "a key of {found} bytes exceeds the limit of {max}")
             }
             Self::Duplicate { first, second } => {
-                write!(formatter, "a key has the values {first} and {second}")
+                write!(formatter, "a duplicate key has the values {first} and {second}")
             }
-            Self::Overflow => formatter.write_str("the sum of a key's values passes 2^64"),
-            Self::Crowded { found } => write!(formatter, "{found} keys in one partition"),
-            Self::TooLarge => formatter.write_str("a partition passes 4 GiB"),
+            Self::Overflow => formatter.write_str("the sum of a key's values overflows 64 bits"),
+            Self::Crowded { found } => write!(formatter, "too many keys in one partition: {found}"),
+            Self::TooLarge => formatter.write_str("a partition exceeds 4 GiB"),
             Self::NoFunction => formatter.write_str("no seed gives a perfect hash function"),
         }
     }

@@ -16,8 +16,8 @@ use crate::batch::{ALIGNMENT, BatchError};
 
 const _: () = assert!(cfg!(target_endian = "little"), "Arrow buffers have native byte order");
 
-/// The columns: `key` and `value` (binary, nullable), `create_time_delta` (`u32`, microseconds
-/// after the header's base create time), `headers` (map of text to nullable binary).
+/// The Arrow schema: `key` and `value` (nullable binary), `create_time_delta` (`u32`, microseconds after the header's
+/// base create time) and `headers` (a map from string to nullable binary).
 static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
     Arc::new(Schema::new(vec![
         Field::new("key", DataType::Binary, true),
@@ -28,18 +28,18 @@ static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
 });
 
 impl ArrowRows {
-    /// Schema of [`ArrowRows::to_record_batch`], the same for all batches.
+    /// Returns the schema of [`ArrowRows::to_record_batch`], which is the same for all batches.
     #[must_use]
     pub fn schema() -> SchemaRef {
         Arc::clone(&SCHEMA)
     }
 
-    /// The rows as Arrow columns that share the buffer. Columns that the batch lacks are made up:
-    /// null keys, zero deltas, empty maps.
+    /// Returns the rows as Arrow columns that share the buffer. Columns that the batch does not store are filled with
+    /// defaults: null keys, zero deltas and empty maps.
     ///
     /// # Errors
-    /// [`BatchError::Misaligned`] if the buffer does not start at a multiple of 64 bytes: copy the
-    /// batch into a [`crate::batch::MutableBuffer`] then. [`BatchError::Arrow`] is a defect of ours.
+    /// Returns [`BatchError::Misaligned`] if the buffer is not 64-byte aligned. In that case, copy the batch into a
+    /// [`crate::batch::MutableBuffer`]. [`BatchError::Arrow`] indicates a bug in this crate.
     pub fn to_record_batch(&self) -> Result<RecordBatch, BatchError> {
         let misaligned = self.body.as_ptr().addr() % ALIGNMENT;
         if misaligned != 0 {
@@ -47,7 +47,7 @@ impl ArrowRows {
         }
         let len = self.layout.len;
         let key = self.binary(KEYS, len)?.unwrap_or_else(|| BinaryArray::new_null(len));
-        // Values are always there, or the layout would not have passed.
+        // The layout check guarantees that the value column is present.
         let value = self.binary(VALUES, len)?.ok_or(BatchError::Arrow)?;
         let deltas = match self.column(ColumnKind::CreateTimes) {
             Some(deltas) => ScalarBuffer::new(deltas, 0, len),
@@ -62,30 +62,30 @@ impl ArrowRows {
         RecordBatch::try_new(Self::schema(), columns).map_err(|_| BatchError::Arrow)
     }
 
-    /// The offsets of the rows, computed: a batch stores them only where some are missing.
+    /// Computes the offset of each row. A batch stores offsets only if some of its offsets have no record.
     #[must_use]
     pub fn offsets(&self) -> UInt64Array {
         self.rows().iter().map(|row| row.offset.get()).collect::<Vec<_>>().into()
     }
 
-    /// The create times of the rows, computed from base and deltas.
+    /// Computes the create time of each row from the base time and the deltas.
     #[must_use]
     pub fn create_times(&self) -> TimestampMicrosecondArray {
         self.rows().iter().map(|row| row.create_time.get()).collect::<Vec<_>>().into()
     }
 
-    /// A column as a slice of the buffer.
+    /// Returns a column as a slice of the buffer.
     fn column(&self, kind: ColumnKind) -> Option<Buffer> {
         let place = self.layout.extents.get(kind)?;
         Some(self.body.slice_with_length(place.start, place.len()))
     }
 
-    /// A column of offsets of `entries` entries.
+    /// Returns an offsets column that has `entries` entries.
     fn offsets_of(&self, kind: ColumnKind, entries: usize) -> Option<OffsetBuffer<i32>> {
         Some(OffsetBuffer::new(ScalarBuffer::new(self.column(kind)?, 0, entries + 1)))
     }
 
-    /// A binary column, or `None` if the batch lacks it.
+    /// Returns a binary column, or `None` if the batch does not store it.
     fn binary(
         &self,
         kinds: BinaryKinds,
@@ -94,14 +94,14 @@ impl ArrowRows {
         let Some(offsets) = self.offsets_of(kinds.offsets, entries) else {
             return Ok(None);
         };
-        let bytes = self.column(kinds.bytes).expect("offsets have bytes");
+        let bytes = self.column(kinds.bytes).expect("an offsets column always has a bytes column");
         let bits = self.column(kinds.validity);
         let nulls = bits.map(|bits| NullBuffer::new(BooleanBuffer::new(bits, 0, entries)));
         let array = BinaryArray::try_new(offsets, bytes, nulls);
         array.map(Some).map_err(|_| BatchError::Arrow)
     }
 
-    /// The headers: a map per row, empty if the batch has none.
+    /// Returns the record headers as one map per row. The maps are empty if the batch has no headers.
     fn headers(&self) -> Result<MapArray, BatchError> {
         let len = self.layout.len;
         let key_offsets = ColumnKind::HeaderKeyOffsets;
@@ -109,7 +109,7 @@ impl ArrowRows {
         let offsets = self.offsets_of(ColumnKind::HeaderOffsets, len);
         let keys = match self.offsets_of(key_offsets, entries) {
             Some(offsets) => {
-                let bytes = self.column(ColumnKind::HeaderKeyBytes).expect("offsets have bytes");
+                let bytes = self.column(ColumnKind::HeaderKeyBytes).expect("an offsets column always has a bytes column");
                 StringArray::try_new(offsets, bytes, None).map_err(|_| BatchError::Arrow)?
             }
             None => StringArray::new_null(0),
@@ -125,12 +125,12 @@ impl ArrowRows {
     }
 }
 
-/// The entries of the map of headers.
+/// Returns the Arrow field for the entries of the `headers` map.
 fn headers_field() -> Arc<Field> {
     Arc::new(Field::new("entries", DataType::Struct(header_fields()), false))
 }
 
-/// Key and value of a header.
+/// Returns the Arrow fields for the key and value of a header.
 fn header_fields() -> Fields {
     let key = Field::new("keys", DataType::Utf8, false);
     Fields::from(vec![key, Field::new("values", DataType::Binary, true)])

@@ -1,11 +1,11 @@
-//! Decompressing the records of a batch, with a limit on what they become.
+//! Decompression of the records in a Kafka batch, with a limit on the decompressed size.
 
 use std::borrow::Cow;
 use std::io::{self, Read};
 
 use crate::batch::Codec;
 
-/// How Kafka's clients compress. The numbers are part of the format.
+/// The compression codecs of Kafka clients. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Compression {
     None,
@@ -15,12 +15,13 @@ pub(super) enum Compression {
     Zstd,
 }
 
-/// What begins a stream of the Java library for Snappy, which cuts it into blocks. It has 16 bytes with two versions.
+/// The magic of a snappy-java stream, which is split into blocks. The stream header is 16 bytes long, including two
+/// version fields.
 const SNAPPY_STREAM: &[u8] = b"\x82SNAPPY\0";
 const SNAPPY_HEADER_BYTES: usize = 16;
 
 impl Compression {
-    /// That of this number.
+    /// Returns the codec with this number, or `None` if the number is unknown.
     pub(super) fn of(number: i16) -> Option<Self> {
         let all = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
         all.get(usize::try_from(number).ok()?).copied()
@@ -37,7 +38,8 @@ impl Compression {
     /// Decompresses records.
     ///
     /// # Errors
-    /// If the bytes are not what the codec makes; [`io::ErrorKind::FileTooLarge`] if they become more than `bytes_max`.
+    /// Fails if the bytes are not valid for the codec. Returns [`io::ErrorKind::FileTooLarge`] if they expand to more
+    /// than `bytes_max` bytes.
     pub(super) fn open(self, bytes: &[u8], bytes_max: usize) -> io::Result<Cow<'_, [u8]>> {
         let opened = match self {
             Self::None => return Ok(Cow::Borrowed(bytes)),
@@ -51,7 +53,7 @@ impl Compression {
 }
 
 fn too_large(bytes_max: usize) -> io::Error {
-    let text = format!("the records of a batch have more than {bytes_max} bytes");
+    let text = format!("the decompressed records of a batch exceed {bytes_max} bytes");
     io::Error::new(io::ErrorKind::FileTooLarge, text)
 }
 

@@ -1,9 +1,11 @@
-//! A batch of Kafka as the body of one of ours, and as columns for readers that know no other body.
+//! Storage of a Kafka batch as the body of a Pyralog batch, and conversion to columns for readers that support only
+//! columnar bodies.
 //!
-//! Invariant of such a body: its records are those of exactly one batch of columns, at the offsets from the base on. So it can be
-//! converted whenever it is read, and offsets, sequence numbers and ids stay what they are.
+//! Invariant: the records of a Kafka body fit in exactly one columnar batch, at consecutive offsets from the base
+//! offset. The body can therefore be converted on every read without changing offsets, sequence numbers or ids.
 //!
-//! Keeping a batch takes one pass for its checksum, one step per record, and one copy. Our checksum follows from Kafka's.
+//! Storing a batch takes one checksum pass, one step per record and one copy. The Pyralog checksum is derived from
+//! Kafka's.
 
 use std::mem;
 
@@ -16,21 +18,22 @@ use crate::batch::{
 use crate::ids::Timestamp;
 use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 
-/// Whether columns are compressed if the records were.
+/// Selects whether the converted columns are compressed when the Kafka records were compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Packing {
-    /// No: they are read at once.
+    /// The columns are not compressed, because they are read immediately.
     Plain,
-    /// Yes: they are stored.
+    /// The columns are compressed if the records were, because they will be stored.
     AsBefore,
 }
 
 impl KafkaBatch<'_> {
-    /// Checks what a producer sends, and makes what is appended: an unsealed batch with this one as its body. If its records do not
-    /// fit one batch of columns, or its header is not as readers expect it, they become columns at once, in as many batches as needed.
+    /// Validates a batch from a producer and returns the bytes to append: an unsealed batch with the Kafka batch as its
+    /// body. If the records do not fit in one columnar batch, or the header is not in the form that readers expect, the
+    /// records are instead converted to as many columnar batches as needed.
     ///
     /// # Errors
-    /// Why it is not taken.
+    /// Returns the reason that the batch is rejected.
     pub fn keep(&self, session: Option<Session>) -> Result<Vec<u8>, BadRecords> {
         let crc = self.verify()?;
         if self.is_control() {
@@ -54,7 +57,7 @@ impl KafkaBatch<'_> {
         Ok(batch)
     }
 
-    /// Checks every record, and returns our header if the batch can be a body.
+    /// Validates every record. Returns the Pyralog header, or `None` if the batch cannot be stored unchanged as a body.
     fn describe(
         &self,
         flags: Flags,
@@ -96,7 +99,7 @@ impl KafkaBatch<'_> {
         }))
     }
 
-    /// Its records in unsealed batches of columns.
+    /// Converts the records to unsealed columnar batches.
     fn columns(
         &self,
         codec: Codec,
@@ -112,7 +115,7 @@ impl KafkaBatch<'_> {
             let count = builder.len() as u64;
             builder.finish_into(&mut batch, session).map_err(invalid)?;
             if batches.is_empty() {
-                mem::swap(&mut batches, &mut batch); // mostly it is the only one
+                mem::swap(&mut batches, &mut batch); // There is usually only one batch.
             } else {
                 batches.extend_from_slice(&batch);
             }
@@ -136,10 +139,11 @@ impl KafkaBatch<'_> {
     }
 }
 
-/// The batch of columns that says the same as one whose body is of Kafka; sealed if that is. Does not verify checksums.
+/// Converts a batch with a Kafka body to the equivalent columnar batch. The result is sealed if `batch` is sealed. Does
+/// not verify checksums.
 ///
 /// # Errors
-/// [`BatchError::BodyKind`] if the body is not what [`KafkaBatch::keep`] would have made.
+/// Returns [`BatchError::BodyKind`] if [`KafkaBatch::keep`] could not have produced the body.
 pub fn to_columns(batch: &Batch<'_>, packing: Packing) -> Result<Vec<u8>, BatchError> {
     let header = batch.header();
     let fault = BatchError::BodyKind { found: header.body_kind.code() };
@@ -164,10 +168,11 @@ fn too_large(error: PushError) -> BadRecords {
     BadRecords::TooLarge(error.to_string())
 }
 
-/// The CRC32C of two pieces, from that of each and the length of the second: the first, times x to the bits of the second, plus the
-/// second. The function of the crate `crc32c` squares matrices for it, which takes longer than summing most batches.
+/// Returns the CRC32C of two concatenated byte strings, given the CRC of each and the length of the second. The result
+/// is `first * x^(8 * second_len) + second`. The `crc32c` crate's function for this squares matrices, which takes
+/// longer than checksumming most batches.
 fn concatenated(first: u32, second: u32, second_len: usize) -> u32 {
-    /// x to the bits of 1, 2, 4, … bytes.
+    /// `x^(8 * n)` for lengths of n = 1, 2, 4, … bytes.
     const POWERS: [u32; 32] = {
         let (mut powers, mut at) = ([1 << (31 - 8); 32], 1);
         while at < powers.len() {
@@ -180,7 +185,7 @@ fn concatenated(first: u32, second: u32, second_len: usize) -> u32 {
     powers.fold(first, |crc, (_, power)| product(crc, *power)) ^ second
 }
 
-/// The product of two polynomials modulo that of CRC32C. The highest bit stands for x to the 0.
+/// Multiplies two polynomials modulo the CRC32C polynomial. The highest bit represents `x^0`.
 const fn product(mut one: u32, mut other: u32) -> u32 {
     const POLYNOMIAL: u32 = 0x82f6_3b78;
     let mut product = 0;

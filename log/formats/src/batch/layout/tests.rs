@@ -1,10 +1,10 @@
-//! One forged body per check: each is refused, by the check that is meant for it.
+//! Tests with one malformed body per layout check. Each body must be rejected by the intended check.
 
 use super::super::{Batch, BuilderConfig, HEADER_BYTES, Record, Rows, RowsBuilder, Thinner};
 use super::*;
 use crate::limits::DIRECTORY_BYTES_MAX;
 
-/// A batch of nine records, of ten, that has every column, split into header and body.
+/// Returns the header and body of a batch that has every column. It contains nine of its original ten records.
 fn full() -> (BatchHeader, Vec<u8>) {
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     let headers: [(&str, Option<&[u8]>); 2] = [("ö", Some(b"x")), ("ab", None)];
@@ -27,7 +27,7 @@ fn full() -> (BatchHeader, Vec<u8>) {
     (header, bytes[HEADER_BYTES..end].to_vec())
 }
 
-/// What opening says after `patch` was written at `position` of a column.
+/// Writes `patch` at `position` in a column, and returns the result of opening the body.
 fn patched(kind: ColumnKind, position: usize, patch: &[u8]) -> Result<(), BatchError> {
     let (header, mut body) = full();
     let start = Extents::read(&body).unwrap().get(kind).unwrap().start + position;
@@ -35,7 +35,7 @@ fn patched(kind: ColumnKind, position: usize, patch: &[u8]) -> Result<(), BatchE
     Rows::open(&header, &body).map(drop)
 }
 
-/// What opening says after the extents were changed.
+/// Applies `change` to the extents, and returns the result of opening the body.
 fn placed(change: impl FnOnce(&mut Extents)) -> Result<(), BatchError> {
     let (header, mut body) = full();
     let mut extents = Extents::read(&body).unwrap();
@@ -45,7 +45,7 @@ fn placed(change: impl FnOnce(&mut Extents)) -> Result<(), BatchError> {
     Rows::open(&header, &body).map(drop)
 }
 
-/// What opening says after a column was made `by` bytes longer or shorter.
+/// Changes the length of a column by `by` bytes, and returns the result of opening the body.
 fn resized(kind: ColumnKind, by: isize) -> Result<(), BatchError> {
     placed(|extents| {
         let place = extents.get(kind).unwrap();
@@ -81,7 +81,7 @@ fn offsets_start_at_zero_never_fall_and_end_with_the_bytes() {
             other => panic!("{other:?}"),
         };
         if kind != ColumnKind::HeaderValueOffsets {
-            // The last entry is not empty, so this does not fall below its predecessor.
+            // The last entry is not empty, so the patched offset is not less than the previous offset.
             assert_eq!(patched(kind, len * 4, &(end - 1).to_le_bytes()), fault(len, end - 1));
         }
         assert!(matches!(
@@ -91,14 +91,14 @@ fn offsets_start_at_zero_never_fall_and_end_with_the_bytes() {
     }
 }
 
-/// Last offset of a column of the full batch.
+/// Returns the last offset in a column of the `full` batch.
 fn last_offset(kind: ColumnKind) -> i32 {
     let (_, body) = full();
     let place = Extents::read(&body).unwrap().get(kind).unwrap();
     offset_at(&body[place.clone()], place.len() / 4 - 1)
 }
 
-/// Length of a column of the full batch.
+/// Returns the length of a column of the `full` batch.
 fn full_len(kind: ColumnKind) -> usize {
     Extents::read(&full().1).unwrap().get(kind).unwrap().len()
 }
@@ -131,7 +131,7 @@ fn columns_lie_in_order_aligned_and_inside_the_body() {
         let refused = placed(|extents| extents.set(kind, start..start + len));
         let expected = ColumnFault::Place { offset: start, len };
         let misplaced = refused == Err(kind.fault(expected));
-        // Later columns may be the first that are out of order.
+        // The first column reported as out of order may be a later one.
         let overlapped = matches!(
             refused,
             Err(BatchError::Column { column: "value validity", fault: ColumnFault::Place { .. } })
@@ -157,7 +157,7 @@ fn header_keys_are_text_cut_between_characters() {
     let kind = ColumnKind::HeaderKeyBytes;
     let fault = ColumnFault::Utf8 { position: 4 };
     assert_eq!(patched(kind, 4, &[0xFF]), Err(kind.fault(fault)));
-    // "ö" and "ab" become half of "ö" and the rest.
+    // This moves the boundary between "ö" and "ab" into the middle of "ö".
     let kind = ColumnKind::HeaderKeyOffsets;
     let fault = ColumnFault::Offset { index: 1, found: 1 };
     assert_eq!(patched(kind, 4, &1_i32.to_le_bytes()), Err(kind.fault(fault)));
@@ -223,7 +223,8 @@ fn a_directory_that_does_not_fit_or_is_none_is_refused() {
     assert_eq!(open(&|body| body[0] = 125), Err(long));
     assert_eq!(open(&|body| body[0] = 0), Err(BatchError::Directory));
     assert_eq!(open(&|body| body[4..126].fill(0xFF)), Err(BatchError::Directory));
-    // The bits of `present` are bytes 116 and 117: one too few, one unknown, one exchanged for it.
+    // `present` is in bytes 116 and 117. The cases are a missing bit, an unknown bit, and a known bit replaced by an
+    // unknown one.
     assert_eq!(body[116..118], 0x3FFF_u16.to_le_bytes());
     for present in [0x1FFF_u16, 0x7FFF, 0x5FFF] {
         let change = |body: &mut Vec<u8>| body[116..118].copy_from_slice(&present.to_le_bytes());
@@ -244,7 +245,7 @@ fn a_directory_that_does_not_fit_or_is_none_is_refused() {
 #[test]
 fn records_over_their_limits_are_refused() {
     let mut builder = RowsBuilder::new(BuilderConfig::default());
-    // Two records whose keys are legal apart and too long together.
+    // Each of the two keys is within the limit, but their combined length exceeds it.
     let key = vec![b'k'; KEY_BYTES_MAX];
     for _ in 0..2 {
         builder.push(&Record { key: Some(&key), ..Record::default() }).unwrap();

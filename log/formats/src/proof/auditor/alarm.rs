@@ -1,4 +1,4 @@
-//! What an auditor raises: what happened, where, and how it is told.
+//! The alarms that an auditor raises: their kind, location and report text.
 
 use std::ops::Range;
 
@@ -6,21 +6,21 @@ use crate::ids::Offset;
 use crate::proof::Equivocation;
 use crate::proof::audit::Change;
 
-/// What happened.
+/// The kind of a recorded event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Records are not what was signed, or not what the auditor read before.
+    /// Records differ from the records that were signed, or from the records that the auditor read earlier.
     Changed(Change),
-    /// A checkpoint covers fewer records than one before it.
+    /// A checkpoint covers fewer records than an earlier checkpoint.
     RolledBack,
-    /// Two histories were signed.
+    /// Two conflicting histories were signed.
     Forked,
     /// A checkpoint is signed by a key that is not trusted.
     BadSignature,
 }
 
 impl Kind {
-    /// The word of reports; part of the interface.
+    /// Returns the name used in reports. These names are part of the public interface.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -37,31 +37,31 @@ impl Kind {
 /// An alarm about a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alarm {
-    /// What happened.
+    /// The kind of problem.
     pub kind: Kind,
-    /// Which offsets it concerns.
+    /// The affected offsets.
     pub offsets: Range<Offset>,
-    /// What was expected and what was found.
+    /// A description of the expected and the actual state.
     pub what: String,
-    /// What convinces others, if there is something.
+    /// Evidence that a third party can verify, if any exists.
     pub evidence: Option<Box<Equivocation>>,
 }
 
 impl Alarm {
-    /// An alarm without evidence for others.
+    /// Creates an alarm without evidence.
     #[must_use]
     pub fn new(kind: Kind, offsets: Range<Offset>, what: impl Into<String>) -> Self {
         Self { kind, offsets, what: what.into(), evidence: None }
     }
 
-    /// Adds two checkpoints that contradict each other; they are kept only if they do.
+    /// Attaches two checkpoints as evidence. They are kept only if they do contradict each other.
     #[must_use]
     pub fn with_evidence(mut self, evidence: Equivocation) -> Self {
         self.evidence = evidence.verify().is_ok().then(|| Box::new(evidence));
         self
     }
 
-    /// A line for people.
+    /// Formats the alarm as a human-readable line.
     #[must_use]
     pub fn line(&self, log: &str, partition: u32) -> String {
         format!(

@@ -1,4 +1,5 @@
-//! Dishonest servers: each alters what an honest one would serve, and each is found, with the offsets.
+//! Tests with dishonest servers. Each alters what an honest server would serve, and the auditor must detect the change
+//! and report its offsets.
 
 use crate::batch::{Batch, BuilderConfig, Owner, Record, RowsBuilder, seal};
 use crate::ids::{Epoch, LogId, PartitionId, Timestamp};
@@ -7,7 +8,7 @@ use crate::proof::{Checkpoint, Misdeed, NodeKey, Subject};
 
 use super::*;
 
-/// A server: what it stores, the nodes of the tree that it shows, and the checkpoint that it signed last.
+/// A fake server: its stored batches, the tree nodes that it serves, and its last signed checkpoint.
 #[derive(Clone)]
 struct Server {
     batches: Vec<Vec<u8>>,
@@ -17,7 +18,7 @@ struct Server {
     time: i64,
 }
 
-/// A batch of these values at `base`.
+/// Builds a batch with these values at offset `base`.
 fn batch(base: u64, values: &[&str]) -> Vec<u8> {
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     for value in values {
@@ -29,7 +30,7 @@ fn batch(base: u64, values: &[&str]) -> Vec<u8> {
 }
 
 impl Server {
-    /// A server with these batches in one log, signed.
+    /// Creates a server whose log has these batches and a signed checkpoint.
     fn of(batches: &[&[&str]]) -> Self {
         let mut server = Self {
             batches: Vec::new(),
@@ -50,7 +51,7 @@ impl Server {
         self.batches.push(batch(base, values));
     }
 
-    /// Makes the tree of what is stored, and signs it.
+    /// Builds the tree of the stored batches and signs its root.
     fn sign(&mut self) {
         let mut frontier = Frontier::new();
         self.nodes.clear();
@@ -96,7 +97,7 @@ impl Source for Server {
         if from < self.low {
             return Ok(Read::Removed { low: self.low });
         }
-        // Two at a time, so that a difference is not always within one answer.
+        // Return two batches at a time, so that a difference sometimes spans responses.
         let here = self.batches.iter().filter(|bytes| end_of(bytes) > from.get()).take(2);
         let bytes: Vec<u8> = here.flatten().copied().collect();
         Ok(if bytes.is_empty() { Read::End } else { Read::Batches(bytes) })
@@ -124,7 +125,7 @@ fn auditor() -> Auditor {
     Auditor::new(Trust::new(subject, vec![NodeKey::from_seed(&[1; 32]).public()]), Vec::new())
 }
 
-/// An auditor that has seen the honest log.
+/// Returns an auditor that has audited the unmodified log.
 fn informed() -> Auditor {
     let mut auditor = auditor();
     auditor.round(&mut Server::of(&LOG)).unwrap();
@@ -133,7 +134,7 @@ fn informed() -> Auditor {
     auditor
 }
 
-/// The alarms as words and offsets.
+/// Returns the kind name and offsets of each alarm.
 fn told(auditor: &Auditor) -> Vec<(&'static str, Range<u64>)> {
     let tell =
         |alarm: &Alarm| (alarm.kind.word(), alarm.offsets.start.get()..alarm.offsets.end.get());
@@ -151,7 +152,7 @@ fn an_honest_log_that_grows_raises_nothing_and_is_read_once() {
     assert_eq!((told(&auditor), auditor.coverage.batches), (vec![], 5));
     auditor.reread(&mut server).unwrap();
     assert_eq!((told(&auditor), auditor.coverage.batches), (vec![], 10));
-    // Another life that remembers.
+    // Simulate a restart of the auditor from its stored state.
     let mut trust = auditor.trust.clone();
     trust.resume(*auditor.last().unwrap()).unwrap();
     let mut next = Auditor::new(trust, auditor.entries().to_vec());
@@ -182,7 +183,7 @@ fn a_record_that_was_altered_is_found_by_who_reads_it_first_and_by_who_reads_it_
     assert!(first.last().is_none() && first.entries().is_empty(), "nothing was believed");
     let mut again = informed();
     again.round(&mut server).unwrap();
-    assert_eq!(told(&again), [], "what was read is not read again unasked");
+    assert_eq!(told(&again), [], "a round does not read audited records again");
     again.reread(&mut server).unwrap();
     assert_eq!(told(&again), [("altered_record", 2..5)]);
 }
@@ -208,7 +209,7 @@ fn a_record_replaced_and_a_tree_computed_again_is_a_fork_with_evidence() {
     assert_eq!(told(&same_size), [("forked_history", 2..5)]);
     let evidence = same_size.alarms[0].evidence.as_ref().unwrap();
     assert_eq!(evidence.verify(), Ok(Misdeed::Fork));
-    // Hidden behind new records.
+    // The fork is also detected when new records follow it.
     server.append(&["i"]);
     server.sign();
     let mut grown = informed();
@@ -238,7 +239,7 @@ fn records_that_were_swapped_are_reordered_within_a_batch_and_between_batches() 
 
 #[test]
 fn a_tail_that_was_cut_off_behind_a_signed_checkpoint_is_found() {
-    // The checkpoint is still there: records are missing.
+    // The checkpoint still exists, so the records are reported as dropped.
     let mut server = Server::of(&LOG);
     server.batches.truncate(2);
     let mut first = auditor();
@@ -247,7 +248,7 @@ fn a_tail_that_was_cut_off_behind_a_signed_checkpoint_is_found() {
     let mut again = informed();
     again.reread(&mut server).unwrap();
     assert_eq!(told(&again), [("dropped_record", 5..8)]);
-    // The checkpoint was made again: the log was rolled back.
+    // The server signs a new checkpoint, so the log is reported as rolled back.
     server.time = 10;
     server.sign();
     let mut again = informed();
@@ -255,7 +256,7 @@ fn a_tail_that_was_cut_off_behind_a_signed_checkpoint_is_found() {
     assert_eq!(told(&again), [("rolled_back_log", 5..8)]);
     let evidence = again.alarms[0].evidence.as_ref().unwrap();
     assert_eq!(evidence.verify(), Ok(Misdeed::Rollback));
-    // No checkpoint at all.
+    // The server has no checkpoint at all.
     server.signed = None;
     let mut again = informed();
     again.round(&mut server).unwrap();
@@ -314,7 +315,7 @@ fn a_log_that_was_truncated_within_a_batch_or_to_its_end_raises_nothing() {
         assert_eq!(first.entries().len(), 4);
         first.reread(&mut server).unwrap();
         assert_eq!(told(&first), [], "truncated before offset {low}");
-        // It grows, and whoever audits it goes on.
+        // The log grows, and the auditor continues without an alarm.
         server.append(&["i"]);
         server.sign();
         first.round(&mut server).unwrap();
@@ -325,7 +326,7 @@ fn a_log_that_was_truncated_within_a_batch_or_to_its_end_raises_nothing() {
     }
 }
 
-/// A server that shows no nodes of its tree, or nodes of its invention.
+/// A server that withholds its tree nodes or serves fabricated nodes.
 struct Secretive(Server, Result<Vec<Node>, ()>);
 
 impl Source for Secretive {
@@ -385,7 +386,7 @@ fn leaves_that_no_tree_has_are_an_alarm_and_no_overflow() {
     }
 }
 
-/// A server that answers so often.
+/// A server that fails after a given number of responses.
 struct Mortal(Server, usize);
 
 impl Source for Mortal {

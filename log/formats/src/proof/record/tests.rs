@@ -1,18 +1,18 @@
-//! Records proven from trees that a test builds, and 10,000 liars.
+//! Tests of record proofs against trees that the tests build, and of 10,000 forged proofs.
 
 use super::*;
 use crate::batch::{BuilderConfig, Owner, Record, RowsBuilder, seal};
 use crate::ids::{LogId, PartitionId};
 use crate::merkle::{Descent, Frontier, Node, NodeId, batch_hash, leaf};
 
-/// A log in memory: its batches, the nodes of its tree, a checkpoint over all of it.
+/// An in-memory log: its batches, the nodes of its tree, and a checkpoint that covers all batches.
 struct Log {
     batches: Vec<Vec<u8>>,
     nodes: Vec<Node>,
     checkpoint: Checkpoint,
 }
 
-/// A log of `batches` batches of `records` records of `bytes` bytes, some with keys and headers.
+/// Builds a log of `batches` batches, each with `records` records of `bytes` bytes. Some records have keys and headers.
 fn log(batches: u64, records: u64, bytes: usize, codec: Codec) -> Log {
     let mut builder = RowsBuilder::new(BuilderConfig { codec, ..BuilderConfig::default() });
     let (mut frontier, mut log) = (Frontier::new(), (Vec::new(), Vec::new()));
@@ -57,14 +57,14 @@ fn log(batches: u64, records: u64, bytes: usize, codec: Codec) -> Log {
     Log { batches: log.0, nodes: log.1, checkpoint }
 }
 
-/// The value of the record at `offset`.
+/// Returns the value of the record at `offset`.
 fn value(offset: u64, bytes: usize) -> Vec<u8> {
     let mut dice = fastrand::Rng::with_seed(offset);
     (0..bytes).map(|_| dice.u8(..)).collect()
 }
 
 impl Log {
-    /// The way to the batch that holds `offset`, and the number of the batch.
+    /// Returns the inclusion proof and index of the batch that contains `offset`.
     fn way(&self, offset: u64) -> (InclusionProof, usize) {
         let mut descent = Descent::new(self.checkpoint.tree_size, Offset::new(offset)).unwrap();
         while !descent.wanted().is_empty() {
@@ -117,7 +117,7 @@ fn a_proof_of_one_record_is_not_a_proof_of_another() {
     let proof = log.prove(20);
     for offset in 0..65 {
         let proven = proof.verify(&log.checkpoint, Offset::new(offset));
-        // A neighbour in the same chunks is disclosed too, and then it is the neighbour.
+        // A neighboring record in the same chunks is disclosed too. If it verifies, the result must be that neighbor.
         match proven {
             Ok(proven) => assert_eq!(proven.value, (offset % 7 > 0).then(|| value(offset, 50))),
             Err(_) => assert_ne!(offset, 20),
@@ -132,7 +132,7 @@ fn a_proof_of_one_record_is_not_a_proof_of_another() {
 
 #[test]
 fn a_batch_that_lies_about_its_offsets_is_refused() {
-    // The owner put a batch into the tree whose header has other offsets than its place.
+    // The owner added a batch whose header offsets do not match its position in the tree.
     let mut log = log(2, 4, 50, Codec::None);
     let owner = Owner { base_offset: Offset::new(8), ..Owner::default() };
     seal(&mut log.batches[1], owner);
@@ -176,7 +176,7 @@ fn none_of_ten_thousand_mutations_of_a_proof_proves_anything_else() {
                 continue;
             }
             let Ok(decoded) = RecordProof::decode(&other) else { continue };
-            // The offset in the proof is a label: the caller says which one is to be proven.
+            // The offset in the proof is only a label. The caller chooses the offset to verify.
             let is_label = other[16..] == bytes[16..];
             match decoded.verify(&log.checkpoint, Offset::new(101)) {
                 Ok(proven) => assert!(is_label && proven == truth, "round {round}"),
@@ -210,11 +210,11 @@ fn a_table_of_arrow_has_no_single_records() {
     assert_eq!(refused, Err(RecordProofError::NotRows));
 }
 
-/// Changes a batch somewhere, mostly near its beginning, where lengths are.
+/// Corrupts a batch at random positions, mostly near the start, where the lengths are stored.
 fn distort(batch: &mut [u8], dice: &mut fastrand::Rng) {
     for _ in 0..dice.usize(1..4) {
         let end = if dice.bool() { batch.len().min(600) } else { batch.len() };
-        // Behind the magic; the owner's part is written again.
+        // Skip the magic and the owner's line, which is rewritten afterwards.
         let at = dice.usize(64..end);
         match dice.u8(..3) {
             0 => batch[at] ^= 1 << dice.u8(..8),

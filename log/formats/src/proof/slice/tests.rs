@@ -1,14 +1,14 @@
-//! Slices against BLAKE3 itself: every shape, every range, and what a liar may try.
+//! Tests of slices against the BLAKE3 library, for every tree shape and range, and for forged slices.
 
 use super::*;
 
-/// `len` bytes that differ from chunk to chunk.
+/// Returns `len` bytes that differ from chunk to chunk.
 fn content(len: usize) -> Vec<u8> {
     let mut dice = fastrand::Rng::with_seed(len as u64);
     (0..len).map(|_| dice.u8(..)).collect()
 }
 
-/// Lengths at which the tree has another shape.
+/// Content lengths that produce different tree shapes.
 const LENGTHS: [usize; 14] = [
     1,
     128,
@@ -78,7 +78,7 @@ fn none_of_ten_thousand_mutations_of_a_slice_leads_to_the_hash() {
             0 => other.truncate(dice.usize(..other.len())),
             1 => other.insert(dice.usize(..=other.len()), dice.u8(..)),
             2 => {
-                // Another length or another run, where the walk's shape comes from.
+                // Change the length or a run, which determine the shape of the traversal.
                 let at = dice.usize(..32);
                 other[at] ^= 1 << dice.u8(..8);
             }
@@ -88,7 +88,7 @@ fn none_of_ten_thousand_mutations_of_a_slice_leads_to_the_hash() {
             }
         }
         if other != bytes {
-            // The length alone may lie where the last chunk is hidden; here it is disclosed.
+            // A false length can go undetected only if the last chunk is hidden. Here the last chunk is disclosed.
             assert!(!leads(&other), "round {round}");
         }
     }
@@ -96,7 +96,8 @@ fn none_of_ten_thousand_mutations_of_a_slice_leads_to_the_hash() {
 
 #[test]
 fn a_false_length_moves_no_chunk() {
-    // Four chunks, of which the first is shown, claimed to be three: the right half is one value either way.
+    // The content has four chunks and only the first is disclosed. The slice claims three chunks, and the right half is
+    // one chaining value in both cases.
     let content = content(4096);
     let bytes = disclose(&content, std::slice::from_ref(&(0..10)));
     let mut other = bytes.clone();
