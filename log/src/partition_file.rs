@@ -1,12 +1,10 @@
-//! Runs a partition on the core that owns it: one writer task, and what readers and the background
-//! do around it.
+//! Runs a partition on the core that owns it: one writer task, plus readers and background tasks.
 //!
-//! [`Partition`] is a handle; clones are the same partition. The state is in the machine, borrowed
-//! for the length of a call and never across an `await`. The writer asks the machine what to do, does
-//! it, tells the machine, delivers answers; with nothing to do it waits for an append or for the
-//! time that the machine names, and costs nothing. Syncs of what is already written, preparation of
-//! the next segment, reservation, initialising ahead, indexes and checkpoints are tasks of their own,
-//! in the background class; the gate makes closing wait for them.
+//! [`Partition`] is a handle, and its clones refer to the same partition. All state is in the state machine, which is
+//! borrowed for one call at a time and never across an `await`. The writer task polls the state machine, performs the
+//! I/O, reports the result and delivers append completions. When idle, it sleeps until an append arrives or the state
+//! machine's next deadline. Separate tasks in the background class sync written data, prepare the next segment,
+//! preallocate and initialise blocks, and write indexes and checkpoints. A gate makes closing wait for these tasks.
 
 mod background;
 mod compaction;
@@ -59,8 +57,7 @@ use tiering::Tiering;
 pub use tiering::{ObjectsWanted, TierError, TierUse};
 pub use tree::TreeRestore;
 
-/// A partition on this core. Clones are the same partition; all of its calls are for the core that
-/// opened it.
+/// A handle to a partition. Clones refer to the same partition. All methods must be called on the core that opened it.
 #[derive(Clone)]
 pub struct Partition {
     shell: Rc<Shell>,
@@ -77,24 +74,24 @@ impl std::fmt::Debug for Partition {
 struct Files {
     dir: PathBuf,
     recycle: PathBuf,
-    /// The segment being written.
+    /// The active segment.
     head: RefCell<Rc<SegmentFile>>,
-    /// The file for the segment after it.
+    /// The file that was prepared for the next segment.
     prepared: RefCell<Option<SegmentFile>>,
-    /// Where this life of the partition began.
+    /// The position at which the partition's current incarnation started.
     opening: Cell<Opening>,
     readers: Readers,
     manifest: Keeper,
     /// The object store, if the server has one.
     tier: Option<Tier>,
     tiering: Tiering,
-    /// Whoever takes segments away or puts one in the place of others.
+    /// Held while segments are deleted or replaced.
     removing: Turns,
-    /// Whoever compacts.
+    /// Held during compaction.
     compacting: Turns,
-    /// Lets one change of this replica's role happen at a time.
+    /// Held while this replica changes its role.
     entering: Turns,
-    /// Segments that were rolled out of, as long as somebody has them open from before.
+    /// Formerly active segments, tracked while a task still holds their writer's file handle.
     rolled: RefCell<Vec<(Offset, Weak<SegmentFile>)>>,
 }
 
@@ -104,62 +101,63 @@ struct Shell {
     config: PartitionConfig,
     machine: RefCell<Machine>,
     sink: Rc<dyn Completions>,
-    /// What is read for readers before they ask for it, of all partitions of the core.
+    /// The read-ahead blocks, shared by all partitions of the core.
     ahead: Rc<ReadAhead>,
     files: Option<Files>,
-    /// Something for the writer to do.
+    /// Notified when the writer task has work.
     work: Event,
-    /// Watermarks or the phase changed.
+    /// Notified when the watermarks or the phase change.
     changed: Event,
-    /// The writer has taken a step: more may be written or synced, or less hope of it.
+    /// Notified after each step of the writer task: more records may be written or synced, or an operation may have
+    /// failed.
     stepped: Event,
-    /// The commit point and the high watermark that waiters were last told.
+    /// The commit point and the high watermark at the last notification of `changed`.
     told: Cell<(Offset, Offset)>,
-    /// The writer has ended.
+    /// Whether the writer task has ended.
     ended: Cell<bool>,
     background: Gate,
     preparing: Cell<bool>,
     reserving: Cell<bool>,
     checkpointing: Cell<bool>,
-    /// Offset at the last checkpoint, in stream bytes of the segment.
+    /// The byte position in the active segment at the last recovery checkpoint.
     checkpoint_position: Cell<u64>,
     answers: RefCell<Vec<AppendOutcome>>,
     /// The Merkle tree, if the log has proofs.
     tree: Option<Rc<tree::Tree>>,
-    /// As a replica it has every record that it ever said to have once its log ends here or behind.
+    /// The end offset that this replica's log must reach before it is certain to have every record that it ever
+    /// acknowledged.
     complete_from: Cell<Offset>,
-    /// The index of keys, if there is one.
+    /// The key index, if it is enabled.
     keys: RefCell<Option<Rc<keys::Keys>>>,
     compaction: RefCell<compaction::Memory>,
 }
 
 impl Shell {
-    /// Opens the bodies of this partition.
+    /// Returns a decoder for the batch bodies of this partition.
     fn decoder(&self) -> Decoder {
         Decoder::with_key(self.config.key.clone())
     }
 
-    /// What the index of keys has for the key of a record.
+    /// Returns the form of a record key that the key index stores. The keys of an encrypted log are blinded.
     fn indexed<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
         self.config.key.as_ref().map_or(key.into(), |secret| secret.blind(key).to_vec().into())
     }
 }
 
-/// Both clocks, now.
+/// Reads the wall clock and the monotonic clock.
 fn now() -> Now {
     Now { wall: Timestamp::new(time::unix_us()), monotonic: time::now() }
 }
 
 impl Partition {
-    /// Opens or makes the partition and starts its writer. A durable partition is recovered first;
-    /// what was found is in the report. Answers to pending appends go to `sink`.
+    /// Opens or creates the partition and starts its writer task. A durable partition is recovered first, and the
+    /// report describes what recovery found. The results of pending appends are delivered to `sink`.
     ///
     /// # Errors
-    /// If the configuration is impossible, the directory is another partition's, or the file system
-    /// fails.
+    /// Fails if the configuration is invalid, the directory belongs to another partition, or the file system fails.
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub async fn open(
         config: PartitionConfig,
         sink: Rc<dyn Completions>,
@@ -167,13 +165,14 @@ impl Partition {
         Self::open_in(config, sink, None).await
     }
 
-    /// As [`Partition::open`], with the object store of the core. Nothing is asked of that to open a partition.
+    /// Opens the partition like [`Partition::open`], with the core's object store. Opening sends no request to the
+    /// object store.
     ///
     /// # Errors
-    /// As [`Partition::open`].
+    /// Fails in the same cases as [`Partition::open`].
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub async fn open_in(
         config: PartitionConfig,
         sink: Rc<dyn Completions>,
@@ -242,7 +241,7 @@ impl Partition {
             keys: RefCell::new(None),
             compaction: RefCell::default(),
         });
-        // Lives until the partition is closed; a core that ends without closing is a crash.
+        // The task runs until the partition is closed. If the core stops first, that counts as a crash.
         spawn_durable("partition writer", writer::run(Rc::clone(&shell))).detach();
         let partition = Self { shell };
         partition.index_keys(partition.shell.config.key_index);
@@ -250,15 +249,16 @@ impl Partition {
         Ok((partition, report))
     }
 
-    /// Takes the batches of one append, all or none, in order. The bytes are copied before this
-    /// returns. Never waits: `Pending` is answered through [`Completions::completed`].
+    /// Appends the batches atomically and in order. The bytes are copied before this returns, and the call never
+    /// blocks. The result of a `Pending` append is delivered through [`Completions::completed`].
     pub fn append(&self, batches: &[u8], level: Durability, ticket: Ticket) -> AppendNow {
         let acks = Acks::Quorum;
         let wanted = Wanted { batches, is_sound: false, level, acks, ticket };
         self.append_with_ids(wanted, &mut NoIds)
     }
 
-    /// As [`Partition::append`]; each batch gets the id of its first record from `ids`. `Busy` also if `ids` is not ready.
+    /// Appends like [`Partition::append`], and allocates the id of each batch's first record from `ids`. The append
+    /// also fails with `Busy` if `ids` is not ready.
     pub fn append_with_ids(&self, wanted: Wanted<'_>, ids: &mut dyn RecordIds) -> AppendNow {
         let shell = &*self.shell;
         let answer = shell.machine.borrow_mut().append(wanted, ids, now());
@@ -269,25 +269,26 @@ impl Partition {
         answer
     }
 
-    /// How far it has come.
+    /// Returns the partition's watermarks and end offset.
     #[must_use]
     pub fn watermarks(&self) -> Watermarks {
         self.shell.machine.borrow().watermarks()
     }
 
-    /// The sessions whose transaction is open since before `time`: readers wait for these.
+    /// Returns the producer sessions with an open transaction that started before `time`. Readers wait for these
+    /// transactions.
     #[must_use]
     pub fn open_transactions(&self, time: Timestamp) -> Vec<SessionId> {
         self.shell.machine.borrow().transactions().open_since(time)
     }
 
-    /// Counters.
+    /// Returns the partition's statistics.
     #[must_use]
     pub fn stats(&self) -> PartitionStats {
         let stats = self.shell.machine.borrow().stats();
         let held = self.tier_use();
         PartitionStats {
-            // The machine counts what the log has, wherever it is.
+            // The state machine counts all segments, including those that exist only in the object store.
             file_bytes: stats.file_bytes.saturating_sub(held.remote_only_bytes),
             remote_segments: held.segments,
             remote_bytes: held.bytes,
@@ -295,13 +296,14 @@ impl Partition {
         }
     }
 
-    /// Takes another configuration, at once and without interrupting anybody: appends and readers go on. Resolves when
-    /// everything that readers see has reached the new level. What no longer fits a smaller budget goes at the next
-    /// append or expiry.
+    /// Applies new settings immediately, without interrupting appends or reads. Resolves when all visible records have
+    /// reached the new durability level. Records that exceed a smaller memory budget are evicted at the next append or
+    /// expiry.
     ///
     /// # Errors
-    /// If it is poisoned; then it stays as it was, for nothing more is appended to it. If the new level is not reached
-    /// (see [`Self::flush`]); then what was appended before stays visible at its level, and the rest gets the new one.
+    /// Fails if the partition is poisoned. Its settings then stay unchanged, because it accepts no more appends. Also
+    /// fails if the new level is not reached (see [`Self::flush`]). Earlier records then stay visible at their old
+    /// level, and later records use the new one.
     pub async fn alter(&self, changes: Changes) -> Result<(), AppendError> {
         let shell = &self.shell;
         {
@@ -316,22 +318,23 @@ impl Partition {
         self.flush(changes.durability).await
     }
 
-    /// The records that are known to be damaged, in the order in which that was found; an empty range where none is.
+    /// Returns the offset ranges that are known to be corrupt, in the order in which they were found. A range is empty
+    /// if the corruption affects no record.
     #[must_use]
     pub fn damaged_ranges(&self) -> Vec<Range<Offset>> {
         let machine = self.shell.machine.borrow();
         machine.damages().iter().map(|damage| damage.offsets.clone()).collect()
     }
 
-    /// What it was opened with.
+    /// Returns the configuration that the partition was opened with.
     #[must_use]
     pub fn config(&self) -> &PartitionConfig {
         &self.shell.config
     }
 
-    /// Resolves when a reader at `offset` can read at least `bytes_min` bytes of batches (and at
-    /// least one), or the partition is closed. For an offset older than the tail it resolves at once.
-    /// May be dropped at any time.
+    /// Resolves when a reader at `offset` can read at least `bytes_min` bytes of batches (and at least one byte), or
+    /// when the partition is closed. Resolves immediately if `offset` is older than the tail. The future may be dropped
+    /// at any time.
     pub async fn wait_beyond(&self, offset: Offset, bytes_min: usize) {
         let enough = (bytes_min as u64).max(1);
         loop {
@@ -351,22 +354,23 @@ impl Partition {
     /// Resolves when everything appended before the call has reached `level`.
     ///
     /// # Errors
-    /// If it will not: the partition is poisoned or closed, has no space, or has no disk.
+    /// Fails if the records cannot reach `level`: the partition is poisoned, closed, out of disk space, or in memory
+    /// only.
     pub async fn flush(&self, level: Durability) -> Result<(), AppendError> {
         let end = self.shell.machine.borrow().watermarks().end;
         self.reach(end, level).await.map(drop)
     }
 
-    /// Has the next append look for space at once, if the last one found none: some was freed for it, which other partitions
-    /// would take meanwhile.
+    /// Lets the next append retry immediately after a disk-full error. Call this after freeing space for this
+    /// partition, because other partitions could use up the space during the backoff.
     pub fn look_for_space(&self) {
         self.shell.machine.borrow_mut().look_for_space();
         self.shell.work.notify_all();
     }
 
-    /// Takes no more appends, writes and syncs what is pending, answers it, marks the end as clean,
-    /// writes a checkpoint and closes the files. Resolves when that is done; a second call waits for
-    /// the first. Waiting readers are woken.
+    /// Closes the partition: stops accepting appends, writes, syncs and completes the pending ones, marks the log as
+    /// cleanly closed, writes a recovery checkpoint and closes the files. Resolves when this is done. A second call
+    /// waits for the first. Waiting readers are woken.
     pub async fn close(&self) {
         let shell = &self.shell;
         self.remember_commit_point().await;
@@ -374,18 +378,18 @@ impl Partition {
         shell.finish().await;
     }
 
-    /// Stops at once and gives the files away: to the recycle directory up to its bound, the rest is
-    /// removed. Pending appends are answered with `Closed`.
+    /// Stops the partition immediately and deletes its files. Segment files are moved to the recycle directory until
+    /// that is full. Pending appends fail with `Closed`.
     ///
     /// # Errors
-    /// If files cannot be moved or removed; deleting again goes on.
+    /// Fails if files cannot be moved or deleted. Calling it again resumes the deletion.
     pub async fn delete(&self) -> Result<(), OpenError> {
         let shell = &self.shell;
         shell.machine.borrow_mut().abandon();
         shell.deliver();
         shell.finish().await;
         let Some(files) = &shell.files else { return Ok(()) };
-        // Without these files a directory that is half deleted recovers as what is left.
+        // Delete these files first, so that recovery of a half-deleted directory accepts the remaining segments.
         for name in [TREE_STATE_NAME, MANIFEST_NAME, CHECKPOINT_NAME, DAMAGED_NAME] {
             segment_file::remove_if_there(&files.dir.join(name)).await?;
         }
@@ -393,10 +397,10 @@ impl Partition {
     }
 }
 
-/// Gives the segments in `dir` away and removes it.
+/// Recycles or deletes the segment files in `dir`, then deletes the directory.
 ///
 /// # Errors
-/// If files cannot be moved or removed.
+/// Fails if files cannot be moved or deleted.
 pub async fn delete_files(dir: &Path, recycle: &Path) -> Result<(), OpenError> {
     if !file::exists(dir).await? {
         return Ok(());
@@ -411,7 +415,7 @@ pub async fn delete_files(dir: &Path, recycle: &Path) -> Result<(), OpenError> {
 }
 
 impl Shell {
-    /// Waits for the writer and the background, then closes the files.
+    /// Waits for the writer task and the background tasks, then closes the files.
     async fn finish(self: &Rc<Self>) {
         self.work.notify_all();
         self.changed.notify_all();
@@ -425,12 +429,12 @@ impl Shell {
         }
         self.background.close().await;
         if let Some(files) = &self.files {
-            // Whoever opens or deletes the directory next shall have the last word.
+            // A manifest write in flight must not land after the directory has been reopened or deleted.
             files.manifest.settle().await;
         }
     }
 
-    /// Delivers answers and wakes who waits for the watermarks.
+    /// Delivers the results of completed appends, and wakes the tasks that wait for the watermarks.
     fn deliver(&self) {
         let mut answers = self.answers.take();
         self.machine.borrow_mut().take_answers(&mut answers);
@@ -455,7 +459,7 @@ impl Shell {
         }
     }
 
-    /// The header of the next segment, before it has a base offset.
+    /// Returns the header of the next segment, without a base offset.
     fn next_header(&self) -> SegmentHeader {
         let Settings { epoch, segment_bytes, .. } = *self.machine.borrow().settings();
         SegmentHeader {

@@ -1,18 +1,18 @@
-//! Recovery: what is found on disk selects exactly one row of a table, and the row says what to do.
+//! Recovery as a decision table: the state on disk selects exactly one row, and the row determines the action.
 //!
-//! A segment is scanned group by group. Where the chain of groups stops, four facts decide:
+//! A segment is scanned one write group at a time. Where the chain of groups stops, four facts determine the action:
 //!
-//! - what is at that place ([`Stop`]): no mark of ours; a mark whose group is not there as written;
-//!   or a group whose headers are whole and bodies are not;
-//! - whether a mark of ours follows somewhere behind it (`later`);
-//! - whether a record at or behind the place was *promised*: some mark that was found, a later
-//!   segment or the checkpoint says that it was on stable storage;
-//! - whether the segment is the last one of its partition.
+//! - The content at that position ([`Stop`]): no valid commit mark, a mark whose group is incomplete, or a group with
+//!   intact headers and corrupt bodies.
+//! - Whether a valid commit mark follows later in the file (`later`).
+//! - Whether a record at or after that position was *promised*, which means that a commit mark, a later segment or the
+//!   checkpoint records it as being on stable storage.
+//! - Whether the segment is the last one of its partition.
 //!
-//! The rule under the table: **what was promised is damage and is reported; what was not is a torn
-//! tail and is cut.** A promise is only ever made after a successful sync, in a life in which none
-//! has failed, of bytes that this life has written; so cutting can lose nothing that was acknowledged
-//! as `synced`, and a torn write can never look like damage.
+//! The table follows one rule: **a missing record that was promised is corruption and is reported; one that was not
+//! promised is a torn tail and is truncated.** An incarnation promises only bytes that it wrote itself, only after a
+//! successful sync, and never after any sync has failed. Truncation therefore cannot lose a record that was
+//! acknowledged as `synced`, and a torn write never looks like corruption.
 //!
 //! | at the stop | later | promised | last | row |
 //! |---|---|---|---|---|
@@ -24,8 +24,8 @@
 //! | nothing, torn | yes | yes | any | [`Row::SkipGroups`] |
 //! | nothing, torn | no | yes | any | [`Row::LoseRest`] |
 //!
-//! `scan` is the machine that walks, `adoption` the one that has written again what the walk found
-//! and no promise covers; `recovery_file` reads and writes for them.
+//! The `scan` state machine walks through a segment. The `adoption` state machine rewrites the records that the scan
+//! found but no promise covers. `recovery_file` performs the I/O for both.
 
 use std::fmt;
 use std::ops::Range;
@@ -37,57 +37,58 @@ use crate::segment::FilePosition;
 pub(crate) mod adoption;
 pub(crate) mod scan;
 
-/// What is found where the chain of groups stops.
+/// The content of a segment at the position where its chain of write groups stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Stop {
-    /// No mark of ours: zeros, content of another generation or incarnation, garbage, end of file.
+    /// No valid commit mark: zeros, data of another generation or incarnation, garbage, or the end of the file.
     Nothing,
-    /// A mark of ours, but the headers behind it are not those that it was written with.
+    /// A valid commit mark, followed by batch headers that do not match it.
     Torn,
-    /// A mark of ours and the headers that belong to it, but a body does not match its checksum.
+    /// A valid commit mark with matching batch headers, but a batch body fails its checksum.
     Rotten,
 }
 
 impl Stop {
-    /// All stops.
+    /// All variants.
     pub const ALL: [Self; 3] = [Self::Nothing, Self::Torn, Self::Rotten];
 }
 
-/// The facts at a stop.
+/// The inputs of the recovery decision table, at the position where a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Facts {
-    /// What is there.
+    /// The content at that position.
     pub stop: Stop,
-    /// A mark of ours lies behind it in the same file.
+    /// Whether a valid commit mark follows later in the same file.
     pub later: bool,
-    /// A record at or behind it was on stable storage, says somebody who must know.
+    /// Whether a record at or after that position is known to have been on stable storage.
     pub promised: bool,
-    /// No segment follows.
+    /// Whether this is the last segment of the partition.
     pub last: bool,
 }
 
-/// What to do at a stop.
+/// The action that recovery takes at the position where a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Row {
-    /// The log ends here, as written.
+    /// The log ends here normally.
     End,
-    /// The last write was torn: end the log here.
+    /// The last write was torn. Truncate the log here.
     CutTorn,
-    /// Writes that were never synced are missing here and present behind: end the log here and
-    /// report what was dropped.
+    /// Unsynced writes are missing here, although later ones are present. Truncate the log here and report the dropped
+    /// records.
     CutHole,
-    /// What an earlier cut left behind before the partition went on in the next segment: ignore.
+    /// The bytes are left over from an earlier truncation, after which the partition continued in the next segment.
+    /// Ignore them.
     Leftover,
-    /// Synced batches are damaged: quarantine exactly these, keep the rest of the group.
+    /// Synced batches are corrupt. Quarantine exactly those batches and keep the rest of the write group.
     SkipBatches,
-    /// Synced groups are damaged: quarantine all up to the next mark of ours, go on there.
+    /// Synced write groups are corrupt. Quarantine everything up to the next valid commit mark and continue there.
     SkipGroups,
-    /// Synced groups are gone to the end of the segment: quarantine the rest; the partition goes on
-    /// in a new segment behind the last promised record.
+    /// Synced write groups are lost up to the end of the segment. Quarantine the rest of the file, and continue in a
+    /// new segment after the last promised record.
     LoseRest,
 }
 
-/// The rows: the facts that each matches (`None` matches any) and what it says.
+/// The facts that one row of the decision table matches. `None` matches any value.
 type Pattern = (&'static [Stop], Option<bool>, Option<bool>, Option<bool>);
 
 /// The decision table: every combination of facts matches exactly one pattern.
@@ -108,10 +109,10 @@ const TABLE: [(Pattern, Row); 7] = {
     ]
 };
 
-/// The row that the facts select.
+/// Returns the row of the decision table that matches `facts`.
 ///
 /// # Panics
-/// Never: a test enumerates the facts.
+/// Never panics: a test covers every combination of facts.
 #[must_use]
 pub fn decide(facts: Facts) -> Row {
     let row = TABLE.iter().find(|(pattern, _)| matches_facts(pattern, facts));
@@ -126,47 +127,49 @@ fn matches_facts(pattern: &Pattern, facts: Facts) -> bool {
         && last.is_none_or(|last| last == facts.last)
 }
 
-/// What the header block of a segment file is.
+/// The state of a segment file's header block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HeaderFound {
-    /// Sound, and it names this partition and the base offset of the file name.
+    /// The header is valid, and names this partition and the base offset in the file name.
     Ours,
-    /// Sound, and it names this partition and no base offset, as in a file that is prepared: the
-    /// write that put the base offset there was lost.
+    /// The header is valid and names this partition, but has no base offset, like that of a prepared file. The write
+    /// that added the base offset was lost.
     Unnamed,
-    /// Sound, but of another log, partition or base offset: no header that was written under this
-    /// name, so the writes of that were lost.
+    /// The header is valid but names another log, partition or base offset. It was not written under this file name, so
+    /// the writes of the real header were lost.
     Foreign,
-    /// Sound, and it names this partition and base offset, but not the generation that the checkpoint remembers of
-    /// this closed segment: an operator has put an older file back, or the write of the header was lost.
+    /// The header is valid and names this partition and base offset, but its generation differs from the one that the
+    /// checkpoint records for this closed segment. Either an operator restored an older file, or the write of the
+    /// header was lost.
     Replaced,
-    /// Both copies are damaged.
+    /// Both copies of the header are corrupt.
     Damaged,
 }
 
 impl HeaderFound {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Self; 5] =
         [Self::Ours, Self::Unnamed, Self::Foreign, Self::Replaced, Self::Damaged];
 }
 
-/// What to do with a segment file.
+/// The action that recovery takes for a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FileRow {
-    /// Scan it, with the generation that the checkpoint remembers of a closed segment, or else the one that it has.
+    /// Scan the file. Use the generation that the checkpoint records for a closed segment, or else the one in the
+    /// header.
     Scan,
-    /// Write the header again, with the generation that the checkpoint remembers, or else the one
-    /// that it has, then scan it.
+    /// Rewrite the header, then scan the file. Use the generation that the checkpoint records, or else the one in the
+    /// header.
     Mend,
-    /// Nothing in it can be told from a former life: move the file to quarantine and report its
-    /// offsets as damaged.
+    /// The file's data cannot be distinguished from that of an earlier generation. Move the file to quarantine and
+    /// report its offsets as corrupt.
     Quarantine,
 }
 
-/// The row for a segment file; `remembered`: the checkpoint knows its generation.
+/// Returns the action for a segment file. `remembered` is set if the checkpoint records the file's generation.
 ///
-/// A file is a segment of its partition because of its name, which it gets after its header. So a
-/// header that says otherwise is damage, and never says that nothing was written here.
+/// A file is a segment of its partition because of its name, which it gets only after its header is written. A header
+/// that contradicts the name is therefore corruption, and never means that the segment is empty.
 #[must_use]
 pub const fn decide_file(header: HeaderFound, remembered: bool) -> FileRow {
     match (header, remembered) {
@@ -178,39 +181,39 @@ pub const fn decide_file(header: HeaderFound, remembered: bool) -> FileRow {
     }
 }
 
-/// How much of a partition its recovery reads.
+/// The part of a partition that recovery scans.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Extent {
-    /// What the checkpoint does not vouch for.
+    /// Only the data that the recovery checkpoint does not cover.
     #[default]
     Unvouched,
-    /// Every segment from its start, also those that the checkpoint vouches for: what has rotted since it was written
-    /// is found. The checkpoint keeps its word about what was promised, and about sessions.
+    /// Every segment from its start, including those that the checkpoint covers. This finds corruption that occurred
+    /// after the data was written. The checkpoint is still trusted for the promised offsets and the producer sessions.
     Everything,
 }
 
-/// What is found of the segment of a swap that was under way.
+/// The files that recovery finds for the new segment of an interrupted swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SwapFound {
-    /// It waits under the name for that.
+    /// Whether the new segment exists under its temporary name.
     pub staged: bool,
-    /// It has the name of the first segment that it replaces.
+    /// Whether the new segment already has the name of the first segment that it replaces.
     pub named: bool,
 }
 
-/// What to do with a swap that was under way.
+/// The action that recovery takes for an interrupted swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SwapRow {
-    /// Give the segment its name, then remove those that it replaces.
+    /// Rename the new segment, then delete the segments that it replaces.
     Finish,
-    /// It has its name: remove those that it replaces.
+    /// The new segment is already renamed. Delete the segments that it replaces.
     Finished,
-    /// It is nowhere, so none that it replaces was touched: they stay.
+    /// The new segment does not exist, so the old segments are untouched. Keep them.
     Undo,
 }
 
-/// The row for a swap. The manifest names it once its segment is on stable storage and before anything
-/// is done to the others, so it is only undone if the disk lost that segment.
+/// Returns the action for an interrupted swap. The manifest records a swap after the new segment is on stable storage
+/// and before the old segments are touched, so a swap is undone only if the disk lost the new segment.
 #[must_use]
 pub const fn decide_swap(found: SwapFound) -> SwapRow {
     match found {
@@ -220,14 +223,14 @@ pub const fn decide_swap(found: SwapFound) -> SwapRow {
     }
 }
 
-/// A range of records that was promised and is not readable.
+/// A corrupt range: records that were known to be on stable storage but cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// Base offset of the segment, as in its file name.
+    /// The base offset of the segment, as in its file name.
     pub segment: Offset,
-    /// Where the damage lies in the file: the bytes that were copied to quarantine.
+    /// The corrupt byte range in the file, which was copied to quarantine.
     pub positions: Range<FilePosition>,
-    /// The records; empty if only marks were damaged.
+    /// The offsets of the corrupt records. The range is empty if only commit marks are corrupt.
     pub offsets: Range<Offset>,
 }
 
@@ -245,42 +248,42 @@ impl fmt::Display for Damage {
     }
 }
 
-/// The end that recovery gave to a log whose last writes were not finished.
+/// The point at which recovery truncated a log whose last writes were incomplete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// Base offset of the segment.
+    /// The base offset of the truncated segment.
     pub segment: Offset,
-    /// Where the log ends now.
+    /// The byte position at which the log now ends.
     pub position: FilePosition,
-    /// The next offset to be dealt.
+    /// The next offset to be issued.
     pub offset: Offset,
-    /// Offset after the last record of any mark found behind the cut: up to it records were
-    /// written, and dropped because records before them are missing. Equal to `offset` if none.
+    /// The highest offset in any commit mark after the truncation point, or `offset` if there is none. Records up to it
+    /// were written, but were dropped because earlier records are missing.
     pub dropped_below: Offset,
 }
 
-/// What a recovery found and did.
+/// The findings and actions of a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// The partition was closed cleanly: nothing was scanned.
+    /// Whether the partition had been closed cleanly, so that no scan was needed.
     pub clean: bool,
-    /// Segments of the partition.
+    /// The number of segments in the partition.
     pub segments: u64,
-    /// Bytes read to find the end of the log.
+    /// The number of bytes read to find the end of the log.
     pub scanned_bytes: u64,
-    /// Bytes written again, in whole blocks, because nothing said that they were on stable storage.
+    /// The number of bytes, in whole blocks, that were rewritten because they were not known to be on stable storage.
     pub rewritten_bytes: u64,
-    /// Unfinished writes that were cut off.
+    /// The truncation of incomplete writes, if there was one.
     pub cut: Option<Cut>,
-    /// All damaged ranges of the partition, those of earlier recoveries too, in order.
+    /// All corrupt ranges of the partition in order, including those found by earlier recoveries.
     pub damaged: Vec<Damage>,
-    /// How many of them this recovery found.
+    /// The number of corrupt ranges that this recovery found.
     pub damaged_new: u64,
-    /// Offset of the first record.
+    /// The offset of the first record.
     pub low: Offset,
     /// The next offset to be dealt.
     pub end: Offset,
-    /// The life that begins.
+    /// The new incarnation.
     pub incarnation: Incarnation,
 }
 

@@ -1,9 +1,10 @@
-//! Recovers a partition from its directory: lists, scans, quarantines, opens the new incarnation.
+//! Recovers a partition from its directory: lists and scans the segments, quarantines corrupt data, and starts a new
+//! incarnation.
 //!
-//! Order matters here, because this may crash too. Damaged bytes are copied and listed before
-//! anything is written over them; what the scan found and no promise covers is written again, on
-//! stable storage, before the mark that opens the new incarnation is; the checkpoint that remembers
-//! the incarnation comes last, and only then is anything served. Every step may run twice.
+//! The order of the steps matters, because recovery itself may crash. Corrupt bytes are copied and listed before
+//! anything overwrites them. Scanned data that is not known to be durable is rewritten synchronously before the mark
+//! that opens the new incarnation. The checkpoint that records the incarnation is written last, and only then is the
+//! partition served. Every step is idempotent.
 
 mod advisory;
 mod again;
@@ -51,22 +52,22 @@ pub(crate) struct Opened {
     pub(crate) manifest: Manifest,
 }
 
-/// A segment on its way through recovery.
+/// A segment file that recovery has yet to process.
 #[derive(Clone, Copy, Debug)]
 struct Found {
     base: Offset,
     len: u64,
 }
 
-/// What the scan of one segment came to.
+/// The result of scanning one segment.
 struct Scanned {
     end: End,
     index: Index,
-    /// Largest append time of its batches; that of the log before it if it has none.
+    /// The largest append time of the segment's batches, or of the preceding log if the segment has none.
     append_max: Timestamp,
 }
 
-/// The recovery of one directory.
+/// The state of the recovery of one partition directory.
 struct Recovery<'a> {
     config: &'a PartitionConfig,
     dir: &'a Path,
@@ -79,21 +80,22 @@ struct Recovery<'a> {
     known_damages: usize,
     sessions: Sessions,
     transactions: Transactions,
-    /// Batches below it are not noted again: their sessions may have been forgotten for newer ones.
+    /// The offset below which batches are not replayed into the producer sessions. Their sessions may have been evicted
+    /// in favour of newer ones.
     sessions_known: Offset,
     append_time: Timestamp,
     incarnation: Incarnation,
-    /// Offset after everything that was accounted for.
+    /// The offset after all records that recovery has accounted for.
     end: Offset,
     scanned_bytes: u64,
     rewritten_bytes: u64,
     cut: Option<Cut>,
 }
 
-/// Opens the partition in `dir`, which is made if it is missing.
+/// Opens the partition in `dir`, creating the directory if it is missing.
 ///
 /// # Errors
-/// If the file system fails, or the directory belongs to another partition.
+/// Fails if the file system fails or the directory belongs to another partition.
 async fn try_open(
     config: &PartitionConfig,
     dir: &Path,
@@ -104,8 +106,8 @@ async fn try_open(
     file::create_dir_all(recycle).await?;
     let mut recovery = Recovery::begin(config, dir, recycle).await?;
     if was_there && recovery.checkpoint.is_none() {
-        // Made in a life that ended, or failed, before its name was durable. Whoever has written a
-        // checkpoint had seen to that.
+        // An earlier run created the directory, but may have ended or failed before its name was durable. A run that
+        // wrote a checkpoint had already synced the name.
         again::keep_name(dir).await?;
     }
     recovery.account_for_missing_front();
@@ -173,8 +175,8 @@ impl<'a> Recovery<'a> {
         Ok(recovery)
     }
 
-    /// The first segment tells where the log begins, unless the checkpoint knows of earlier ones that
-    /// are not gone by what the manifest says.
+    /// Determines where the log starts, and reports missing leading segments. The first segment is the start, unless
+    /// the checkpoint lists earlier segments that the manifest does not record as deleted.
     fn account_for_missing_front(&mut self) {
         let known = self
             .checkpoint
@@ -192,8 +194,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Reports the records from what was accounted for up to `base` as lost with their file, unless they
-    /// are in the object store.
+    /// Reports the records between the accounted end and `base` as lost with their file, unless they are in the object
+    /// store.
     fn missing_until(&mut self, base: Offset) {
         while self.end < base {
             if let Some(remote) = self.manifest.remote_at(self.end).copied() {
@@ -214,7 +216,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Adds a damage, unless it is known from an earlier recovery.
+    /// Records a corrupt range, unless an earlier recovery already found it.
     fn damaged(&mut self, damage: Damage) {
         let known = |known: &Damage| {
             known.offsets.start <= damage.offsets.start
@@ -224,7 +226,7 @@ impl<'a> Recovery<'a> {
         if self.damages.iter().any(known) {
             return;
         }
-        tracing::error!(dir = %self.dir.display(), %damage, "damaged records");
+        tracing::error!(dir = %self.dir.display(), %damage, "found corrupt records");
         if self.damages.len() < DAMAGES_MAX {
             self.damages.push(damage);
         } else if let Some(last) = self.damages.last_mut() {
@@ -232,7 +234,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Accounts for the first segment, which is not the newest.
+    /// Recovers the oldest remaining segment, which is not the newest one.
     async fn closed_segment(&mut self) -> Result<(), OpenError> {
         let Some(found) = self.segments.pop_front() else { return Ok(()) };
         let next = self.segments.front().map_or(found.base, |next| next.base);
@@ -265,7 +267,7 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Notes a scanned segment as closed, and writes its index.
+    /// Records a scanned segment as closed, and writes its index.
     async fn close_segment(
         &mut self,
         base: Offset,
@@ -284,7 +286,7 @@ impl<'a> Recovery<'a> {
         self.write_index(base, scanned.index.encode(generation)).await
     }
 
-    /// Opens a segment file whose header is ours or can be mended; otherwise moves it away.
+    /// Opens a segment file whose header is valid or can be repaired. Otherwise moves the file to quarantine.
     async fn open_segment(
         &mut self,
         found: Found,
@@ -299,13 +301,14 @@ impl<'a> Recovery<'a> {
         let known = generation.or(header.map(|header| header.generation));
         match (row, header, known) {
             (FileRow::Scan, Some(header), Some(generation)) if state == HeaderFound::Replaced => {
-                tracing::error!(path = %path.display(), "this file is not the segment that was written here, but an older one");
+                tracing::error!(path = %path.display(), "this segment file is an older copy, not the segment that was last written \
+                     here");
                 Ok(Some((file, SegmentHeader { generation, ..header })))
             }
             (FileRow::Scan, Some(header), _) => Ok(Some((file, header))),
             (FileRow::Mend, _, Some(generation)) => {
                 let header = self.new_header(generation, Some(found.base));
-                tracing::warn!(path = %path.display(), ?state, "segment header mended");
+                tracing::warn!(path = %path.display(), ?state, "segment header repaired");
                 file.write(0, &header_block(&header), Sync::Data).await?;
                 Ok(Some((file, header)))
             }
@@ -321,7 +324,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// What the header of the file at `base` is; `None` if neither copy is sound.
+    /// Classifies the header of the segment file at `base`. `header` is `None` if both of its copies are corrupt.
     fn judge_header(&self, header: Option<&SegmentHeader>, base: Offset) -> HeaderFound {
         let Some(header) = header else { return HeaderFound::Damaged };
         let ours = (header.log, header.partition) == (self.config.log, self.config.partition);
@@ -347,7 +350,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// The scan of a whole segment of which nothing is known.
+    /// Returns the input for scanning a whole segment from its start.
     fn whole_of(&self, found: Found, header: &SegmentHeader) -> Subject {
         let checkpoint = self.checkpoint.as_ref();
         Subject {
@@ -363,7 +366,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// What was synced is known from the checkpoint, the low watermark, and the files that were let go.
+    /// Returns the offset below which records are known to be synced, based on the checkpoint, the low watermark, and
+    /// the local files deleted by tiering.
     fn promised(&self, least: Offset) -> Offset {
         let checkpoint = self.checkpoint.as_ref();
         let known = checkpoint.map_or(least, |checkpoint| checkpoint.start.offset);
@@ -371,7 +375,7 @@ impl<'a> Recovery<'a> {
         self.manifest.cut().map_or(promised, |cut| promised.min(cut.at))
     }
 
-    /// Scans a segment: restores sessions, makes the index, notes damages and the cut.
+    /// Scans a segment: restores the producer sessions, builds the index, and records corruption and truncation.
     async fn scan(
         &mut self,
         file: &DirectFile,
@@ -390,7 +394,7 @@ impl<'a> Recovery<'a> {
         };
         let is_part = index.is_some();
         let mut index = index.take().unwrap_or_else(|| Index::new(subject.segment));
-        // Append times never go back, so the last one is the largest.
+        // Append times never decrease, so the last one is the largest.
         let mut append_max = if is_part { self.append_time } else { Timestamp::MIN };
         let (mut scan, mut events) = (Scan::new(subject), Vec::new());
         let mut window = Window::default();
@@ -416,14 +420,14 @@ impl<'a> Recovery<'a> {
         Ok(Scanned { end, index, append_max })
     }
 
-    /// The index file of the segment up to where the scan starts; `None` if it starts at its start
-    /// anyway or there is no such file, so that it has to.
+    /// Loads the segment's index up to the start of the scan. Returns `None` if the scan starts at the start of the
+    /// segment, or has to because there is no usable index file.
     async fn index_until(&self, header: &SegmentHeader, subject: &Subject) -> Option<Index> {
         if subject.start == FilePosition::STREAM_START {
             return None;
         }
         if subject.start_offset == subject.segment {
-            // Marks only: such an index is in no file.
+            // Only commit marks precede the start, and an empty index is never written to a file.
             return Some(Index::new(subject.segment));
         }
         let mut index = read_index(self.dir, header.generation, subject.segment).await?;
@@ -449,7 +453,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Accounts for the newest segment and opens the incarnation there, or in a new one.
+    /// Recovers the newest segment, and starts the new incarnation in that segment or in a new one.
     async fn newest_segment(mut self) -> Result<Opened, OpenError> {
         let Some(found) = self.segments.pop_front() else {
             return self.continue_in_new_segment(true).await;
@@ -476,7 +480,7 @@ impl<'a> Recovery<'a> {
             self.close_segment(found.base, header.generation, &Scanned { end, index, append_max })
                 .await?;
             file.close().await?;
-            assert!(offset <= promised, "the end went back");
+            assert!(offset <= promised, "the end of the log moved backwards");
             return self.continue_in_new_segment(false).await;
         }
         self.sessions.roll_back(self.end);
@@ -491,11 +495,12 @@ impl<'a> Recovery<'a> {
         self.open_incarnation(head, scanned, is_clean).await
     }
 
-    /// The scan of the newest segment starts where the checkpoint says, if it knows this segment.
+    /// Returns the input for scanning the newest segment. The scan starts at the checkpoint's position if the
+    /// checkpoint refers to this segment.
     fn newest_subject(&self, found: Found, header: &SegmentHeader) -> Subject {
         let mut whole = self.whole_of(found, header);
         if let Some(cut) = self.manifest.cut() {
-            // It ends there as if another segment followed. Before it all was synced.
+            // The segment ends at the truncation point as if another segment followed. All earlier records were synced.
             (whole.last, whole.promised) = (false, cut.at);
         }
         match &self.checkpoint {
@@ -517,8 +522,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// The end that the checkpoint says the partition was closed at, if its mark is there, its index
-    /// is, and nothing was written since.
+    /// Returns the end at which the checkpoint records a clean close, provided that the clean mark and the index exist
+    /// and nothing was written afterwards.
     async fn clean_end(
         &mut self,
         file: &DirectFile,
@@ -549,8 +554,8 @@ impl<'a> Recovery<'a> {
     }
 }
 
-/// Offset after the last record that any sealed batch header in the file speaks of: without the
-/// generation nothing in it can be trusted, but offsets that may have been dealt are not dealt again.
+/// Returns the highest end offset in any sealed batch header of the file. Without its generation the file's content
+/// cannot be trusted, but offsets that may have been issued must not be issued again.
 async fn highest_offset(file: &DirectFile, found: Found) -> Result<Offset, OpenError> {
     let plausible = found.len / 64 * RECORDS_PER_BATCH_MAX as u64;
     let bound = found.base.checked_add(plausible).unwrap_or(Offset::MAX);

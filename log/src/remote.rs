@@ -1,9 +1,9 @@
-//! The object store that closed segments go to, as the log sees it: put, get a range, look, list, delete.
+//! The log's interface to the object store for closed segments: put, ranged get, length, list and delete.
 //!
-//! A trait and nothing else, so that the log knows no network and no Tokio: the body that ships is the crate
-//! `pyralog-store`, the one that tests use is [`memory`]. Every future is of the core that made it and may be dropped at
-//! any time; what was asked may or may not happen then, as after an error that can be retried. An object is written
-//! once, whole, and never changed; it is there under its name only after [`Upload::finish`] has resolved, or not at all.
+//! This module only defines a trait, so that the log depends on neither the network nor Tokio. The production backend
+//! is the crate `pyralog-store`, and tests use [`memory`]. Every future belongs to the core that created it and may be
+//! dropped at any time. The request may then take effect or not, as after a retryable error. An object is written once,
+//! as a whole, and never modified. It exists under its key only after [`Upload::finish`] has resolved.
 
 use std::fmt;
 use std::future::Future;
@@ -14,24 +14,25 @@ use crate::ids::Timestamp;
 
 pub mod memory;
 
-/// An answer that is on its way.
+/// The future of a request to the object store.
 pub type RemoteFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, RemoteError>> + 'a>>;
 
-/// An object store. Used by one core; its body may serve many. Keys are relative to a prefix that the store knows, their
-/// parts separated by `/`.
+/// An object store. Each instance is used by one core, but its backend may serve several. Keys are relative to the
+/// store's prefix, and their components are separated by `/`.
 pub trait RemoteStore {
-    /// What the store is called in messages: its URL, without secrets.
+    /// Returns the store's name for messages, which is its URL without secrets.
     fn name(&self) -> &str;
 
-    /// Begins an object. Another one under the same key replaces it, once that is finished.
+    /// Starts an upload. Once it is finished, it replaces any existing object with the same key.
     fn put<'a>(&'a self, key: &'a str) -> RemoteFuture<'a, Box<dyn Upload>>;
 
-    /// Exactly these bytes of an object. An object that ends before them is [`RemoteErrorKind::Short`].
+    /// Reads exactly this byte range of an object. Fails with [`RemoteErrorKind::Short`] if the object ends earlier.
     fn get<'a>(&'a self, key: &'a str, range: Range<u64>) -> RemoteFuture<'a, Vec<u8>> {
         self.get_into(key, range, Vec::new())
     }
 
-    /// As [`Self::get`], in this memory if the store can use it, whatever it holds: new memory costs page faults.
+    /// Reads like [`Self::get`], but reuses `memory` if the store can, to avoid the page faults of a new allocation.
+    /// The content of `memory` is ignored.
     fn get_into<'a>(
         &'a self,
         key: &'a str,
@@ -39,69 +40,69 @@ pub trait RemoteStore {
         memory: Vec<u8>,
     ) -> RemoteFuture<'a, Vec<u8>>;
 
-    /// The length of an object, `None` if there is no such object.
+    /// Returns the length of an object, or `None` if it does not exist.
     fn length<'a>(&'a self, key: &'a str) -> RemoteFuture<'a, Option<u64>>;
 
-    /// Lists the objects below `prefix`, which ends with `/`, in any order.
+    /// Lists the objects under `prefix`, which must end with `/`, in any order.
     fn list<'a>(&'a self, prefix: &'a str) -> RemoteFuture<'a, Box<dyn Listing>>;
 
-    /// Removes an object. One that is not there is removed.
+    /// Deletes an object. Deleting an object that does not exist succeeds.
     fn delete<'a>(&'a self, key: &'a str) -> RemoteFuture<'a, ()>;
 }
 
-/// An object being written. Dropped before [`Upload::finish`] it leaves no object; it may leave parts that cost space
-/// until the store clears them away.
+/// An upload in progress. If it is dropped before [`Upload::finish`], no object is created, but uploaded parts may use
+/// space until the store cleans them up.
 pub trait Upload {
-    /// Appends bytes; resolves when the store takes more.
+    /// Appends bytes to the object. Resolves when the store is ready for more.
     fn write(&mut self, bytes: Vec<u8>) -> RemoteFuture<'_, ()>;
 
-    /// Ends the object; resolves when it is there under its name and durable.
+    /// Completes the upload. Resolves when the object exists under its key and is durable.
     fn finish(self: Box<Self>) -> RemoteFuture<'static, ()>;
 
-    /// Gives the object up and clears away what was written of it.
+    /// Aborts the upload and deletes the parts that were written.
     fn abort(self: Box<Self>) -> RemoteFuture<'static, ()>;
 }
 
-/// A list that comes page by page.
+/// A paginated listing of objects.
 pub trait Listing {
-    /// The next objects; none at the end.
+    /// Returns the next page of objects, which is empty at the end of the listing.
     fn next(&mut self) -> RemoteFuture<'_, Vec<RemoteObject>>;
 }
 
-/// An object in a list.
+/// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteObject {
-    /// Its key, as the other calls take it.
+    /// The object's key, in the form that the other calls accept.
     pub key: String,
-    /// Its length in bytes.
+    /// The object's length, in bytes.
     pub bytes: u64,
-    /// When it was written, by the clock of the store.
+    /// The time when the object was written, according to the store's clock.
     pub modified: Timestamp,
 }
 
-/// What was asked of a store.
+/// The kind of a request to the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Operation {
-    /// [`RemoteStore::put`].
+    /// A call to [`RemoteStore::put`].
     Put,
-    /// [`Upload::write`].
+    /// A call to [`Upload::write`].
     Write,
-    /// [`Upload::finish`].
+    /// A call to [`Upload::finish`].
     Finish,
-    /// [`Upload::abort`].
+    /// A call to [`Upload::abort`].
     Abort,
-    /// [`RemoteStore::get`].
+    /// A call to [`RemoteStore::get`].
     Get,
-    /// [`RemoteStore::length`].
+    /// A call to [`RemoteStore::length`].
     Length,
-    /// [`RemoteStore::list`] and [`Listing::next`].
+    /// A call to [`RemoteStore::list`] or [`Listing::next`].
     List,
-    /// [`RemoteStore::delete`].
+    /// A call to [`RemoteStore::delete`].
     Delete,
 }
 
 impl Operation {
-    /// All of them.
+    /// All operations.
     pub const ALL: [Self; 8] = [
         Self::Put,
         Self::Write,
@@ -113,52 +114,52 @@ impl Operation {
         Self::Delete,
     ];
 
-    /// As a message says it.
+    /// Returns the verb that describes the operation in error messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Put => "beginning",
             Self::Write => "writing",
             Self::Finish => "finishing",
-            Self::Abort => "giving up",
+            Self::Abort => "aborting the upload of",
             Self::Get => "reading",
-            Self::Length => "looking for",
+            Self::Length => "looking up",
             Self::List => "listing",
             Self::Delete => "deleting",
         }
     }
 }
 
-/// What kind of failure.
+/// The kind of an object store failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemoteErrorKind {
-    /// The store does not answer, or is overloaded, or something broke on the way: trying again may help.
+    /// The store is unresponsive or overloaded, or the connection failed. A retry may succeed.
     Away,
-    /// There is no such object.
+    /// The object does not exist.
     Missing,
-    /// The object ends before the bytes that were asked for.
+    /// The object ends before the requested range does.
     Short,
-    /// The store does not know us, or does not let us: somebody has to mend credentials or rights.
+    /// Authentication or authorization failed. An operator must fix the credentials or permissions.
     Denied,
-    /// Anything else that trying again does not mend.
+    /// Any other failure that a retry does not fix.
     Refused,
 }
 
-/// Why a store did not do what it was asked. Nothing is known of whether it did a part.
+/// A failed request to the object store. The request may have partially taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteError {
-    /// What was asked.
+    /// The operation that failed.
     pub operation: Operation,
-    /// Of which object, or below which prefix.
+    /// The object key, or the prefix of a listing.
     pub key: String,
-    /// What kind of failure.
+    /// The kind of failure.
     pub kind: RemoteErrorKind,
-    /// What the store said.
+    /// The error message from the store.
     pub problem: String,
 }
 
 impl RemoteError {
-    /// An error.
+    /// Creates an error.
     #[must_use]
     pub fn new(
         operation: Operation,
@@ -169,7 +170,7 @@ impl RemoteError {
         Self { operation, key: key.to_owned(), kind, problem: problem.into() }
     }
 
-    /// Whether the same may succeed later without anybody mending anything.
+    /// Returns whether the same request may succeed later without operator action.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         matches!(self.kind, RemoteErrorKind::Away)
@@ -180,16 +181,16 @@ impl fmt::Display for RemoteError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { operation, key, kind, problem } = self;
         let advice = match kind {
-            RemoteErrorKind::Away => "it is tried again",
+            RemoteErrorKind::Away => "it will be retried",
             RemoteErrorKind::Missing => {
-                "somebody else has removed it, or tier.url names another place"
+                "the object was deleted externally, or tier.url names another location"
             }
-            RemoteErrorKind::Short => "somebody else has written it",
-            RemoteErrorKind::Denied => "look at the credentials and rights",
-            RemoteErrorKind::Refused => "look at tier.url and the store",
+            RemoteErrorKind::Short => "the object was overwritten externally",
+            RemoteErrorKind::Denied => "check the credentials and permissions",
+            RemoteErrorKind::Refused => "check tier.url and the store",
         };
         let operation = operation.name();
-        write!(formatter, "the object store failed at {operation} {key}: {problem} ({advice})")
+        write!(formatter, "the object store failed while {operation} {key}: {problem} ({advice})")
     }
 }
 

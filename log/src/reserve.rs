@@ -1,10 +1,11 @@
-//! A little space of the disk that is kept for opening partitions and for deleting.
+//! A small reserve of disk space for opening partitions and for deletions.
 //!
-//! Opening a partition writes a mark, a checkpoint beside the old one and an index. On a full disk that would fail, and the
-//! operator could not read, truncate or delete anything to free space. Deleting writes, too. So a server keeps a file of zeros,
-//! which neither appends nor new partitions get. It is removed when an existing partition finds no space to be opened, or a
-//! deletion finds none, and made again as soon as there is space. The alternative, to open partitions that cannot write, would
-//! make every step of an opening one that a running partition can take later.
+//! Opening a partition writes a commit mark, an index, and a new checkpoint next to the old one. Deleting also writes.
+//! On a full disk these writes would fail, and the operator could not read, truncate or delete anything to free space.
+//! A server therefore keeps a file of zeros, whose space neither appends nor new partitions may use. The file is
+//! deleted when opening an existing partition or a deletion finds the disk full, and is recreated as soon as space is
+//! available. The alternative, opening partitions that cannot write, would require that a running partition can perform
+//! every step of opening later.
 
 use std::path::Path;
 
@@ -15,13 +16,14 @@ use crate::limits::{RESERVE_BYTES, RESERVE_BYTES_MIN};
 use crate::segment::parse_advisory_name;
 use crate::segment_file::{self, remove_if_there};
 
-/// Its name in a recycle directory.
+/// The name of the reserve file in a recycle directory.
 pub(crate) const RESERVE_NAME: &str = "reserve";
 
-/// Makes the reserve in a recycle directory, or makes it longer if it is not what it should be. Of a disk that is nearly full it
-/// leaves a little to others, such as the file that says that the server is ready. For one core at a time.
+/// Creates the reserve file in a recycle directory, or extends it if it is too small. On a nearly full disk, it leaves
+/// some space for other files, such as the one that signals that the server is ready. Only one core may call this at a
+/// time.
 pub async fn keep(recycle: &Path) {
-    // Err: then it cannot be made either.
+    // If the directory cannot be read, the reserve cannot be created either.
     let Ok(entries) = file::list_dir(recycle).await else { return };
     let Ok(free) = file::free_space(recycle).await else { return };
     let found = entries.iter().find(|entry| entry.name == RESERVE_NAME).map(|entry| entry.len);
@@ -30,7 +32,7 @@ pub async fn keep(recycle: &Path) {
         return;
     }
     if let Err(error) = extend(&recycle.join(RESERVE_NAME), found.is_some(), len).await {
-        tracing::debug!(%error, "no space for a reserve");
+        tracing::debug!(%error, "cannot allocate the disk space reserve");
     }
 }
 
@@ -44,21 +46,23 @@ async fn extend(path: &Path, is_there: bool, len: u64) -> Result<(), IoError> {
     reserved
 }
 
-/// Removes the reserve and all recycled files, for an operation that will free more space. Whether there were any.
+/// Deletes the reserve and all recycled files, for an operation that will free more space. Returns whether any file was
+/// deleted.
 pub async fn release(recycle: &Path) -> bool {
     let has_given = segment_file::give_back(recycle).await;
     has_given | file::remove_file(recycle.join(RESERVE_NAME)).await.is_ok()
 }
 
-/// Removes recycled files if the disk has little space besides: other programs need it.
+/// Deletes recycled files if the disk has little free space, because other programs need it.
 pub async fn trim(recycle: &Path) {
     segment_file::trim(recycle).await;
 }
 
-/// The space that new partitions may take, in bytes. Recycled files are removed if less than `wanted` is free.
+/// Returns the disk space that new partitions may use, in bytes. Recycled files are deleted if less than `wanted` is
+/// free.
 ///
 /// # Errors
-/// If the system does not say.
+/// Fails if the free space cannot be determined.
 pub async fn room(recycle: &Path, wanted: u64) -> Result<u64, IoError> {
     let free = file::free_space(recycle).await?;
     if free < wanted && segment_file::give_back(recycle).await {
@@ -67,8 +71,8 @@ pub async fn room(recycle: &Path, wanted: u64) -> Result<u64, IoError> {
     Ok(free)
 }
 
-/// Gives space to the opening of the partition in `dir`: what waits to be used again and the reserve, and if that was not
-/// enough, after `tries` of it, the indexes, which can be made again.
+/// Frees disk space for opening the partition in `dir` by deleting the recycled files and the reserve. If earlier
+/// `tries` did not free enough, it also deletes the indexes, which can be rebuilt.
 pub(crate) async fn give(recycle: &Path, dir: &Path, tries: usize) {
     release(recycle).await;
     if tries == 0 {
@@ -76,7 +80,7 @@ pub(crate) async fn give(recycle: &Path, dir: &Path, tries: usize) {
     }
     for entry in file::list_dir(dir).await.unwrap_or_default() {
         if parse_advisory_name(&entry.name).is_some() {
-            // Err: what is not gone gives no space.
+            // A failure is ignored, because it only means that less space is freed.
             remove_if_there(&dir.join(&entry.name)).await.ok();
         }
     }

@@ -1,9 +1,9 @@
-//! Makes the directory of a partition from batches that somebody has kept.
+//! Restores a partition's directory from saved batches.
 //!
-//! Batches keep every byte, and with them offsets, epochs, times and ids. Segments begin anew, of the length that the log is
-//! configured with; where offsets are missing another segment begins, and the first recovery reports them as damaged, as it
-//! does when a file is gone. There is no index and no checkpoint: whoever restores opens the partition once, which reads
-//! everything, makes both, and brings the sessions back. That is a second look at every byte that was written.
+//! Batches keep every byte, including their offsets, epochs, times and ids. They are written to new segments of the
+//! log's configured size. A gap in the offsets starts a new segment, and the first recovery reports the gap as corrupt,
+//! as it does for a missing file. No index or checkpoint is written. The caller opens the partition once, which scans
+//! everything, creates both, and restores the producer sessions. That scan also verifies every written byte.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -19,24 +19,24 @@ use crate::segment::{BLOCK_BYTES, segment_name};
 use crate::segment_writer::{NewSegment, SegmentWriteError, SegmentWriter};
 use crate::transactions::{Readers, is_held, release};
 
-/// Why a partition cannot be restored. The directory is to be thrown away.
+/// The reason why a partition cannot be restored. The directory must be discarded.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// The file system fails.
+    /// A file system operation failed.
     Io(IoError),
     /// A batch cannot be written.
     Write(SegmentWriteError),
-    /// These bytes are no batch.
+    /// The bytes are not a valid batch.
     Batch(BatchError),
-    /// A batch begins before the end of the one before it.
+    /// A batch starts before the end of the previous batch.
     Order {
-        /// Where the one before it ended.
+        /// The end offset of the previous batch.
         expected: Offset,
-        /// Where it begins.
+        /// The base offset of this batch.
         found: Offset,
     },
-    /// The nodes that were kept are not those of the tree that was signed.
+    /// The saved nodes do not match the signed Merkle tree.
     Tree(ProofError),
 }
 
@@ -46,9 +46,10 @@ impl fmt::Display for RestoreError {
             Self::Io(error) => error.fmt(formatter),
             Self::Write(error) => error.fmt(formatter),
             Self::Batch(error) => error.fmt(formatter),
-            Self::Tree(error) => write!(formatter, "the tree: {error}"),
+            Self::Tree(error) => write!(formatter, "cannot restore the Merkle tree: {error}"),
             Self::Order { expected, found } => {
-                write!(formatter, "a batch at offset {found} where {expected} is the earliest")
+                write!(formatter, "a batch starts at offset {found}, but the previous batch ends at offset \
+                     {expected}")
             }
         }
     }
@@ -84,47 +85,48 @@ impl From<BatchError> for RestoreError {
     }
 }
 
-/// What is restored.
+/// The description of a partition to restore.
 #[derive(Clone, Debug)]
 pub struct RestoredPartition {
     /// The log.
     pub log: LogId,
     /// The partition within it.
     pub partition: PartitionId,
-    /// The directory to make. It must be missing or empty.
+    /// The directory to create. It must be missing or empty.
     pub dir: PathBuf,
-    /// Length at which a segment ends and the next begins.
+    /// The size in bytes at which a segment is closed and the next one starts.
     pub segment_bytes: u64,
 }
 
-/// A partition that is being restored, on a core. Dropped midway, it leaves a directory that is to be thrown away.
+/// A restore of a partition, which must run on a core. If it is dropped before it finishes, the directory must be
+/// discarded.
 #[derive(Debug)]
 pub struct PartitionRestore {
     what: RestoredPartition,
-    /// The segment that is being written, and the name of its file meanwhile.
+    /// The segment that is being written, and the temporary path of its file.
     writer: Option<(SegmentWriter, PathBuf)>,
     base: Offset,
-    /// Base of the first segment.
+    /// The base offset of the first segment.
     first: Option<Offset>,
     next: Offset,
 }
 
 impl PartitionRestore {
-    /// Makes the directory, durably.
+    /// Creates the directory durably and starts the restore.
     ///
     /// # Errors
-    /// If it cannot be made.
+    /// Fails if the directory cannot be created.
     pub async fn begin(what: RestoredPartition) -> Result<Self, IoError> {
         file::create_dir_all(&what.dir).await?;
         let zero = Offset::ZERO;
         Ok(Self { what, writer: None, base: zero, first: None, next: zero })
     }
 
-    /// Takes the next batch, sealed and sound. Offsets between the last one and this one that it does not account for are
-    /// missing from now on.
+    /// Appends the next batch, which must be sealed and intact. Any offsets after the previous batch that this batch
+    /// does not cover become a gap.
     ///
     /// # Errors
-    /// Why it cannot.
+    /// Fails if the batch is invalid or out of order, or cannot be written.
     pub fn push<'a>(&'a mut self, bytes: &'a [u8]) -> crate::Boxed<'a, Result<(), RestoreError>> {
         Box::pin(async move {
             let header = *Batch::parse(bytes)?.header();
@@ -140,7 +142,8 @@ impl PartitionRestore {
             if is_full || (begun && self.next < from) {
                 self.end_segment().await?;
             }
-            // Compaction may have gone on after a part was copied: then this one accounts for offsets that are there.
+            // If compaction ran after part of the log was copied, this batch's gap may cover offsets that are already
+            // restored.
             let overlaps = begun && from < self.next;
             if self.writer.is_none() {
                 self.begin_segment(if overlaps { self.next } else { from }).await?;
@@ -148,7 +151,8 @@ impl PartitionRestore {
             if let Some((writer, _)) = &mut self.writer {
                 if overlaps || is_held(&header) {
                     let mut sealed = bytes.to_vec();
-                    // Readers got it, so it was committed; the marker may lie behind what was copied.
+                    // The batch was visible to readers, so its transaction committed. The commit marker may be after
+                    // the copied range.
                     release(&mut sealed, &header, Readers::Clients)?;
                     let gap = if overlaps { base.since(self.next) } else { header.gap_before };
                     seal_behind_gap(&mut sealed, header.owner, gap);
@@ -162,13 +166,14 @@ impl PartitionRestore {
         })
     }
 
-    /// Ends the partition at `high`, with `low` as its low watermark. Durable when it resolves.
+    /// Completes the partition with the end offset `high` and the low watermark `low`. Resolves when the partition is
+    /// durable.
     ///
     /// # Errors
-    /// If the file system fails.
+    /// Fails if the file system fails.
     ///
     /// # Panics
-    /// If `low` lies above `high`: the caller has checked what it restores.
+    /// Panics if `low` is above `high`. The caller must validate the data that it restores.
     #[must_use = "it does nothing until it is awaited"]
     pub fn finish(
         mut self,
@@ -176,7 +181,7 @@ impl PartitionRestore {
         high: Offset,
     ) -> crate::Boxed<'static, Result<(), RestoreError>> {
         Box::pin(async move {
-            assert!(low <= high, "the low watermark {low} lies above {high}");
+            assert!(low <= high, "the low watermark {low} is above the high watermark {high}");
             self.end_segment().await?;
             if self.first.is_none() || self.next < high {
                 self.begin_segment(high).await?;
@@ -207,7 +212,7 @@ impl PartitionRestore {
         Ok(())
     }
 
-    /// Completes the segment that is being written, if there is one, and gives it its name.
+    /// Completes and renames the segment that is being written, if there is one.
     async fn end_segment(&mut self) -> Result<(), RestoreError> {
         let Some((writer, path)) = self.writer.take() else { return Ok(()) };
         let dir = &self.what.dir;
@@ -218,7 +223,7 @@ impl PartitionRestore {
     }
 }
 
-/// A name that recovery removes.
+/// Returns a temporary path for a segment. Recovery deletes files with such names.
 fn staged(dir: &Path, base: Offset) -> PathBuf {
     dir.join(format!("{}.{:016x}.tmp", segment_name(base), rng::entropy_u64()))
 }

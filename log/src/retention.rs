@@ -1,44 +1,46 @@
-//! Retention: which of the oldest segments go.
+//! Retention, which decides how many of the oldest segments to delete.
 //!
-//! Whole segments go, oldest first, while any bound is passed. Ages are append times, which the server stamps
-//! and which never go back: a create time in the future, which a client may send, keeps nothing. The segment
-//! that is written never goes; a partition that nobody writes to has it rolled once it is old enough.
+//! Whole segments are deleted, oldest first, while any limit is exceeded. Ages are based on append times, which the
+//! server assigns and which never decrease. A client therefore cannot delay deletion by sending a create time in the
+//! future. The active segment is never deleted, but an idle partition rolls it once it is old enough.
 
 use std::time::Duration;
 
 use crate::ids::{Offset, Timestamp};
 
-/// How long a partition keeps what it has. `None` is no bound; of two, the one that is passed first counts.
+/// The retention limits of a partition. `None` means no limit. If both are set, the one that is exceeded first applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
-    /// Most time since the newest record of a segment was appended.
+    /// The maximum time since the newest record of a segment was appended.
     pub age: Option<Duration>,
-    /// Most bytes of all segments.
+    /// The maximum total size of all segments, in bytes.
     pub bytes: Option<u64>,
 }
 
-/// How the records of a partition age, as far as it can be altered while it runs.
+/// The settings for rolling and deleting a partition's segments by age and size. They can be changed while the
+/// partition is open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Life {
-    /// Age at which a segment is closed, however small.
+    /// The age at which a segment is closed, regardless of its size.
     pub segment_age: Option<Duration>,
-    /// When the oldest segments go.
+    /// The limits beyond which the oldest segments are deleted.
     pub retention: Bounds,
 }
 
-/// A segment that is no longer written, in a file or in the object store.
+/// A closed segment, stored locally or in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
     /// Offset after its last record.
     pub end: Offset,
-    /// Its length.
+    /// The segment's length, in bytes.
     pub bytes: u64,
-    /// Append time of its newest record.
+    /// The append time of the segment's newest record.
     pub append_max: Timestamp,
 }
 
 impl Life {
-    /// Age at which the segment that is written is rolled: what is older than the retention cannot go before.
+    /// Returns the age at which the active segment is rolled. It is at most the retention age, because expired records
+    /// cannot be deleted until their segment is closed.
     #[must_use]
     pub fn roll_age(&self) -> Option<Duration> {
         [self.segment_age, self.retention.age].into_iter().flatten().min()
@@ -46,8 +48,9 @@ impl Life {
 }
 
 impl Bounds {
-    /// The low watermark that these bounds ask for, or `None` if nothing has to go. `pieces` are all segments but the one
-    /// that is written, oldest first, and `head_bytes` is the length of that; nothing at or above `until` goes.
+    /// Returns the low watermark that these limits require, or `None` if nothing must be deleted. `pieces` lists all
+    /// closed segments, oldest first, and `head_bytes` is the length of the active segment. No record at or above
+    /// `until` is deleted.
     #[must_use]
     pub fn cut(
         &self,
@@ -71,7 +74,7 @@ impl Bounds {
     }
 }
 
-/// How long ago something was; nothing if the clock says that it is to come.
+/// Returns the time elapsed since `time`, or zero if `time` is in the future.
 #[must_use]
 pub(crate) fn age_of(time: Timestamp, now: Timestamp) -> Duration {
     let micros = now.get().saturating_sub(time.get());

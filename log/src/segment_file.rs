@@ -1,9 +1,9 @@
-//! Runs segment files: making, preparing, recycling, preallocating, initialising ahead.
+//! Manages segment files: creation, preparation, recycling, preallocation, and initialising blocks ahead of the writer.
 //!
-//! A file is made, or taken from the recycle directory, under the name [`NEXT_NAME`], which recovery
-//! never scans. It gets a header with a new generation, synced, and only then, when the partition
-//! rolls into it, its base offset and its name. So at no moment is there a file under a segment's
-//! name whose old content could be read with its old generation.
+//! A file is created, or taken from the recycle directory, under the name [`NEXT_NAME`], which recovery never scans. A
+//! header with a new generation is written and synced. The file gets its base offset and its name only afterwards, when
+//! the partition rolls to it. A file with a segment name therefore never has old content that is valid under its
+//! generation.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -23,38 +23,40 @@ use crate::limits::{
 use crate::reserve::RESERVE_NAME;
 use crate::segment::{BLOCK_BYTES, FilePosition, SegmentHeader, segment_name};
 
-/// Name of a file that is prepared and not yet a segment.
+/// The name of a prepared file that is not yet a segment.
 pub(crate) const NEXT_NAME: &str = "next.tmp";
 
-/// Stream bytes after which initialising ahead begins: a partition of a few records never pays.
+/// The number of stream bytes after which blocks are initialised ahead, so that a partition with few records never pays
+/// that cost.
 const INITIALISE_AFTER: u64 = 64 << 10;
 
-/// A shorter file has only the blocks that were written, so that ten thousand partitions of a few records take little disk.
+/// The file length in bytes from which blocks are preallocated. A shorter file has only its written blocks, so that ten
+/// thousand small partitions use little disk space.
 const RESERVE_AFTER: u64 = 32 << 10;
 
-/// Bytes before the writer that are left to it, so that it does not run into the zeros at once and
-/// wait for the background.
+/// The number of bytes directly ahead of the writer that are not initialised. The gap keeps the writer from immediately
+/// having to wait for the background task.
 const INITIALISE_GAP: u64 = 64 << 10;
 
-/// A segment file that is open. Belongs to one core.
+/// An open segment file, which belongs to one core.
 #[derive(Debug)]
 pub(crate) struct SegmentFile {
     file: DirectFile,
     header: SegmentHeader,
-    /// Bytes reserved.
+    /// The number of preallocated bytes.
     allocated: Cell<u64>,
-    /// Blocks below it were written before, so writing them changes no metadata.
+    /// The position below which all blocks have been written before, so that writing them changes no metadata.
     initialised: Cell<u64>,
-    /// Blocks that are being initialised: no group may be written there meanwhile.
+    /// The byte range that is being initialised. No write group may be written there until that is done.
     initialising: Cell<Option<(u64, u64)>>,
     initialised_event: Event,
 }
 
 impl SegmentFile {
-    /// A segment whose stream ends at `end`. Between writes and reads it may be without descriptors.
+    /// Wraps the file of a segment whose stream ends at `end`. The file may close its descriptors while it is idle.
     ///
     /// # Errors
-    /// If the file cannot be opened.
+    /// Fails if the file cannot be opened.
     pub(crate) fn new(file: DirectFile, header: SegmentHeader, end: u64) -> Result<Self, IoError> {
         file.permit_rest();
         let allocated = Cell::new(file.len()?);
@@ -72,10 +74,11 @@ impl SegmentFile {
         &self.header
     }
 
-    /// Writes whole blocks at `position`, which are reserved first unless the file is still short.
+    /// Writes whole blocks at `position`. They are preallocated first, unless the file is still short.
     ///
     /// # Errors
-    /// If [`is_full`], they may be written in part. Anything else: what they hold is unknown.
+    /// If the error satisfies [`is_full`], the blocks may be partially written. After any other error, their content is
+    /// unknown.
     pub(crate) async fn write(
         &self,
         position: FilePosition,
@@ -95,7 +98,7 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Reserves the blocks below `end` and a step more.
+    /// Preallocates the blocks below `end`, plus one more step.
     async fn reserve(&self, end: u64) -> Result<(), IoError> {
         let allocated = self.allocated.get();
         if end <= allocated {
@@ -111,20 +114,21 @@ impl SegmentFile {
         match reserved {
             Ok(reserved) => self.allocated.set(reserved.max(self.allocated.get())),
             Err(error) if is_full(&error) => return Err(error),
-            // This file system cannot reserve: writes allocate.
+            // This file system does not support preallocation, so writes allocate the blocks.
             Err(_) => self.allocated.set(end),
         }
         Ok(())
     }
 
-    /// How much to reserve so that `end` is included.
+    /// Returns the file length to preallocate so that it includes `end`.
     fn reservation(&self, end: u64) -> u64 {
         let step = end.clamp(PREALLOCATE_STEP_MIN, PREALLOCATE_STEP_MAX);
         let whole = self.header.segment_bytes.next_multiple_of(BLOCK_BYTES as u64);
         (end + step).next_multiple_of(PREALLOCATE_STEP_MIN).min(whole).max(end)
     }
 
-    /// Whether more should be reserved before a writer at `position` has to wait for it.
+    /// Returns whether more blocks should be preallocated now, so that a writer at `position` does not have to wait for
+    /// them.
     pub(crate) fn wants_reserve(&self, position: FilePosition) -> bool {
         let allocated = self.allocated.get();
         let step = allocated.clamp(PREALLOCATE_STEP_MIN, PREALLOCATE_STEP_MAX);
@@ -132,17 +136,18 @@ impl SegmentFile {
         allocated < self.header.segment_bytes && is_near_end
     }
 
-    /// Reserves the next step ahead of a writer; what fails here fails again, and loudly, there.
+    /// Preallocates the next step ahead of the writer. A failure is logged only at debug level, because the writer will
+    /// encounter and report it too.
     pub(crate) async fn reserve_ahead(&self) {
         let end = self.allocated.get() + BLOCK_BYTES as u64;
         if let Err(error) = self.reserve(end.min(self.header.segment_bytes)).await {
-            tracing::debug!(%error, "nothing reserved ahead");
+            tracing::debug!(%error, "cannot preallocate blocks ahead of the writer");
         }
     }
 
-    /// The blocks to initialise now, if a writer of small groups at `position`, behind everything in
-    /// flight, would profit. From here on no group is written there until [`Self::initialise`] is
-    /// done, which the caller has to start.
+    /// Returns the blocks to initialise now, if that would benefit a writer of small groups at `position`, which is
+    /// after all writes in flight. No write group is written to those blocks until [`Self::initialise`] completes, so
+    /// the caller must start it.
     pub(crate) fn begin_initialise(&self, position: FilePosition) -> Option<Range<u64>> {
         let used = position.since(FilePosition::STREAM_START);
         if self.initialising.get().is_some() || used < INITIALISE_AFTER {
@@ -164,8 +169,8 @@ impl SegmentFile {
     /// Writes zeros over the blocks that [`Self::begin_initialise`] returned.
     ///
     /// # Errors
-    /// The file is then no more to be trusted than after a group that failed: the sync that these
-    /// writes carry is one of the file.
+    /// Fails if a write fails. The file is then as unreliable as after a failed write group, because the sync in these
+    /// writes applies to the file.
     pub(crate) async fn initialise(&self, blocks: Range<u64>) -> Result<(), IoError> {
         let piece = usize::try_from(blocks.end - blocks.start).unwrap_or(READ_BYTES_MAX);
         let piece = piece.min(READ_BYTES_MAX);
@@ -190,16 +195,16 @@ impl SegmentFile {
     }
 }
 
-/// Whether what the file holds is known in spite of the failure: there was no space, or the file could not be opened again and
-/// nothing was tried.
+/// Returns whether the file's content is known despite the error: either the disk was full, or the file could not be
+/// reopened and nothing was written.
 pub(crate) fn is_full(error: &IoError) -> bool {
     error.is_full() || error.operation() == REOPEN
 }
 
-/// Prepares a file in `dir` for a segment to come: recycled if there is one that is not too long.
+/// Prepares a file in `dir` for a future segment. It reuses a recycled file if there is one that is not too long.
 ///
 /// # Errors
-/// If it cannot be made; then there is none.
+/// Fails if the file cannot be created. No prepared file exists in that case.
 pub(crate) async fn prepare(
     dir: &Path,
     recycle: &Path,
@@ -209,11 +214,11 @@ pub(crate) async fn prepare(
     make(dir, recycle, header, PREALLOCATE_STEP_MIN.min(header.segment_bytes)).await
 }
 
-/// Makes the segment that a log begins with. It may stay empty for long, so no space is reserved for it. Its name is durable once
-/// `dir` is synced.
+/// Creates the first segment of a log. No space is preallocated, because the segment may stay empty for a long time.
+/// Its name is durable once `dir` is synced.
 ///
 /// # Errors
-/// If it cannot be made.
+/// Fails if the file cannot be created.
 pub(crate) async fn begin(
     dir: &Path,
     recycle: &Path,
@@ -242,17 +247,17 @@ async fn make(
     SegmentFile::new(file, *header, initialised)
 }
 
-/// Gives the prepared file its base offset and its name. Durable when it resolves.
+/// Gives the prepared file its base offset and its segment name. Resolves when both are durable.
 ///
 /// # Errors
-/// If that fails; the prepared file is to be thrown away then.
+/// Fails if the file system fails. The prepared file must then be discarded.
 pub(crate) async fn name(
     dir: &Path,
     mut prepared: SegmentFile,
     base: Offset,
 ) -> Result<SegmentFile, IoError> {
     prepared.header.base_offset = Some(base);
-    // It may have waited long; its age counts from here.
+    // The file may have been prepared long ago, so its age counts from now.
     prepared.header.created = Timestamp::new(time::unix_us());
     prepared.file.write(0, &header_block(&prepared.header), Sync::Data).await?;
     let named = take_name(dir, prepared).await?;
@@ -260,23 +265,24 @@ pub(crate) async fn name(
     Ok(named)
 }
 
-/// Gives a file the name that its header says.
+/// Renames a prepared file to the segment name for the base offset in its header.
 async fn take_name(dir: &Path, prepared: SegmentFile) -> Result<SegmentFile, IoError> {
-    let base = prepared.header.base_offset.expect("it is to be used");
+    let base = prepared.header.base_offset.expect("a file that becomes a segment has a base offset");
     let path = dir.join(segment_name(base));
     file::rename(dir.join(NEXT_NAME), &path).await?;
     prepared.file.renamed(path);
     Ok(prepared)
 }
 
-/// The header as a buffer for direct I/O.
+/// Encodes the header into a buffer for direct I/O.
 pub(crate) fn header_block(header: &SegmentHeader) -> Buffer {
     let mut block = BufferMut::with_capacity(BLOCK_BYTES);
     block.extend_from_slice(&header.encode());
     block.freeze()
 }
 
-/// Renames a recycled file of at most `len` bytes to `path`, the longest there is. Other partitions may be faster.
+/// Renames the longest recycled file of at most `len` bytes to `path`, and returns whether there was one. Other
+/// partitions may take a file first.
 async fn take_recycled(recycle: &Path, path: &Path, len: u64) -> bool {
     let mut entries = recycled(recycle).await;
     entries.retain(|entry| entry.len <= len);
@@ -289,18 +295,18 @@ async fn take_recycled(recycle: &Path, path: &Path, len: u64) -> bool {
     false
 }
 
-/// The files that wait to be used again, but for the reserve.
+/// Lists the recycled files, excluding the disk space reserve.
 async fn recycled(recycle: &Path) -> Vec<Entry> {
-    // Err: a directory that cannot be listed gives nothing.
+    // A directory that cannot be listed counts as empty.
     let mut entries = file::list_dir(recycle).await.unwrap_or_default();
     entries.retain(|entry| !entry.is_dir && entry.name != RESERVE_NAME);
     entries
 }
 
-/// Moves a segment file to the recycle directory, or removes it if that has enough.
+/// Moves a segment file to the recycle directory, or deletes it if that directory is full.
 ///
 /// # Errors
-/// If it can be neither moved nor removed.
+/// Fails if the file can be neither moved nor deleted.
 pub(crate) async fn discard(path: &Path, recycle: &Path) -> Result<(), IoError> {
     let to: PathBuf = recycle.join(format!("{:016x}.seg", rng::entropy_u64()));
     if file::rename(path, &to).await.is_err() {
@@ -310,10 +316,10 @@ pub(crate) async fn discard(path: &Path, recycle: &Path) -> Result<(), IoError> 
     Ok(())
 }
 
-/// Removes recycled files beyond what may wait to be used again: [`RECYCLED_FILES_MAX`] and [`RECYCLED_BYTES_MAX`], and less if
-/// the disk has little space besides, for that is wanted by others, too.
+/// Deletes the recycled files that exceed [`RECYCLED_FILES_MAX`] or [`RECYCLED_BYTES_MAX`]. The size limit is lower if
+/// the disk has little free space, because other programs need space too.
 pub(crate) async fn trim(recycle: &Path) {
-    // Err: then there is nothing to spare.
+    // If the free space is unknown, assume that there is none to spare.
     let free = file::free_space(recycle).await.unwrap_or(0);
     let bytes_max = RECYCLED_BYTES_MAX.min(free / RECYCLED_SHARE_OF_FREE);
     let (mut files, mut bytes) = (0, 0);
@@ -321,18 +327,18 @@ pub(crate) async fn trim(recycle: &Path) {
         if entry.len > 0 && files < RECYCLED_FILES_MAX && bytes + entry.len <= bytes_max {
             (files, bytes) = (files + 1, bytes + entry.len);
         } else {
-            // Err: another partition has taken it, or the next call tries again.
+            // A failure is ignored: either another partition has taken the file, or the next call retries.
             remove_if_there(&recycle.join(&entry.name)).await.ok();
         }
     }
 }
 
-/// Whether there is no space on the disk, which other files may give back.
+/// Returns whether the error means that the disk is full, so that deleting other files may help.
 pub(crate) fn lacks_space(error: &IoError) -> bool {
     error.kind() == IoErrorKind::NoSpace
 }
 
-/// Removes the recycled files, whose space is needed, and keeps the reserve. Whether there were any.
+/// Deletes the recycled files to free their space, but keeps the reserve. Returns whether any file was deleted.
 pub(crate) async fn give_back(recycle: &Path) -> bool {
     let mut has_given = false;
     for entry in recycled(recycle).await {
@@ -341,10 +347,10 @@ pub(crate) async fn give_back(recycle: &Path) -> bool {
     has_given
 }
 
-/// Removes a file that may not exist.
+/// Deletes a file if it exists.
 ///
 /// # Errors
-/// If it exists and cannot be removed.
+/// Fails if the file exists and cannot be deleted.
 pub(crate) async fn remove_if_there(path: &Path) -> Result<(), IoError> {
     match file::remove_file(path).await {
         Err(error) if error.kind() != IoErrorKind::NotFound => Err(error),

@@ -1,12 +1,14 @@
-//! Writes whole segments from batches that are sealed already: what compaction leaves, what a backup or a store gives back.
+//! Writes whole segments from batches that are already sealed, such as the output of compaction or the data from a
+//! backup or an object store.
 //!
-//! The file is made under a name that nobody takes for a segment's. It has a header with a generation of its own, groups of
-//! about [`SEGMENT_WRITER_GROUP_BYTES`], each with a mark that promises what lies before it, and a clean mark at the end; it
-//! is on stable storage, and so is its name, before [`SegmentWriter::finish`] resolves. Whoever has it renamed to
-//! [`segment_name`](crate::segment::segment_name) of its base has a segment as the writer of a partition makes one.
+//! The file is created under a name that is not a segment name. It has a header with its own generation, write groups
+//! of about [`SEGMENT_WRITER_GROUP_BYTES`], and a clean mark at the end. Each group's mark records all earlier data as
+//! synced. The file and its name are on stable storage before [`SegmentWriter::finish`] resolves. Once the caller
+//! renames it to the [`segment_name`](crate::segment::segment_name) of its base offset, it is equivalent to a segment
+//! written by a partition.
 //!
-//! A batch of n bytes is copied twice, into the gather and into the buffer of the write, and hashed for its header alone: that
-//! its body is sound is for the caller to know.
+//! Each batch is copied twice: into the pending data and into the write buffer. Only its header is verified, so the
+//! caller must ensure that its body is intact.
 
 use std::fmt;
 use std::path::Path;
@@ -24,65 +26,65 @@ use crate::partition::Closed;
 use crate::segment::{BLOCK_BYTES, FilePosition, SegmentHeader};
 use crate::segment_file::header_block;
 
-/// What a new segment is.
+/// The parameters of a new segment.
 #[derive(Clone, Copy, Debug)]
 pub struct NewSegment {
     /// The log.
     pub log: LogId,
     /// The partition.
     pub partition: PartitionId,
-    /// Epoch for the header of the segment; the batches have their own.
+    /// The epoch for the segment header. The batches keep their own epochs.
     pub epoch: Epoch,
-    /// Where the offsets begin that the first batch covers.
+    /// The first offset that the first batch covers.
     pub base: Offset,
-    /// The life that its marks are of.
+    /// The incarnation that is written into the segment's commit marks.
     pub incarnation: Incarnation,
-    /// Length at which the partition rolls, for the header.
+    /// The partition's segment size in bytes, which is stored in the header.
     pub segment_bytes: u64,
 }
 
-/// A segment that is complete.
+/// A completely written segment.
 #[derive(Clone, Debug)]
 pub struct Written {
-    /// What the partition remembers of it.
+    /// The metadata that the partition keeps for the segment.
     pub(crate) closed: Closed,
-    /// Where its batches lie.
+    /// The index of the segment's batches.
     pub index: Index,
 }
 
 impl Written {
-    /// Offset after its last record.
+    /// Returns the offset after the segment's last record.
     #[must_use]
     pub const fn end(&self) -> Offset {
         self.closed.end
     }
 
-    /// Its generation.
+    /// Returns the segment's generation.
     #[must_use]
     pub const fn generation(&self) -> u64 {
         self.closed.generation
     }
 
-    /// Largest append time of its batches; [`Timestamp::MIN`] without any.
+    /// Returns the largest append time of the segment's batches, or [`Timestamp::MIN`] if it has none.
     #[must_use]
     pub const fn append_max(&self) -> Timestamp {
         self.closed.append_max
     }
 }
 
-/// Why a batch cannot be written. The file is to be thrown away.
+/// The reason why a batch cannot be written. The file must be discarded.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum SegmentWriteError {
-    /// The file system fails.
+    /// A file system operation failed.
     Io(IoError),
-    /// These bytes are not a sealed batch.
+    /// The bytes are not a sealed batch.
     Batch(BatchError),
-    /// The batch does not cover from where the one before it ended.
+    /// The batch does not continue where the previous batch ended.
     Chain {
-        /// Where the one before it ended.
+        /// The end offset of the previous batch.
         expected: Offset,
-        /// Where it covers from.
+        /// The first offset that the batch covers.
         found: Offset,
     },
 }
@@ -95,7 +97,8 @@ impl fmt::Display for SegmentWriteError {
             Self::Chain { expected, found } => {
                 write!(
                     formatter,
-                    "a batch of offsets from {found} where those from {expected} belong"
+                    "a batch covers offsets starting at {found}, but offset {expected} was \
+                     expected"
                 )
             }
         }
@@ -124,19 +127,19 @@ impl From<BatchError> for SegmentWriteError {
     }
 }
 
-/// The group that gathers.
+/// The write group that is being filled.
 #[derive(Clone, Copy, Debug)]
 struct Group {
-    /// Where its mark goes.
+    /// The position of the group's commit mark.
     position: FilePosition,
     base: Offset,
     batches_crc: u32,
     len: u32,
 }
 
-/// A segment that is being written. Dropped midway it leaves a file that is no segment.
+/// A writer of one whole segment. If it is dropped before it finishes, it leaves a file that is not a valid segment.
 ///
-/// Invariant: `gathered` lies at `written`, a block boundary, and ends where the next batch goes.
+/// Invariant: `gathered` starts at the block boundary `written`, and ends at the position of the next batch.
 #[derive(Debug)]
 pub struct SegmentWriter {
     file: DirectFile,
@@ -153,10 +156,10 @@ pub struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Makes the file `path`, which must not be there.
+    /// Creates the file at `path`, which must not exist.
     ///
     /// # Errors
-    /// If it cannot be made.
+    /// Fails if the file cannot be created.
     pub async fn create(path: &Path, segment: &NewSegment) -> Result<Self, IoError> {
         let header = SegmentHeader {
             generation: rng::entropy_u64(),
@@ -184,31 +187,32 @@ impl SegmentWriter {
         })
     }
 
-    /// Its generation.
+    /// Returns the segment's generation.
     #[must_use]
     pub const fn generation(&self) -> u64 {
         self.header.generation
     }
 
-    /// Offset after the last batch so far.
+    /// Returns the offset after the last batch added so far.
     #[must_use]
     pub const fn end(&self) -> Offset {
         self.end
     }
 
-    /// Bytes of the file so far.
+    /// Returns the current length of the segment, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.position().get()
     }
 
-    /// Takes the next batch, which is sealed and covers from where the one before it ended.
+    /// Appends the next batch, which must be sealed and continue where the previous batch ended.
     ///
     /// # Errors
-    /// Why it cannot; then the file is to be thrown away.
+    /// Fails if the batch is invalid, does not follow the previous batch, or cannot be written. The file must then be
+    /// discarded.
     ///
     /// # Panics
-    /// Never: a batch is at most `BATCH_BYTES_MAX` long.
+    /// Never panics: a batch is at most `BATCH_BYTES_MAX` bytes long.
     pub async fn push(&mut self, batch: &[u8]) -> Result<(), SegmentWriteError> {
         let batch = Batch::parse(batch)?;
         verify_header(batch.header_bytes())?;
@@ -242,10 +246,10 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Ends the segment. When it resolves file and name are on stable storage.
+    /// Completes the segment. Resolves when the file and its name are on stable storage.
     ///
     /// # Errors
-    /// If the file system fails; then the file is to be thrown away.
+    /// Fails if the file system fails. The file must then be discarded.
     pub async fn finish(mut self, dir: &Path) -> Result<Written, IoError> {
         self.end_group();
         let position = self.position();
@@ -269,19 +273,19 @@ impl SegmentWriter {
         Ok(Written { closed, index: self.index })
     }
 
-    /// Where the next byte goes.
+    /// Returns the position of the next byte.
     fn position(&self) -> FilePosition {
         self.written.plus(self.gathered.len() as u64)
     }
 
-    /// Writes the mark of the group that gathers, if one does.
+    /// Ends the current write group, if there is one, by writing its commit mark.
     fn end_group(&mut self) {
         if let Some(group) = self.group.take() {
             self.put_mark(&group, MarkFlags::NONE);
         }
     }
 
-    /// Writes a mark into the room that was left for it.
+    /// Writes a commit mark into the space that was reserved for it.
     fn put_mark(&mut self, group: &Group, flags: MarkFlags) {
         let opened = std::mem::replace(&mut self.opened, true);
         let mark = Mark {
@@ -289,18 +293,19 @@ impl SegmentWriter {
             group_len: group.len,
             batches_crc: group.batches_crc,
             base_offset: group.base,
-            // Nothing of it is read before all of it is on stable storage.
+            // The earlier data can be declared synced, because the file is not read until all of it is on stable
+            // storage.
             synced_offset: group.base,
             incarnation: self.incarnation,
             flags: if opened { flags } else { flags.with(MarkFlags::OPENING) },
             time: self.append_max.max(Timestamp::ZERO),
         };
         let at = usize::try_from(group.position.since(self.written));
-        let at = at.expect("the mark is still gathered");
+        let at = at.expect("the mark is still in the pending data");
         self.gathered[at..at + MARK_BYTES].copy_from_slice(&mark.encode(self.header.key()));
     }
 
-    /// Writes what is whole blocks.
+    /// Writes the complete blocks of the pending data.
     async fn write_blocks(&mut self) -> Result<(), IoError> {
         let whole = self.gathered.len() - self.gathered.len() % BLOCK_BYTES;
         for piece in self.gathered[..whole].chunks(READ_BYTES_MAX) {

@@ -1,4 +1,4 @@
-//! The memory-only log: sealing groups into the tail, and evicting by budget and by age.
+//! The in-memory log: moves write groups into the tail, and evicts them by memory budget and by age.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use super::{Machine, Now};
 use crate::tail::{Span, Tail};
 
 impl Machine {
-    /// Moves what has gathered into the tail, where readers find it.
+    /// Moves the pending write group into the tail, where readers find it.
     pub(super) fn seal_memory_group(&mut self) {
         let Some(group) = self.queue.pop_front() else { return };
-        assert!(self.queue.is_empty(), "a memory-only log gathers one group");
+        assert!(self.queue.is_empty(), "an in-memory log has at most one pending write group");
         self.keep(group);
     }
 
-    /// Moves a group into the tail that goes to no file.
+    /// Moves a write group into the tail without writing it to a file.
     pub(super) fn keep(&mut self, group: Group) {
         let span = Span { base: group.base, end: group.end, arrived: group.arrived };
         self.recent_group_bytes = group.body_len() as u64;
@@ -26,7 +26,7 @@ impl Machine {
         }
     }
 
-    /// Evicts the oldest groups of a memory-only log until it is within its budget again.
+    /// Evicts the oldest write groups of an in-memory log until the log fits its memory budget.
     pub(super) fn evict_over_budget(&mut self) {
         let Some((bytes_max, _)) = self.settings.memory else { return };
         while self.memory_bytes() > bytes_max && self.tail.oldest_end().is_some() {
@@ -35,7 +35,7 @@ impl Machine {
         self.follow_tail();
     }
 
-    /// Evicts what is older than the time to live.
+    /// Evicts the write groups that are older than the time to live.
     pub(crate) fn expire(&mut self, now: Now) {
         let Some((_, Some(ttl))) = self.settings.memory else { return };
         while self.age(now).is_some_and(|age| age >= ttl) {
@@ -47,14 +47,15 @@ impl Machine {
         self.follow_tail();
     }
 
-    /// In how long the oldest group is due to be evicted.
+    /// Returns the time until the oldest write group expires.
     pub(super) fn expires_in(&self, now: Now) -> Option<Duration> {
         let (_, ttl) = self.settings.memory?;
         Some(ttl?.saturating_sub(self.age(now)?))
     }
 
-    /// How long ago the newest record of the oldest group came. By the clock that nobody sets: these
-    /// records end with the process, so it has seen them all come, and append times may be far off.
+    /// Returns the time since the newest record of the oldest write group arrived. The monotonic clock is used because
+    /// append times may be inaccurate. This works because in-memory records never outlive the process, so the process
+    /// saw each one arrive.
     fn age(&self, now: Now) -> Option<Duration> {
         let gathering = self.queue.front().map(|group| group.arrived);
         let oldest = self.tail.oldest_arrival().or(gathering)?;
@@ -69,7 +70,7 @@ impl Machine {
     fn follow_tail(&mut self) {
         let gathering = self.queue.front().map_or(self.end, |group| group.base);
         let low = if self.tail.oldest_end().is_some() { self.tail.start() } else { gathering };
-        // It may lie inside the oldest group: see `truncate_memory`.
+        // The low watermark may already be inside the oldest write group: see `truncate_memory`.
         self.low = self.low.max(low);
     }
 }

@@ -1,4 +1,4 @@
-//! What a partition needs to be provable, and how far its tree has come.
+//! The configuration, status and errors of a partition's Merkle tree.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crate::merkle::{Hash, ProofError};
 use crate::proof::{Checkpoint, NodeKey, PublicKey, SignedCheckpoint, Stated};
 use crate::restore::RestoreError;
 
-/// What a partition needs to have a Merkle tree.
+/// The configuration of a partition's Merkle tree.
 #[derive(Clone, Debug)]
 pub struct Proofs {
-    /// The cluster, which checkpoints name.
+    /// The cluster id that is written into the tree's checkpoints.
     pub cluster: u64,
-    /// How often a checkpoint is made, if the tree has grown.
+    /// The interval between checkpoints of the tree, while the tree grows.
     pub interval: Duration,
-    /// Signs the checkpoints; without one they are not signed.
+    /// The key that signs the checkpoints. Without a key, checkpoints are unsigned.
     pub key: Option<NodeKey>,
 }
 
@@ -33,17 +33,17 @@ impl PartialEq for Proofs {
 
 impl Eq for Proofs {}
 
-/// The newest checkpoint of a partition.
+/// The newest published checkpoint of a partition's Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published {
-    /// What it states.
+    /// The content of the checkpoint.
     pub checkpoint: Checkpoint,
-    /// The same with a signature, if the log is `signed`.
+    /// The checkpoint with its signature, if the log is `signed`.
     pub signed: Option<SignedCheckpoint>,
 }
 
 impl Published {
-    /// It, with its signature if it has one.
+    /// Returns the checkpoint, with its signature if it has one.
     #[must_use]
     pub fn stated(&self) -> Stated {
         self.signed.map_or(Stated::Plain(self.checkpoint), Stated::Signed)
@@ -56,71 +56,75 @@ impl From<Stated> for Published {
     }
 }
 
-/// How far the tree of a partition has come.
+/// The progress and health of a partition's Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TreeStatus {
-    /// Batches that were hashed.
+    /// The number of batches that have been hashed.
     pub batches: u64,
-    /// Offset after the last record that was hashed.
+    /// The offset after the last hashed record.
     pub hashed: Offset,
-    /// Records on stable storage that were not hashed yet.
+    /// The number of records on stable storage that have not been hashed yet.
     pub lag_records: u64,
-    /// Bytes that were read to be hashed, where they still were in memory.
+    /// The number of bytes that were read from memory for hashing.
     pub memory_bytes: u64,
-    /// Those that were read back, because the memory had been given up.
+    /// The number of bytes that were read from files for hashing, because they had been evicted from memory.
     pub file_bytes: u64,
-    /// The newest checkpoint was read, if there is one, or is lost: until then the node does not know it. With other replicas: this one leads,
-    /// and has a checkpoint that goes on behind those of earlier leaders.
+    /// Whether the node has determined its newest checkpoint: it has read the checkpoint, or found that none exists or
+    /// that it is lost. In a replicated partition, this replica must also be the leader and have a checkpoint that
+    /// extends the checkpoints of earlier leaders.
     pub is_open: bool,
-    /// The newest checkpoint: everything below it can be proven. With other replicas, most of them keep it.
+    /// The newest checkpoint. Every record that it covers can be proven. In a replicated partition, a majority of the
+    /// replicas stores it.
     pub published: Option<Published>,
-    /// Nodes were found damaged or missing when it was opened, and are or were made again from the records.
+    /// Whether tree nodes were corrupt or missing when the tree was opened, and have been or are being rebuilt from the
+    /// records.
     pub was_rebuilt: bool,
-    /// Why the tree stands still, if it does.
+    /// The fault that stopped the tree, if any.
     pub fault: Option<TreeFault>,
 }
 
-/// Why a tree stands still. Nothing is served wrong: what was published is still provable, nothing is added, and retention
-/// removes nothing more, because it may be evidence.
+/// The reason why a Merkle tree has stopped growing. A stopped tree serves no incorrect proofs: published records
+/// remain provable, no leaves are added, and retention stops deleting records because they may be evidence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TreeFault {
-    /// The file with the newest checkpoint is damaged.
+    /// The file that stores the newest checkpoint is corrupt.
     State(FormatError),
-    /// It is another partition's.
+    /// The tree belongs to another partition.
     Foreign,
-    /// The nodes are missing or damaged, and so is the beginning of the log: they cannot be made again.
+    /// The tree nodes are missing or corrupt, and cannot be rebuilt because the start of the log is no longer
+    /// available.
     NodesGone {
-        /// First offset of the log that is left.
+        /// The first offset that remains in the log.
         low: Offset,
     },
-    /// A replica lacks nodes, and gets them from another one.
+    /// This replica is missing tree nodes and fetches them from another replica.
     Incomplete {
-        /// First offset of the log that is left.
+        /// The first offset that remains in the log.
         low: Offset,
     },
-    /// The log ends before its own checkpoint.
+    /// The log is shorter than its checkpoint.
     Ahead {
-        /// Where the checkpoint ends.
+        /// The end offset of the checkpoint.
         tree: Offset,
-        /// Where the log ends.
+        /// The end offset of the log.
         log: Offset,
     },
-    /// The records are not those of the checkpoint any more: somebody altered them.
+    /// The records no longer match the checkpoint: they have been altered.
     Differs {
-        /// Where the checkpoint ends.
+        /// The end offset of the checkpoint.
         end: Offset,
-        /// Its root.
+        /// The root hash in the checkpoint.
         expected: Hash,
-        /// The root of the records.
+        /// The root hash computed from the records.
         found: Hash,
     },
-    /// Records cannot be read that have no leaf yet.
+    /// Records that have not been hashed yet cannot be read.
     Unreadable {
-        /// The first of them.
+        /// The offset of the first unreadable record.
         from: Offset,
     },
-    /// A file could not be read or written. It is tried again, from where the newest checkpoint on disk is.
+    /// A file could not be read or written. The tree retries, starting from the newest checkpoint on disk.
     Io(Fault),
 }
 
@@ -129,19 +133,20 @@ impl fmt::Display for TreeFault {
         match self {
             Self::State(error) => write!(
                 formatter,
-                "the newest checkpoint is damaged: {error}. Restore `tree.state` of the partition from a backup"
+                "the newest checkpoint is corrupt: {error}. Restore the partition's `tree.state` from a backup"
             ),
             Self::Foreign => {
-                formatter.write_str("the tree in this directory is another partition's")
+                formatter.write_str("the Merkle tree in this directory belongs to another partition")
             }
             Self::NodesGone { low } => write!(
                 formatter,
-                "the nodes of the tree are damaged, and as the log begins at offset {low} they cannot be made again. \
-                 Restore `tree` of the partition from a backup"
+                "the nodes of the Merkle tree are corrupt and cannot be rebuilt, because the log \
+                 starts at offset {low}. Restore the partition's `tree` from a backup"
             ),
             Self::Incomplete { low } => write!(
                 formatter,
-                "this replica begins at offset {low} and lacks nodes of the tree: it gets them from another replica"
+                "this replica starts at offset {low} and is missing Merkle tree nodes: it is \
+                 fetching them from another replica"
             ),
             Self::Ahead { tree, log } => write!(
                 formatter,
@@ -149,59 +154,61 @@ impl fmt::Display for TreeFault {
             ),
             Self::Differs { end, expected, found } => write!(
                 formatter,
-                "the records below offset {end} have the root {found}, but {expected} was published: they were altered"
+                "the records below offset {end} have the root hash {found}, but {expected} was \
+                 published: they were altered"
             ),
             Self::Unreadable { from } => {
                 write!(
                     formatter,
-                    "the records from offset {from} on have no hash yet and cannot be read"
+                    "the records starting at offset {from} have not been hashed yet and cannot be \
+                     read"
                 )
             }
             Self::Io(fault) => {
-                write!(formatter, "the files of the tree failed, and are tried again: {fault}")
+                write!(formatter, "an I/O operation on the Merkle tree files failed and will be retried: {fault}")
             }
         }
     }
 }
 
-/// Why there is no proof.
+/// The reason why a proof cannot be produced.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum TreeError {
-    /// The log has no proofs.
+    /// Proofs are not enabled for the log.
     NoTree,
-    /// There is no checkpoint of that size, or none yet.
+    /// No checkpoint of the requested size has been published.
     Size {
-        /// What was asked for.
+        /// The requested tree size, in batches.
         asked: u64,
-        /// Size of the newest checkpoint.
+        /// The tree size of the newest checkpoint, in batches.
         published: u64,
     },
-    /// The tree of that size does not hold the offset.
+    /// The tree of the requested size does not contain the offset.
     Beyond {
         /// What was asked for.
         offset: Offset,
-        /// Size of the tree.
+        /// The tree size, in batches.
         size: u64,
     },
-    /// It has not been opened yet, so nobody knows what was published: try later.
+    /// The tree has not been opened yet, so its published checkpoint is unknown. Retry later.
     Opening,
-    /// The nodes are being made again: try later.
+    /// The tree nodes are being rebuilt. Retry later.
     Rebuilding,
-    /// The nodes do not lead to the root that was published.
+    /// The tree nodes do not hash to the published root.
     Damaged,
-    /// The nodes could not be read.
+    /// The tree nodes could not be read.
     Io(IoError),
-    /// The tree stands still, and this replica keeps no checkpoint.
+    /// The tree has stopped because of a fault, so this replica does not store checkpoints.
     Stopped(TreeFault),
-    /// The checkpoint of a leader is signed with another key than this node has.
+    /// The leader's checkpoint is signed with a key that differs from this node's key.
     OtherKey {
-        /// The key of this node.
+        /// This node's key.
         own: Option<PublicKey>,
-        /// The one that signed.
+        /// The key that signed the checkpoint.
         found: Option<PublicKey>,
     },
-    /// The replica does not do this now.
+    /// The replica rejects the operation in its current state.
     Replica(ReplicaError),
 }
 
@@ -209,24 +216,25 @@ impl fmt::Display for TreeError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoTree => formatter.write_str(
-                "the log has no proofs: they are chosen when a log is created (`log create --integrity signed`)",
+                "the log has no proofs: they can only be enabled when a log is created (`log create --integrity signed`)",
             ),
-            Self::Size { published: 0, .. } => formatter.write_str("no tree was published yet"),
+            Self::Size { published: 0, .. } => formatter.write_str("no Merkle tree has been published yet"),
             Self::Size { asked, published } => write!(
                 formatter,
-                "no tree of {asked} batches was published: sizes go from 1 to {published}"
+                "no Merkle tree of {asked} batches has been published: valid sizes are 1 to \
+                 {published}"
             ),
             Self::Beyond { offset, size } => {
                 write!(formatter, "the tree of {size} batches ends before offset {offset}")
             }
             Self::Opening => {
-                formatter.write_str("the tree of the partition is being opened: try later")
+                formatter.write_str("the partition's Merkle tree is being opened: try again later")
             }
             Self::Rebuilding => {
-                formatter.write_str("the tree of the partition is being made again: try later")
+                formatter.write_str("the partition's Merkle tree is being rebuilt: try again later")
             }
             Self::Damaged => formatter.write_str(
-                "the nodes of the tree are damaged on disk: restart the server, which makes them again",
+                "the nodes of the Merkle tree are corrupt on disk: restart the server to rebuild them",
             ),
             Self::Io(error) => error.fmt(formatter),
             Self::Stopped(fault) => fault.fmt(formatter),
@@ -234,8 +242,8 @@ impl fmt::Display for TreeError {
                 let name = |key: &Option<PublicKey>| key.map_or("no key".into(), |key| key.to_string());
                 write!(
                     formatter,
-                    "the leader signs with {}, and this node has {}: copy `keys/node.ed25519` from the node whose key is \
-                     the right one, and restart",
+                    "the leader signs with {}, but this node has {}: copy `keys/node.ed25519` \
+                     from the node that has the correct key, and restart",
                     name(found),
                     name(own)
                 )
@@ -271,7 +279,7 @@ impl From<IoError> for TreeError {
 }
 
 impl TreeError {
-    /// What it means that a descent for `offset` in the tree of `size` failed.
+    /// Converts the error of a descent to `offset` in the tree of `size` batches.
     pub(crate) const fn of_descent(error: ProofError, offset: Offset, size: u64) -> Self {
         match error {
             ProofError::Beyond { .. } => Self::Beyond { offset, size },

@@ -1,4 +1,4 @@
-//! Finding what a reader asks for: in the tail, or where in which file.
+//! Locates the records for a read, either in the tail or in a segment file.
 
 use std::ops::Range;
 
@@ -10,43 +10,44 @@ use crate::ids::{Offset, Timestamp};
 use crate::limits::{DAMAGES_MAX, TAIL_IDLE_BYTES};
 use crate::recovery::Damage;
 
-/// How far a reader sees.
+/// The part of the log that a reader may see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum View {
-    /// Up to the commit point, without what was aborted: clients.
+    /// Records below the commit point, excluding aborted transactions. Clients use this view.
     Committed,
-    /// Up to the end of the log: other replicas, which make it final.
+    /// All records up to the end of the log. Replication uses this view, because records are committed only after other
+    /// replicas have them.
     Appended,
 }
 
-/// Where the records are that a reader asks for.
+/// The location of the records that a reader requested.
 #[derive(Debug)]
 pub(crate) enum Located {
-    /// In memory: these. Nothing, if the offset is the next to come.
+    /// The records were read from memory. The read is empty if the requested offset is the next one to become visible.
     InMemory(Read),
-    /// In a file.
+    /// The records are in a segment file.
     InFile(FilePlan),
 }
 
-/// What to read from which segment.
+/// The segment and the offset range that a file read covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FilePlan {
     /// Base offset of the segment.
     pub(crate) segment: Offset,
-    /// The segment, if it is not the one being written.
+    /// The closed segment, or `None` for the active segment.
     pub(crate) closed: Option<Closed>,
-    /// The offset asked for.
+    /// The requested offset.
     pub(crate) from: Offset,
-    /// No record at or above it.
+    /// The exclusive upper bound of the offsets to read.
     pub(crate) limit: Offset,
 }
 
 impl Machine {
-    /// Finds the batch that contains `from`. What is in memory is read at once: at least one
-    /// batch, at most `bytes_max` bytes.
+    /// Locates the batch that contains `from`. Records in memory are read immediately: at least one batch, and
+    /// otherwise at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// If the offset is out of range or damaged, or the partition is closed.
+    /// Fails if the offset is out of range, the records are corrupt, or the partition is closed.
     pub(crate) fn locate(
         &mut self,
         from: Offset,
@@ -95,7 +96,7 @@ impl Machine {
         }
     }
 
-    /// Appends what memory has from the start of `wanted` on to `slices`, and says which records these are.
+    /// Appends the in-memory batches at the start of `wanted` to `slices`, and returns their offset range.
     fn read_memory(
         &mut self,
         wanted: Range<Offset>,
@@ -118,29 +119,30 @@ impl Machine {
         if let (Some((_, next)), View::Appended) = (found, view)
             && next > self.written
         {
-            // A leader that took it back for want of space would issue its offsets twice.
+            // A follower now has these records. If the leader rolled them back on a full disk, it would issue their
+            // offsets twice.
             self.acknowledge_gathered(next);
         }
         self.stats.tail_reads += u64::from(found.is_some());
         found
     }
 
-    /// The damage that an offset is in.
+    /// Returns the corrupt offset range that contains `offset`, if any.
     fn damaged_at(&self, offset: Offset) -> Option<Range<Offset>> {
         let damage = self.damages.iter().find(|damage| damage.offsets.contains(&offset));
         damage.map(|damage| damage.offsets.clone())
     }
 
-    /// `limit`, or the first damage behind `from` if that comes before.
+    /// Returns `limit`, or the start of the first corrupt range after `from` if that is lower.
     fn limit_of(&self, from: Offset, limit: Offset) -> Offset {
         let starts = self.damages.iter().map(|damage| damage.offsets.start);
         starts.filter(|start| *start > from).fold(limit, Offset::min)
     }
 
-    /// A plan that ends before damage that was found since it was made.
+    /// Returns a copy of `plan` that ends before any corruption found since the plan was created.
     ///
     /// # Errors
-    /// The damage, if what it asks for is in it.
+    /// Returns the corrupt offset range if the plan starts inside it.
     pub(crate) fn heeding_damages(&self, plan: &FilePlan) -> Result<FilePlan, Range<Offset>> {
         match self.damaged_at(plan.from) {
             Some(offsets) => Err(offsets),
@@ -159,7 +161,7 @@ impl Machine {
         FilePlan { segment: closed.base, closed: Some(closed), from, limit }
     }
 
-    /// The segment that has the record at `from`, if readers may see it and it is in a file.
+    /// Returns the plan for reading the record at `from`, if the record is visible to readers and stored in a file.
     pub(crate) fn plan_of_file(&self, from: Offset) -> Option<FilePlan> {
         let aborted = self.transactions.aborted_behind(from).map_or(Offset::MAX, |it| it.start);
         let limit = self.visible().min(self.written).min(aborted);
@@ -167,14 +169,15 @@ impl Machine {
         (is_there && self.damaged_at(from).is_none()).then(|| self.plan(from, limit))
     }
 
-    /// Whether the segment of a plan is still there and the same: it may have been removed or replaced meanwhile.
+    /// Returns whether the plan's segment still exists unchanged. It may have been deleted or replaced since the plan
+    /// was created.
     pub(crate) fn has(&self, plan: &FilePlan) -> bool {
         let Some(wanted) = &plan.closed else { return plan.segment == self.head.segment };
         let at = self.closed.partition_point(|closed| closed.base < wanted.base);
         self.closed.get(at) == Some(wanted)
     }
 
-    /// Base offset of the segment that the record at `offset` is in, or goes to.
+    /// Returns the base offset of the segment that contains, or will contain, the record at `offset`.
     pub(crate) fn segment_of(&self, offset: Offset) -> Offset {
         let upcoming = self.upcoming.iter().rev().map(|head| head.segment);
         let open = upcoming.chain([self.head.segment]);
@@ -184,13 +187,14 @@ impl Machine {
         found.next().unwrap_or(self.head.segment)
     }
 
-    /// The newest closed segment that starts below `offset`.
+    /// Returns the newest closed segment that starts below `offset`.
     pub(crate) fn closed_before(&self, offset: Offset) -> Option<Closed> {
         let after = self.closed.partition_point(|closed| closed.base < offset);
         after.checked_sub(1).map(|at| self.closed[at])
     }
 
-    /// Bytes of batches that a reader at `offset` can read; `u64::MAX` if it is older than the tail.
+    /// Returns the number of batch bytes that a reader at `offset` can read, or `u64::MAX` if `offset` is older than
+    /// the tail.
     pub(crate) fn readable_bytes(&self, offset: Offset) -> u64 {
         let high = self.watermarks().high;
         if offset >= high {
@@ -201,12 +205,12 @@ impl Machine {
         };
         let from_high = self.tail.bytes_from(high.min(self.tail.end())).unwrap_or(0);
         let bytes = from_offset - from_high + self.queue.bytes_from(offset);
-        // Of a group that is final in part there is something to read, too.
+        // A partially committed write group also has readable records, so the result is at least 1.
         (bytes - self.queue.bytes_from(high)).max(1)
     }
 
-    /// Where to look for the first record at or behind `from` that was created at or after `time`, if any is in a
-    /// file.
+    /// Returns the plan for finding the first record at or after `from` whose create time is at least `time`, if a file
+    /// may contain such a record.
     pub(crate) fn plan_of_time(&self, time: Timestamp, from: Offset) -> Option<FilePlan> {
         let in_head = self.head.index.time_max() >= time;
         let mut closed = self.closed.iter().filter(|closed| closed.end > from);
@@ -220,13 +224,13 @@ impl Machine {
         Some(FilePlan { segment, closed, from, limit })
     }
 
-    /// The first batch in memory with a record created at or after `time`.
+    /// Returns the offset of the first in-memory batch with a record created at or after `time`.
     pub(crate) fn first_in_tail(&self, time: Timestamp) -> Option<Offset> {
         self.tail.first_created(time).or_else(|| self.queue.first_created(time))
     }
 
-    /// Notes damage that a reader met; it is not written down, a recovery will find it. It replaces
-    /// what it covers and is not a place to step over.
+    /// Records corruption that a reader found. The entry is not persisted, because recovery will find the corruption
+    /// again. It replaces earlier entries that it covers, unless they have a byte range that readers skip.
     pub(crate) fn note_damage(&mut self, damage: Damage) {
         let covers = |known: &Damage| {
             known.segment == damage.segment
@@ -240,14 +244,15 @@ impl Machine {
         }
     }
 
-    /// Everything below `end` was hashed, or will not be: the tail need not keep it for the Merkle tree.
+    /// Records that every record below `end` has been hashed or never will be, so the tail no longer keeps those
+    /// records for the Merkle tree.
     pub(crate) fn note_hashed(&mut self, end: Offset) {
         self.hashed = end;
         self.trim_tail();
     }
 
-    /// Gives up what the tail has beyond its share. What waits to be hashed has a share of its own, so that it need not be read
-    /// back; what waits for longer than that has none.
+    /// Shrinks the tail to its memory limit. Records that wait to be hashed have an additional allowance, so that they
+    /// need not be read back from disk. Unhashed records beyond that allowance are evicted too.
     pub(crate) fn trim_tail(&mut self) {
         let Settings { tail_bytes, unhashed_bytes, .. } = self.settings;
         self.tail.shrink(tail_bytes + unhashed_bytes, self.written);
@@ -256,25 +261,26 @@ impl Machine {
         }
     }
 
-    /// What was noted of a segment whose file went, because it is read from elsewhere.
+    /// Removes and returns the corruption entries of a segment whose file was deleted because its records are now read
+    /// from elsewhere.
     pub(crate) fn take_damages(&mut self, segment: Offset) -> Vec<Damage> {
         self.damages.extract_if(.., |damage| damage.segment == segment).collect()
     }
 
-    /// Lets go of the tail but for the least: memory is short.
+    /// Shrinks the tail to its minimum size, to relieve memory pressure.
     pub(crate) fn shed_tail(&mut self) {
-        assert!(!self.is_memory(), "what a memory log has is nowhere else");
+        assert!(!self.is_memory(), "the tail of an in-memory log is the only copy of its records");
         self.tail.shrink(TAIL_IDLE_BYTES as u64, self.written);
     }
 
-    /// Counts what a reader was given.
+    /// Adds a completed read to the statistics.
     pub(crate) const fn note_read(&mut self, bytes: usize, from_file: bool) {
         self.stats.read_bytes += bytes as u64;
         self.stats.file_reads += from_file as u64;
     }
 }
 
-/// A batch in place of offsets of which readers get nothing.
+/// Returns a placeholder batch for offsets whose records are hidden from readers.
 fn filler(offsets: Range<Offset>) -> Slice {
     let batch = nothing_in(offsets);
     let mut buffer = BufferMut::with_capacity(batch.len());

@@ -1,4 +1,4 @@
-//! Why records could not be read.
+//! The error type for reading records.
 
 use std::fmt;
 use std::ops::Range;
@@ -8,36 +8,37 @@ use pyralog_runtime::{IoError, IoErrorKind};
 use crate::ids::Offset;
 use crate::remote::RemoteError;
 
-/// Why a read returns nothing.
+/// The reason why a read failed.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The offset is below the first record or above the last that readers see.
+    /// The offset is below the low watermark or above the high watermark.
     OutOfRange {
-        /// First offset that can be read.
+        /// The first readable offset.
         low: Offset,
-        /// Offset after the last one.
+        /// The offset after the last readable record.
         high: Offset,
     },
-    /// The records are damaged on disk. Reading on at the end of the range works.
+    /// The records are corrupt on disk. A reader can resume at the end of the range.
     Damaged {
-        /// The damaged records.
+        /// The offsets of the corrupt records.
         offsets: Range<Offset>,
     },
     /// The file could not be read.
     Io(IoError),
-    /// The records are in the object store, and it did not give them. Local records can be read.
+    /// The records are in the object store, and the request to it failed. Local records remain readable.
     Remote(RemoteError),
-    /// The records are in the object store, and the server has none.
+    /// The records are in the object store, but the server has no object store configured.
     NoTier,
-    /// The partition has no index of keys.
+    /// The partition has no key index.
     NoKeyIndex,
     /// The partition is closed.
     Closed,
 }
 
 impl ReadError {
-    /// Whether it is the file that is not what it was: what has the records elsewhere may give them.
+    /// Returns whether the local file is corrupt, missing or on a failing device. Another copy of the records may still
+    /// be readable.
     #[must_use]
     pub fn is_of_the_disk(&self) -> bool {
         match self {
@@ -52,19 +53,20 @@ impl fmt::Display for ReadError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OutOfRange { low, high } => {
-                write!(formatter, "offset out of range: readable are {low} to below {high}")
+                write!(formatter, "offset out of range: the readable offsets are {low} to {high} (exclusive)")
             }
             Self::Damaged { offsets } => write!(
                 formatter,
-                "the records {} to below {} are damaged on disk",
+                "the records at offsets {} to {} (exclusive) are corrupt on disk",
                 offsets.start, offsets.end
             ),
             Self::Io(error) => error.fmt(formatter),
             Self::Remote(error) => error.fmt(formatter),
             Self::NoTier => formatter.write_str(
-                "the records are in an object store: start the server with tier.url, as it was when they went there",
+                "the records are in an object store: start the server with the tier.url that was \
+                 set when they were uploaded",
             ),
-            Self::NoKeyIndex => formatter.write_str("the partition has no index of keys"),
+            Self::NoKeyIndex => formatter.write_str("the partition has no key index"),
             Self::Closed => formatter.write_str("the partition is closed"),
         }
     }

@@ -1,20 +1,22 @@
-//! Where the Scarab ids of records come from.
+//! The source of the Scarab ids of records.
 //!
-//! The log does not know what an id is made of: it asks for the first one of each batch and writes it into the header. Who
-//! deals them keeps them unique (`seq::mint` in a server), and is asked before anything is changed, because an append is
-//! taken whole or not at all.
+//! The log treats ids as opaque: it requests the first id of each batch and writes it into the batch header. The
+//! allocator (`seq::mint` in a server) guarantees that ids are unique. Appends are atomic, so the log checks that the
+//! allocator is ready before it changes any state.
 
-/// Deals the ids of records. Called within an append, so it never waits.
+/// An allocator of record ids. It is called during an append, so it must not block.
 pub trait RecordIds {
-    /// Whether a run of `records` ids can be dealt now. If not, the append is answered `Busy` and nothing was changed.
+    /// Returns whether `records` consecutive ids can be allocated now. If not, the append fails with `Busy` and has no
+    /// effect.
     fn ready(&mut self, records: u64) -> bool;
 
-    /// The first id of a batch of `records`. After a [`RecordIds::ready`] whose run covers it; the batches of an append
-    /// come in their order.
+    /// Allocates the ids for a batch of `records` records and returns the first. A preceding [`RecordIds::ready`] call
+    /// must cover the batch. The batches of an append are allocated in order.
     fn deal(&mut self, records: u32) -> u64;
 }
 
-/// Deals the zero that means "no id": for logs of the system, and where nobody asks for ids.
+/// An allocator that always returns zero, which means "no id". It is used for system logs and wherever ids are not
+/// needed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoIds;
 

@@ -1,8 +1,8 @@
-//! A partition with replicas on other nodes. One of them leads an epoch and takes the appends of clients; the others
-//! follow it and take its batches as they are, so that all logs have the same bytes at the same offsets.
+//! The state of a partition that has replicas on other nodes. In each epoch, one replica is the leader and accepts
+//! client appends. The followers copy its batches unchanged, so all replicas have the same bytes at the same offsets.
 //!
-//! Which of them leads is agreed elsewhere. A replica makes sure of its part: it takes records from one leader at a time,
-//! from none of an epoch that is over, and without a gap; and no record that is final is ever cut.
+//! The leader is elected elsewhere. Each replica enforces these rules locally: it accepts records from one leader at a
+//! time, never from the leader of a past epoch, and never with a gap. It never truncates a committed record.
 
 use std::fmt;
 use std::ops::Range;
@@ -17,43 +17,45 @@ use crate::layout::FormatError;
 use crate::manifest::EpochStart;
 use crate::sessions::Sessions;
 
-/// What a replica does.
+/// The role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// There is no other replica. It takes appends, and decides alone what is final.
+    /// The partition has no other replica. It accepts appends and commits them by itself.
     Alone,
-    /// It takes the appends of clients.
+    /// The replica accepts client appends.
     Leader,
-    /// It waits for a leader, or to become one, and takes nothing.
+    /// The replica waits to follow a leader or to become one, and accepts no records.
     Idle,
-    /// It takes the batches of the leader.
+    /// The replica accepts the leader's batches.
     Follower,
 }
 
 impl Role {
-    /// Whether clients may append.
+    /// Returns whether clients may append.
     pub(crate) const fn takes_appends(self) -> bool {
         matches!(self, Self::Alone | Self::Leader)
     }
 }
 
-/// The epochs of a log and where it ends: what replicas compare to find out up to where their logs are the same.
+/// The epochs and the offset range of a log. Replicas compare their histories to find the offset at which their logs
+/// diverge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History {
-    /// Where each epoch began, rising. The last ones may begin behind the end of a follower that lags.
+    /// The start offset of each epoch, in ascending order. On a lagging follower, the last epochs may start after the
+    /// end of its log.
     pub epochs: Vec<EpochStart>,
-    /// First offset that can be read. Records before it are gone for good.
+    /// The first readable offset. Earlier records have been deleted permanently.
     pub low: Offset,
     /// Offset after the last record.
     pub end: Offset,
-    /// Offset after the last record in the object store. A follower has to know the objects, too.
+    /// The offset after the last record in the object store. A follower must also have the list of those objects.
     pub stored: Offset,
 }
 
 impl History {
-    /// Up to where both logs have the same records. A leader begins its epoch behind all records that it has, and its
-    /// followers take these first: so logs with the same epoch, begun at the same offset, do not differ before that epoch
-    /// ends in one of them.
+    /// Returns the offset below which both logs have the same records. A leader starts its epoch after all of its
+    /// records, and its followers copy those records first. Two logs that have the same epoch with the same start
+    /// offset are therefore identical until that epoch ends in either log.
     #[must_use]
     pub fn common_end(&self, other: &Self) -> Offset {
         let is_shared = |epoch: &&EpochStart| other.epochs.contains(epoch);
@@ -61,58 +63,60 @@ impl History {
         self.end_of(shared).min(other.end_of(shared))
     }
 
-    /// What to choose the next leader by: the replica with the highest rank has every record that is final, if enough
-    /// replicas were asked. It is the newest epoch whose leader's log it has, and the end of its own.
+    /// Returns the key by which the next leader is elected: the newest epoch whose start this log has reached, and the
+    /// log's end offset. If enough replicas are compared, the one with the highest rank has every committed record.
     #[must_use]
     pub fn rank(&self) -> (Epoch, Offset) {
         let reached = self.epochs.iter().rev().find(|epoch| epoch.start <= self.end);
         (reached.map_or(Epoch::ZERO, |reached| reached.epoch), self.end)
     }
 
-    /// Where the records of an epoch end; without one, those before the first epoch.
+    /// Returns the offset after the last record of `epoch`. For `None`, returns the end of the records that precede the
+    /// first epoch.
     fn end_of(&self, epoch: Option<Epoch>) -> Offset {
         let next = self.epochs.iter().find(|next| Some(next.epoch) > epoch);
         next.map_or(self.end, |next| next.start.min(self.end))
     }
 }
 
-/// Why a replica did not do what it was told by a leader, or by who chooses one.
+/// The reason why a replica rejected or failed a request from a leader or from the coordinator that elects one.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ReplicaError {
-    /// Another epoch counts here. A leader whose epoch is the lower one is no leader any more; a higher one has to be
-    /// followed first.
+    /// The request's epoch does not match the replica's. If the request's epoch is lower, its sender is no longer the
+    /// leader. If it is higher, the replica must follow that epoch first.
     Epoch {
-        /// The epoch that was named.
+        /// The epoch in the request.
         asked: Epoch,
-        /// The epoch that counts here.
+        /// The replica's current epoch.
         current: Epoch,
     },
-    /// The batches do not begin where the log ends.
+    /// The batches do not start at the end of the log.
     OutOfTurn {
         /// The offset that comes next.
         expected: Offset,
     },
-    /// The leader does not have records that are final here. It should not lead.
+    /// The leader is missing records that this replica has committed, so it must not lead.
     Final {
-        /// Up to where its log is the same.
+        /// The offset up to which the leader's log matches this replica's.
         agreed: Offset,
-        /// Up to where records are final.
+        /// The offset below which records are committed on this replica.
         committed: Offset,
     },
-    /// The replica has yet to hear what the leader knows to be in the object store.
+    /// The replica has not yet received the leader's list of objects in the object store.
     UnknownObjects,
-    /// The partition has no files: replicas of a log in memory are not supported.
+    /// The partition has no files: in-memory logs cannot be replicated.
     InMemory,
-    /// The partition takes no records now.
+    /// The partition cannot accept the records now.
     Append(AppendError),
     /// The records before the leader's low watermark could not be removed.
     Truncate(TruncateError),
-    /// These are no sessions of another replica.
+    /// The bytes are not a valid encoding of another replica's producer sessions.
     Sessions(FormatError),
-    /// The manifest or the checkpoint could not be written.
+    /// The manifest or the recovery checkpoint could not be written.
     Io(IoError),
-    /// Records were cut, or are when the partition is opened the next time; it could not be opened again.
+    /// The partition could not be reopened to truncate its log. The records have been truncated, or will be when the
+    /// partition is next opened.
     Open(OpenError),
 }
 
@@ -120,7 +124,7 @@ impl fmt::Display for ReplicaError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Epoch { asked, current } => {
-                write!(formatter, "epoch {asked} was named, and the replica is at epoch {current}")
+                write!(formatter, "the request is for epoch {asked}, but the replica is at epoch {current}")
             }
             Self::OutOfTurn { expected } => {
                 write!(
@@ -130,15 +134,16 @@ impl fmt::Display for ReplicaError {
             }
             Self::Final { agreed, committed } => write!(
                 formatter,
-                "the leader's log is the same up to offset {agreed} only, and records up to {committed} are final: choose another leader"
+                "the leader's log matches only up to offset {agreed}, but records up to \
+                 {committed} are committed: choose another leader"
             ),
             Self::UnknownObjects => {
-                formatter.write_str("the replica does not know yet what is in the object store")
+                formatter.write_str("the replica has not yet received the list of objects in the object store")
             }
-            Self::InMemory => formatter.write_str("a log in memory has no replicas"),
+            Self::InMemory => formatter.write_str("an in-memory log cannot have replicas"),
             Self::Append(error) => error.fmt(formatter),
             Self::Truncate(error) => error.fmt(formatter),
-            Self::Sessions(error) => write!(formatter, "not the sessions of a replica: {error}"),
+            Self::Sessions(error) => write!(formatter, "invalid producer session data from another replica: {error}"),
             Self::Io(error) => error.fmt(formatter),
             Self::Open(error) => error.fmt(formatter),
         }
@@ -171,27 +176,27 @@ impl From<IoError> for ReplicaError {
 }
 
 impl Machine {
-    /// Puts back a segment whose file was lost.
+    /// Reinserts a closed segment whose file had been lost.
     pub(crate) fn restore_closed(&mut self, closed: Closed) {
         let at = self.closed.partition_point(|found| found.base < closed.base);
         self.closed.insert(at, closed);
         self.transactions.forget(&(closed.base..closed.end));
     }
 
-    /// The records of a segment that was written again are sound.
+    /// Clears the corruption entries of a rewritten segment, whose offsets `sound` are intact again.
     pub(crate) fn forget_damages(&mut self, sound: &Range<Offset>) {
         self.damages.retain_mut(|damage| {
             if damage.segment != sound.start {
                 return true;
             }
-            // More than one segment may have been lost there.
+            // The entry may span several lost segments, so keep the part after this segment.
             let rest = damage.offsets.start.max(sound.end);
             (damage.segment, damage.offsets.start) = (rest, rest);
             rest < damage.offsets.end
         });
     }
 
-    /// Asks for the segment of the head to be closed if it has damaged records: only then it can be written again.
+    /// Requests a roll of the active segment if it has corrupt records, because only a closed segment can be rewritten.
     pub(crate) fn roll_if_damaged(&mut self) -> bool {
         let head = &self.head;
         let is_damaged = self.damages.iter().any(|damage| damage.segment == head.segment);
@@ -200,16 +205,18 @@ impl Machine {
         due
     }
 
-    /// A partition that was a replica before it was opened: idle, until it hears of a leader.
+    /// Restores the state of a partition that was a replica before it was opened. It stays idle until it learns of a
+    /// leader.
     pub(crate) fn be_replica(&mut self, epoch: Epoch, committed: Offset) {
         self.final_until = committed;
         self.enter(Role::Idle, epoch);
     }
 
-    /// Takes another role. Appends that are not final are answered if it does not lead any more: the next leader may have them
-    /// or not.
+    /// Switches to `role` in `epoch`. Unless the new role is leader, uncommitted appends fail with an unknown outcome:
+    /// the next leader may or may not have them.
     pub(crate) fn enter(&mut self, role: Role, epoch: Epoch) {
-        // A leader may have said that more is final than came here. What comes now at these offsets is not.
+        // The previous leader may have reported a commit point beyond the end of this log. Records that arrive at those
+        // offsets from now on are not committed.
         let known = if self.role == Role::Alone { self.committed() } else { self.end };
         self.final_until = self.final_until.min(known);
         if role != Role::Leader {
@@ -220,7 +227,8 @@ impl Machine {
         self.settle_transactions();
     }
 
-    /// The append of several batches that an offset lies within, if this replica leads and it is not final yet.
+    /// Returns the offset range of the uncommitted multi-batch append that contains `offset`, if this replica is the
+    /// leader.
     pub(crate) fn append_around(&self, offset: Offset) -> Option<Range<Offset>> {
         let at = self.joined.partition_point(|append| append.end <= offset);
         self.joined.get(at).filter(|append| append.start < offset).cloned()
@@ -231,12 +239,12 @@ impl Machine {
         self.answer_above(Offset::ZERO, AppendError::NotLeader);
     }
 
-    /// Takes nothing for now.
+    /// Makes the replica idle, so that it accepts no records.
     pub(crate) fn stand_down(&mut self) {
         self.enter(Role::Idle, self.settings.epoch);
     }
 
-    /// Adds the sessions of another replica that are unknown here.
+    /// Adds the producer sessions from another replica that this replica does not have.
     pub(crate) fn adopt_sessions(&mut self, sessions: &Sessions) {
         self.sessions.adopt(sessions);
     }
@@ -245,10 +253,10 @@ impl Machine {
         self.role
     }
 
-    /// The leader says that everything below `offset` is final.
+    /// Advances the commit point to `offset`, as reported by the leader of `epoch`.
     ///
     /// # Errors
-    /// If it leads another epoch.
+    /// Fails if this replica is not a leader or follower in `epoch`.
     pub(crate) fn commit(&mut self, epoch: Epoch, offset: Offset) -> Result<(), ReplicaError> {
         self.check_epoch(epoch, &[Role::Leader, Role::Follower])?;
         self.final_until = self.final_until.max(offset);
@@ -259,18 +267,20 @@ impl Machine {
         Ok(())
     }
 
-    /// An error unless it has one of these roles in this epoch.
+    /// Returns an error unless the replica has one of `roles` in the epoch `asked`.
     pub(crate) fn check_epoch(&self, asked: Epoch, roles: &[Role]) -> Result<(), ReplicaError> {
         let current = self.settings.epoch;
         let is_right = asked == current && roles.contains(&self.role);
         if is_right { Ok(()) } else { Err(ReplicaError::Epoch { asked, current }) }
     }
 
-    /// Takes batches as the leader has them, all or none, which shall reach `level` or what the log's is. What is here already is no
-    /// error. Returns where the log ends.
+    /// Appends the leader's batches unchanged and atomically, and returns the end offset of the log. The batches are
+    /// written with durability `level`, or the log's durability if that is higher. Batches that are already in the log
+    /// are not an error.
     ///
     /// # Errors
-    /// If they are of another leader, do not begin where the log ends, or an append would be refused.
+    /// Fails if the batches come from another leader, do not start at the end of the log, or would be rejected as an
+    /// append.
     pub(crate) fn take_sealed(
         &mut self,
         epoch: Epoch,
@@ -286,7 +296,7 @@ impl Machine {
         for batch in Items::new(batches).batches() {
             let batch = batch.and_then(Batch::verify).map_err(AppendError::Invalid)?;
             let (from, next) = (batch.header().covered_from(), batch.header().next_offset());
-            // The leader's compaction may have taken records away before the batch that are here.
+            // Compaction on the leader may have removed records before this batch that this replica still has.
             let is_gap = (from..=batch.header().owner.base_offset).contains(&self.end);
             let from = if offsets.is_none() && is_gap { self.end } else { from };
             let (first, end) = offsets.unwrap_or((from, from));
@@ -305,15 +315,15 @@ impl Machine {
         }
         self.make_room(bytes, level)?;
         for batch in Items::new(batches).batches() {
-            self.push_sealed(&batch.expect("it was verified"), now);
+            self.push_sealed(&batch.expect("the batch was verified above"), now);
         }
-        assert_eq!(self.end, end, "the batches that were verified are those taken");
+        assert_eq!(self.end, end, "exactly the verified batches were appended");
         self.note_level(bytes, level);
         self.settle_transactions();
         Ok(self.end)
     }
 
-    /// Copies a batch into the last group.
+    /// Copies a sealed batch into the last pending write group.
     fn push_sealed(&mut self, batch: &Batch<'_>, now: Now) {
         let head = self.upcoming.back_mut().unwrap_or(&mut self.head);
         let group = self.queue.back_mut().expect("room was made");
@@ -345,7 +355,7 @@ impl Machine {
 mod tests {
     use super::*;
 
-    /// A log in which epochs began at these offsets, and its end.
+    /// Returns the history of a log with these `(epoch, start offset)` pairs and this end offset.
     fn history(epochs: &[(u64, u64)], end: u64) -> History {
         let epochs = epochs.iter().map(|(epoch, start)| EpochStart {
             epoch: Epoch::new(*epoch),

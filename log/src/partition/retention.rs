@@ -1,11 +1,12 @@
-//! Taking records from the front: the low watermark and what lies before it.
+//! Removes records from the start of the log by raising the low watermark.
 
 use super::{Closed, Head, Machine, Phase};
 use crate::ids::{Offset, Timestamp};
 use crate::retention::{Piece, age_of};
 
 impl Machine {
-    /// Asks for the segment of the head to be closed, if its records are old enough. Returns it then.
+    /// Requests a roll of the active segment if its records are old enough. Returns the segment's base offset in that
+    /// case.
     pub(crate) fn roll_if_older(&mut self, now: Timestamp) -> Option<Offset> {
         let due = match (self.settings.life.roll_age(), self.head.times) {
             (Some(age), Some(times)) => age_of(times.first, now) > age,
@@ -16,12 +17,12 @@ impl Machine {
         due.then_some(self.head.segment)
     }
 
-    /// Whether the next group goes to a new segment because that was asked for.
+    /// Returns whether the next write group starts a new segment because a roll was requested.
     pub(super) fn rolls_now(&self) -> bool {
         self.roll_wanted && self.upcoming.is_empty() && self.head.segment < self.end
     }
 
-    /// Where the next segment begins, if one was asked for and nothing gathers.
+    /// Returns the base offset of the next segment, if a roll was requested. Called when no write group is pending.
     pub(super) fn idle_roll(&mut self) -> Option<Offset> {
         let is_closing = self.phase == Phase::Closing;
         if self.rolls_now() && !is_closing {
@@ -29,23 +30,25 @@ impl Machine {
         }
         self.roll_wanted = false;
         if is_closing {
-            self.upcoming.clear(); // The mark that ends the log goes to the segment that there is.
+            self.upcoming.clear(); // The final commit mark is written to the existing segment.
         }
         self.upcoming.front().map(|head| head.segment)
     }
 
-    /// Whether `segment` is still written and is to be closed. Under load others may follow it without end.
+    /// Returns whether `segment` is still the active segment and is due to be closed. The check is per segment because,
+    /// under load, further rolls may always be pending.
     pub(crate) fn is_rolling(&self, segment: Offset) -> bool {
         self.head.segment == segment && (self.roll_wanted || !self.upcoming.is_empty())
     }
 
-    /// Nothing at or above it may be removed: what is not settled, and the segment that is written.
+    /// Returns the offset below which records may be deleted. Records that are not settled, and the active segment,
+    /// must be kept.
     pub(crate) fn removable_until(&self) -> Offset {
         self.head.segment.min(self.settled())
     }
 
-    /// The low watermark that retention asks for, if it asks for any, at most `until`. A closed segment counts once, whether
-    /// it is in the directory, in the object store, or in both.
+    /// Returns the low watermark that retention requires, if any, capped at `until`. A closed segment counts once,
+    /// whether it is stored locally, in the object store, or in both.
     pub(crate) fn retention_cut(&self, until: Offset, now: Timestamp) -> Option<Offset> {
         let closed = self.closed.iter().map(|closed| Piece {
             end: closed.end,
@@ -56,26 +59,27 @@ impl Machine {
         self.settings.life.retention.cut(closed, head, until, now)
     }
 
-    /// Whether a closed segment has no record any more: it was written when the log was truncated behind all of it.
+    /// Returns whether a closed segment is entirely below the low watermark. This happens if it was the active segment
+    /// when the log was truncated past its last record.
     pub(crate) fn holds_gone(&self) -> bool {
         self.closed.first().is_some_and(|oldest| oldest.end <= self.low)
     }
 
-    /// The closed segments that have no record at or above an offset, by their base.
+    /// Returns the base offsets of the closed segments that have no record at or above `offset`.
     pub(crate) fn ending_by(&self, offset: Offset) -> Vec<Offset> {
         let gone = self.closed.partition_point(|closed| closed.end <= offset);
         self.closed[..gone].iter().map(|closed| closed.base).collect()
     }
 
-    /// Makes `low` the first offset that can be read, unless it is that far already. Returns the segments that have no
-    /// record any more: they are forgotten, and their files are to be removed.
+    /// Raises the low watermark to `low`, unless it is already that high. Removes and returns the segments that are now
+    /// entirely below it. The caller must delete their files.
     ///
     /// # Panics
-    /// If it is not synced: offsets below the low watermark are never dealt again.
+    /// Panics if the log is not synced up to `low`, because offsets below the low watermark must never be issued again.
     pub(crate) fn raise_low(&mut self, low: Offset) -> Vec<Closed> {
         assert!(
             low <= self.synced,
-            "a low watermark of {low} in a log that is synced to {}",
+            "the low watermark {low} is above the synced offset {}",
             self.synced
         );
         let before = self.low;
@@ -91,7 +95,7 @@ impl Machine {
         gone
     }
 
-    /// Makes `low` the first offset of a log in memory that can be read, and lets go of the groups before it.
+    /// Raises the low watermark of an in-memory log to `low`, and releases the write groups below it.
     pub(crate) fn truncate_memory(&mut self, low: Offset) {
         let before = self.low;
         if self.tail.end() < low {

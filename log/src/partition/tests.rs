@@ -1,4 +1,5 @@
-//! The machine against a model of its log and a disk that tears, forgets, fills up and fails.
+//! Tests the partition state machine against a model of its log, on a simulated disk that tears writes, loses unsynced
+//! data, fills up and fails.
 
 mod disk;
 mod unwritten;
@@ -28,9 +29,9 @@ fn done(answers: &[AppendOutcome]) -> Vec<u64> {
     answers.iter().map(|(ticket, outcome)| if outcome.is_ok() { ticket.0 } else { 0 }).collect()
 }
 
-/// Everything at once: appends of every level with and without sessions, writes that succeed, find
-/// no space, fail or are cut short by a kill or a power cut, syncs beside them that succeed or fail,
-/// rolls into recycled files, reads. The checks are in [`World`]; what they claim is said there.
+/// Runs random combinations of all operations: appends at every durability level, with and without producer sessions;
+/// writes that succeed, find the disk full, fail, or are interrupted by a kill or a power failure; concurrent syncs
+/// that succeed or fail; rolls into recycled files; and reads. [`World`] contains and documents the checks.
 #[test]
 fn nothing_acknowledged_is_lost_and_nothing_refused_appears() {
     fn property(level: u8, steps: Vec<(u8, u16, u8)>) {
@@ -197,7 +198,7 @@ fn a_sync_that_is_done_while_an_earlier_one_is_out_says_nothing_by_itself() {
             let mut answers = Vec::new();
             world.machine.take_answers(&mut answers);
             assert_eq!(answers, vec![(Ticket(2, 0), Err(AppendError::Poisoned(BROKEN)))]);
-            assert_eq!(world.machine.synced_end().1.get(), 0, "no checkpoint says otherwise");
+            assert_eq!(world.machine.synced_end().1.get(), 0, "a checkpoint must not record the data as synced");
         } else {
             assert_eq!(done(&world.complete(first)), vec![2]);
             assert_eq!(world.machine.synced_end(), (world.machine.head().position, Offset::new(2)));
@@ -224,8 +225,8 @@ fn a_partition_poisoned_while_it_closes_is_closed_and_not_clean() {
         world.machine.take_answers(&mut answers);
         let poisoned = (Ticket(1, 0), Err(AppendError::Poisoned(BROKEN)));
         assert_eq!(answers, if marked { vec![] } else { vec![poisoned] });
-        assert_eq!(world.machine.phase(), Phase::Closed, "nobody will close it again");
-        assert!(!world.machine.is_clean(), "what is on disk is not known");
+        assert_eq!(world.machine.phase(), Phase::Closed, "the partition will not be closed a second time");
+        assert!(!world.machine.is_clean(), "the state of the disk is unknown");
     }
 }
 
@@ -248,7 +249,7 @@ fn a_record_in_memory_ages_by_the_clock_that_nobody_sets() {
         let mut now =
             Now { wall: Timestamp::new(1 << 50), monotonic: Monotonic::from_nanos(1 << 40) };
         let came = now.monotonic;
-        // Longer than a gather, so that one is in the tail and one gathers.
+        // Two batches do not fit one write group, so one is in the tail and the other is pending.
         for seed in 0..2 {
             let batch = unsealed(seed, 60_000, 1, None);
             let answer = machine.append_plain(&batch, Durability::Memory, Ticket(seed, 0), now);
@@ -321,7 +322,7 @@ fn batches_of_one_append_are_taken_all_or_none() {
     assert_eq!(answer, AppendNow::Refused(AppendError::PartlyDuplicate));
 }
 
-/// Deals numbers from a start on, if it is ready.
+/// An id allocator that issues consecutive numbers while `is_ready` is set.
 struct Numbers {
     next: u64,
     is_ready: bool,
@@ -374,7 +375,7 @@ fn new_batches_get_the_id_of_their_first_record_and_repeats_keep_theirs() {
     let mut rotten = both.clone();
     rotten[140] ^= 1;
     let refused = world.machine.append(Wanted { batches: &rotten, ..wanted }, &mut ids, now);
-    assert_eq!(refused, AppendNow::Refused(AppendError::Busy), "nobody has looked at its bytes");
+    assert_eq!(refused, AppendNow::Refused(AppendError::Busy), "the checksums have not been verified yet");
     ids.is_ready = true;
     let refused = world.machine.append(Wanted { batches: &rotten, ..wanted }, &mut ids, now);
     assert!(matches!(refused, AppendNow::Refused(AppendError::Invalid(_))), "{refused:?}");
@@ -452,7 +453,7 @@ fn small_groups_gather_in_small_buffers_and_an_idle_machine_holds_none() {
     assert_eq!(world.machine.wakes_in(world.now), None, "nothing ticks");
 }
 
-/// Writes groups of some 20 KB, each in a buffer of 64 KiB; after each, says what the tail holds.
+/// Writes `count` write groups of about 20 KB, each in a 64 KiB buffer. Returns the tail's memory use after each write.
 fn groups(world: &mut World, count: u64) -> Vec<u64> {
     let write = |number| {
         world.take(&unsealed(number, 20_000, 1, None), Durability::Synced, number);
@@ -476,9 +477,9 @@ fn the_tail_keeps_what_waits_to_be_hashed_and_no_more_than_a_share_for_it() {
         "hashing stands still: two shares, no more"
     );
     let start = world.machine.tail.start();
-    assert!(start > Offset::ZERO, "what lags further was given up");
+    assert!(start > Offset::ZERO, "unhashed records beyond the allowance were evicted");
     world.machine.note_hashed(start);
-    assert_eq!(world.machine.tail.start(), start, "what waits is there");
+    assert_eq!(world.machine.tail.start(), start, "the records that wait to be hashed are still in the tail");
     let end = world.machine.watermarks().end;
     world.machine.note_hashed(end);
     assert_eq!(world.machine.tail.held_bytes(), 2 * GROUP, "nothing waits: one share, at once");

@@ -1,25 +1,26 @@
-//! What of a partition goes to the object store.
+//! The tiering settings of a partition.
 
 use std::time::Duration;
 
 use super::{Closed, Machine};
 use crate::ids::Offset;
 
-/// What of a partition goes to the object store, and what of that stays in the directory.
+/// The settings that control whether a partition uploads segments to the object store, and how long it keeps local
+/// copies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tiering {
-    /// Whether closed segments go there.
+    /// Whether closed segments are uploaded to the object store.
     pub is_on: bool,
-    /// How long after its last append a segment that is there stays in the directory, too; zero for ever.
+    /// The time for which the local copy of an uploaded segment is kept after its last append. Zero means no limit.
     pub local_age: Duration,
-    /// How many bytes of segments stay in the directory, as far as those are in the store that would have to go; zero for
-    /// any number.
+    /// The maximum total size of the local segments, in bytes. Only uploaded segments are deleted to meet it. Zero
+    /// means no limit.
     pub local_bytes: u64,
 }
 
 impl Machine {
-    /// Readers get the records before `local` from `stored` from now on: segments in the object store, by where they begin. Returns those
-    /// that readers got them from until now.
+    /// Redirects reads of the records below `local` to `stored`, the segments in the object store in order of base
+    /// offset. Returns the segments that served those records until now.
     pub(crate) fn read_stored(&mut self, local: Offset, stored: Vec<Closed>) -> Vec<Closed> {
         let before = self.closed.partition_point(|closed| closed.base < local);
         self.closed.splice(..before, stored).collect()

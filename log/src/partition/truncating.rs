@@ -1,4 +1,4 @@
-//! Why the front of a log stays where it is.
+//! The error type for truncating the start of a log.
 
 use std::fmt;
 
@@ -7,22 +7,23 @@ use pyralog_runtime::IoError;
 use super::{AppendError, TreeFault};
 use crate::ids::Offset;
 
-/// Why the front of a log stays where it is.
+/// The reason why the start of a log could not be truncated.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum TruncateError {
-    /// Readers do not see that far.
+    /// The offset is above the high watermark.
     OutOfRange {
-        /// First offset that can be read.
+        /// The first readable offset.
         low: Offset,
-        /// Offset after the last one: the furthest that a log can be truncated to.
+        /// The offset after the last readable record, which is the highest offset that the log can be truncated to.
         high: Offset,
     },
-    /// What would go is not on stable storage and cannot be brought there.
+    /// The records to delete are not on stable storage and cannot be synced.
     Unsynced(AppendError),
-    /// What would go is in no published tree, and the tree stands still.
+    /// No published checkpoint covers the records to delete, and the Merkle tree has stopped.
     Unproven(TreeFault),
-    /// The manifest could not be written, or files not removed; these go at the next opening.
+    /// The manifest could not be written, or files could not be deleted. Leftover files are deleted when the partition
+    /// is next opened.
     Io(IoError),
 }
 
@@ -31,12 +32,13 @@ impl fmt::Display for TruncateError {
         match self {
             Self::OutOfRange { low, high } => write!(
                 formatter,
-                "the log cannot begin there: readable are {low} to below {high}, and {high} is the furthest"
+                "the log cannot start at that offset: the readable offsets are {low} to {high} \
+                 (exclusive), and the highest allowed start is {high}"
             ),
             Self::Unsynced(error) => error.fmt(formatter),
             Self::Unproven(fault) => write!(
                 formatter,
-                "nothing is removed from a log whose proofs are in doubt: {fault}"
+                "records cannot be deleted from a log whose Merkle tree has stopped: {fault}"
             ),
             Self::Io(error) => error.fmt(formatter),
         }

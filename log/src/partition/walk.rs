@@ -1,14 +1,13 @@
-//! Walks the items of a segment that a read brought, to the batches that a reader gets.
+//! Walks through the commit marks and batches read from a segment, and selects the batches for a reader.
 //!
-//! A disk may hand out what was written elsewhere, or what it held before a write that it lost: whole
-//! groups, with sound checksums. So nothing is taken because it is sound; it has to be what belongs
-//! there. The offset at the start is known, every batch covers from where the one before it ended, a mark
-//! is of this file and of its own place (its stamp says both) and of the life that wrote there, and
-//! a group ends where its mark says. What a walk that starts within a group meets before the first
-//! mark is told by its offset alone.
+//! A disk may return misdirected data, or stale data after a lost write. Such data can consist of whole write groups
+//! with valid checksums, so the walk also checks that each item belongs at its position. The start offset is known, and
+//! each batch must continue where the previous one ended. A mark's stamp must match this file and this position, its
+//! incarnation must be the one that wrote there, and its write group must end where the mark specifies. If a walk
+//! starts inside a write group, the batches before the first mark are checked by their offsets only.
 //!
-//! What a read brings is pieces that lie one behind the other: one of a file, or the blocks of an object as memory holds them. A reader
-//! gets a slice of each, so nothing is copied as long as pieces end where batches do.
+//! The input is a list of contiguous pieces: one piece from a file, or the cached blocks of an object. The reader gets
+//! a slice of each piece, so nothing is copied as long as pieces end at batch boundaries.
 
 use std::ops::Range;
 
@@ -24,37 +23,37 @@ use crate::recovery::Damage;
 use crate::recovery::scan::Opening;
 use crate::segment::FilePosition;
 
-/// What a reader looks for.
+/// The batch that a reader searches for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Target {
-    /// The batch that contains the offset, and what follows up to this many bytes.
+    /// The batch that contains the requested offset, and the following batches up to this number of bytes.
     Offset(usize),
-    /// The first batch with a record created at or after this, at or behind the offset asked for.
+    /// The first batch at or after the requested offset that has a record created at or after this time.
     Time(Timestamp),
 }
 
-/// What is known of the file that is walked through.
+/// The facts about a segment file that a walk needs in order to validate it.
 #[derive(Clone, Debug)]
 pub(crate) struct Known {
-    /// Stamps its marks.
+    /// The key that stamps the file's commit marks.
     pub(crate) key: StampKey,
-    /// Where this life of the partition began.
+    /// The position at which the partition's current incarnation started.
     pub(crate) opening: Opening,
-    /// Its damages: places to step over.
+    /// The known corrupt ranges of the file, which the walk skips.
     pub(crate) holes: Vec<Damage>,
 }
 
-/// What comes next.
+/// The result of walking through the bytes that were read.
 #[derive(Clone, Debug)]
 pub(crate) enum Walked {
-    /// Read at least this many bytes from the position on, in one piece, and go on.
+    /// The caller must read at least this many bytes at the walk's position, in one piece, and then continue.
     Need(usize),
-    /// The reader gets these: records of these offsets. Reading on starts there.
+    /// The batches for the reader, their offsets, and the position at which the next read starts.
     Found { slices: Vec<Slice>, offsets: Range<Offset>, end: FilePosition },
-    /// There is no such record below the limit.
+    /// No matching record exists below the limit.
     Nothing,
-    /// What lies there is not what belongs there: the place and the offset of the first record that
-    /// is missing. If it is one batch whose header belongs there, the second is where it ends.
+    /// The data is corrupt or misplaced. The first field is the position and offset of the first missing record. The
+    /// second is the end of the corruption, if it is limited to one batch with a valid header.
     Damaged(Start, Option<Start>),
 }
 
@@ -68,20 +67,21 @@ pub(crate) struct Walk {
     known: Known,
     position: FilePosition,
     expected: Offset,
-    /// Where the group ends that the position is in or behind, once a mark was met.
+    /// The end of the write group of the last commit mark, once the walk has seen a mark.
     group_end: Option<FilePosition>,
-    /// The life that wrote the last mark, once one was met.
+    /// The incarnation of the last commit mark, once the walk has seen a mark.
     incarnation: Option<Incarnation>,
-    /// What was needed last, and where. Needing it again means that the file ends there.
+    /// The position and length of the last request for more bytes. If the same request recurs, the file ends there.
     needed: Option<(FilePosition, usize)>,
-    /// Bytes that the reader got from the pieces before this one.
+    /// The number of bytes selected for the reader from earlier pieces.
     taken: usize,
-    /// Whether to look at bodies, and not only at marks and headers.
+    /// Whether to verify batch bodies in addition to commit marks and headers.
     verifies: bool,
 }
 
 impl Walk {
-    /// Starts at `start`, which is a batch or a mark. It looks at marks and headers, and not at bodies: see [`Self::verifying`].
+    /// Starts a walk at `start`, which must be a batch or a commit mark. The walk verifies marks and headers but not
+    /// bodies: see [`Self::verifying`].
     pub(crate) fn new(plan: &FilePlan, start: Start, target: Target, known: Known) -> Self {
         let FilePlan { segment, from, limit, .. } = *plan;
         let Start { position, offset: expected } = start;
@@ -101,25 +101,25 @@ impl Walk {
         }
     }
 
-    /// The same walk with a look at the bodies that the reader gets, which takes a thousand times as long. It finds the same if none
-    /// is rotten.
+    /// Returns a copy of the walk that also verifies the bodies of the selected batches, which takes a thousand times
+    /// as long. The result is the same unless a body is corrupt.
     pub(crate) fn verifying(&self) -> Self {
         Self { verifies: true, ..self.clone() }
     }
 
-    /// Where the bytes to read start, and the first record that belongs there.
+    /// Returns the position of the next read and the offset of the record expected there.
     pub(crate) const fn place(&self) -> Start {
         Start { position: self.position, offset: self.expected }
     }
 
-    /// Goes through `pieces`, the first of which lies at the position. If a batch ends in another piece than it starts in, the walk ends
-    /// before it.
+    /// Walks through `pieces`, the first of which starts at the current position. The walk stops before a batch that
+    /// spans two pieces.
     pub(crate) fn through(&mut self, pieces: &[Slice]) -> Walked {
         let mut found: Option<(Vec<Slice>, Range<Offset>, FilePosition)> = None;
         let mut stopped = Walked::Need(0);
         for (index, piece) in pieces.iter().enumerate() {
             if index > 0 {
-                self.needed = None; // The piece before ended, not the file.
+                self.needed = None; // Only the previous piece has ended, not the file.
             }
             let start = self.position;
             match self.step(piece) {
@@ -143,7 +143,8 @@ impl Walk {
         }
     }
 
-    /// Goes through one piece: what of it the reader gets, and which records these are; or why that is nothing.
+    /// Walks through one piece. Returns the byte range and the offsets of the selected batches, or the reason why none
+    /// was selected.
     fn step(&mut self, bytes: &[u8]) -> Result<(Range<usize>, Range<Offset>), Walked> {
         let start = self.position;
         let mut at = 0;
@@ -184,8 +185,8 @@ impl Walk {
                 if end > bytes.len() {
                     break self.need(len);
                 }
-                // The disk is slower than the checksum: a rotten body is found here, with its range,
-                // and not by every client.
+                // Checksumming is faster than the disk, so a corrupt body and its range are detected here instead of by
+                // every client.
                 if self.verifies && Batch::parse(&rest[..len]).and_then(Batch::verify).is_err() {
                     let position = self.position.plus(len as u64);
                     break self.damaged(Some(Start { position, offset: next }));
@@ -199,7 +200,7 @@ impl Walk {
         found.ok_or(stopped)
     }
 
-    /// More bytes, unless the file has none.
+    /// Requests `len` bytes, or reports corruption if the same request has already reached the end of the file.
     fn need(&mut self, len: usize) -> Walked {
         let needed = Some((self.position, len));
         let is_again = std::mem::replace(&mut self.needed, needed) == needed;
@@ -210,7 +211,7 @@ impl Walk {
         Walked::Damaged(self.place(), end)
     }
 
-    /// Steps over the hole at the position, if there is one.
+    /// Skips the known corrupt range at the current position. Returns whether there was one.
     fn skips_hole(&mut self) -> bool {
         let at = |hole: &&Damage| hole.positions.contains(&self.position);
         let Some(hole) = self.known.holes.iter().find(at) else { return false };
@@ -221,7 +222,7 @@ impl Walk {
         true
     }
 
-    /// Whether the mark is the one that belongs at the position.
+    /// Enters the write group of the commit mark in `bytes`. Returns whether the mark belongs at the current position.
     fn enters_group(&mut self, bytes: &[u8]) -> bool {
         let Ok(mark) = Mark::decode(bytes, self.position, self.known.key) else { return false };
         let here = mark.base_offset == self.expected
@@ -231,7 +232,7 @@ impl Walk {
         here
     }
 
-    /// Whether the life that wrote the mark is the one that wrote there last.
+    /// Returns whether the mark comes from the incarnation that last wrote at the current position.
     fn is_in_turn(&self, mark: &Mark) -> bool {
         let Opening { segment, position, incarnation } = self.known.opening;
         if (self.segment, self.position) >= (segment, position) {
@@ -242,7 +243,7 @@ impl Walk {
         mark.incarnation < incarnation && self.incarnation.is_none_or(follows)
     }
 
-    /// The header of the batch that belongs here.
+    /// Returns the batch header in `bytes`, if it is valid and belongs at the current position.
     fn header(&self, bytes: &[u8]) -> Option<BatchHeader> {
         let header = BatchHeader::parse(bytes).ok()?;
         verify_header(bytes).ok()?;

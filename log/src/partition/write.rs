@@ -1,4 +1,4 @@
-//! What goes to disk and when, and what follows from its success or failure.
+//! Decides what to write and sync and when, and handles the success or failure of each operation.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -21,14 +21,14 @@ use crate::mark::{Mark, MarkFlags, StampKey};
 use crate::segment::FilePosition;
 use crate::tail::{Span, Tail};
 
-/// How a group is written.
+/// The way in which a write group is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Into the file.
+    /// A write without a sync.
     Plain,
-    /// By a write that is on stable storage when it is done.
+    /// A synchronous write, which is on stable storage when it completes.
     Synced,
-    /// Into the file, then sync it: bytes before it are not synced either.
+    /// A write followed by a sync of the file, because earlier bytes are also unsynced.
     PlainThenSync,
 }
 
@@ -40,24 +40,23 @@ pub(crate) struct Write {
     pub(crate) mode: Mode,
 }
 
-/// What the shell has to do next.
+/// The I/O operation that the shell must perform next.
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// Write it to the segment of the head, then call [`Machine::written`] or
-    /// [`Machine::write_failed`].
+    /// Write to the active segment, then call [`Machine::written`]. On failure, call `Machine::starve` or
+    /// `Machine::poison`.
     Write(Write),
-    /// Make the segment that starts at this offset, then call [`Machine::rolled`] or
-    /// [`Machine::roll_failed`]. Everything before it is synced.
+    /// Create the segment that starts at this offset, then call [`Machine::rolled`]. On failure, call `Machine::starve`
+    /// or `Machine::poison`. All earlier records are synced.
     Roll(Offset),
-    /// Sync the segment of the head while writing goes on, then call [`Machine::synced`] or
-    /// [`Machine::poison`].
+    /// Sync the active segment while writes continue, then call [`Machine::synced`] or [`Machine::poison`].
     Sync,
 }
 
-/// The write in flight.
+/// The write group that is being written.
 #[derive(Debug)]
 pub(super) struct GroupInFlight {
-    /// Empty for a mark alone.
+    /// The first offset of the group. It equals `end` if the write contains only a commit mark.
     base: Offset,
     end: Offset,
     place: GroupPosition,
@@ -66,13 +65,14 @@ pub(super) struct GroupInFlight {
     flags: MarkFlags,
     acknowledged: bool,
     write: Write,
-    /// It found no space and is to be tried again.
+    /// Whether the write found the disk full and must be retried.
     again: bool,
 }
 
 impl Machine {
-    /// The next thing to do, or `None` until something happens or [`Self::wakes_in`] has passed.
-    #[inline(never)] // perf/instructions finds it by its name.
+    /// Returns the next I/O operation. After `None`, there is no work until an event occurs or [`Self::wakes_in`] has
+    /// elapsed.
+    #[inline(never)] // `perf/instructions` finds this function by its name.
     pub(crate) fn poll(&mut self, now: Now) -> Option<Work> {
         match self.phase {
             Phase::Poisoned(_) | Phase::Closed => return None,
@@ -99,7 +99,8 @@ impl Machine {
             if segment == self.head.segment {
                 return Some(self.write_group());
             }
-            // Marks of the next segment say that this one is on stable storage, all of it.
+            // The commit marks of the next segment imply that this segment is entirely on stable storage, so sync it
+            // first.
             if self.syncing.is_some() {
                 return None;
             }
@@ -111,7 +112,7 @@ impl Machine {
         self.poll_idle(now)
     }
 
-    /// Marks, closing and trimming: what is due when nothing gathers.
+    /// Handles the work that is due when no write group is pending: commit marks, closing, and shrinking the tail.
     fn poll_idle(&mut self, now: Now) -> Option<Work> {
         if self.phase == Phase::Closing {
             if self.synced < self.written {
@@ -135,7 +136,7 @@ impl Machine {
         self.marked < self.synced && self.synced == self.written
     }
 
-    /// In how long [`Self::poll`] may have something to do although nothing happens.
+    /// Returns the time after which [`Self::poll`] may have work even if no event occurs.
     pub(crate) fn wakes_in(&self, now: Now) -> Option<Duration> {
         let until = |at: Monotonic| at.since(now.monotonic);
         let pending = self.flight.is_some() || !self.queue.is_empty();
@@ -171,15 +172,15 @@ impl Machine {
         Work::Sync
     }
 
-    /// Asks that everything below `offset` reaches `level`.
+    /// Requests that all records below `offset` reach the durability `level`.
     pub(crate) fn want(&mut self, offset: Offset, level: Durability) {
         if level == Durability::Synced {
             self.sync_wanted = self.sync_wanted.max(offset.min(self.end));
         }
     }
 
-    /// Takes other settings than it was opened with. What readers see they go on seeing, whatever the new level is; what
-    /// the new level lets them see they see at once.
+    /// Applies new settings to the open partition. Visible records stay visible at any new durability level. Records
+    /// that meet the new level become visible immediately.
     pub(crate) fn change(&mut self, changes: Changes) {
         let Changes { durability, segment_bytes, memory, life, tiering } = changes;
         self.settings.life = life;
@@ -191,15 +192,15 @@ impl Machine {
         self.settings.tiering = tiering;
         self.settings.durability = durability;
         if durability == Durability::Memory {
-            // Readers see it, which is as good as telling somebody.
+            // Readers can now see these records, which counts as acknowledging them.
             let groups = self.queue.iter_mut().map(|group| &mut group.acknowledged);
             let flight = self.flight.iter_mut().map(|flight| &mut flight.acknowledged);
             groups.chain(flight).for_each(|acknowledged| *acknowledged = true);
         }
     }
 
-    /// Notes that somebody was told of what is not written yet and begins below `end`: lack of space
-    /// takes none of it back.
+    /// Marks the unwritten write groups that start below `end` as acknowledged, so that a full disk does not roll them
+    /// back.
     pub(super) fn acknowledge_gathered(&mut self, end: Offset) {
         for group in self.queue.iter_mut().filter(|group| group.base < end) {
             group.acknowledged = true;
@@ -209,7 +210,7 @@ impl Machine {
         }
     }
 
-    /// No more appends; what is pending is written, synced and marked as clean.
+    /// Stops accepting appends. Pending records are then written and synced, and the log is marked as cleanly closed.
     pub(crate) fn close(&mut self) {
         match self.phase {
             Phase::Open => self.phase = Phase::Closing,
@@ -224,16 +225,16 @@ impl Machine {
         }
     }
 
-    /// Stops at once: what is pending is answered with an error, nothing more is written.
+    /// Stops immediately: pending appends fail, and nothing more is written.
     pub(crate) fn abandon(&mut self) {
         self.queue.clear();
         self.end_life();
     }
 
-    /// Nothing happens any more. Appends may still wait: for the disk, or for other replicas.
+    /// Enters the closed phase, and fails the appends that still wait for the disk or for other replicas.
     fn end_life(&mut self) {
         let error = match (self.phase, self.role) {
-            // The next leader may have what waited for other replicas.
+            // The next leader may have the records that were waiting for other replicas.
             (Phase::Closing, Role::Leader) => AppendError::NotLeader,
             _ => AppendError::Closed,
         };
@@ -241,16 +242,16 @@ impl Machine {
         self.phase = Phase::Closed;
     }
 
-    /// Finishes the group in front and puts it into flight.
+    /// Finishes the oldest pending write group and starts its write.
     fn write_group(&mut self) -> Work {
-        let group = self.queue.pop_front().expect("a group is in front");
+        let group = self.queue.pop_front().expect("a write group is pending");
         let flags = if self.head.opens { MarkFlags::OPENING } else { MarkFlags::NONE };
         let level = self.settings.durability.max(group.level);
         self.recent_group_bytes = group.body_len() as u64;
         self.fly(group, flags, level)
     }
 
-    /// Puts a mark without records into flight.
+    /// Starts the write of a commit mark without records.
     fn write_mark(&mut self, flags: MarkFlags) -> Work {
         let place = GroupPosition { segment: self.head.segment, position: self.head.position };
         let group = Group::for_file(place, self.end, 0);
@@ -259,8 +260,8 @@ impl Machine {
     }
 
     fn fly(&mut self, group: Group, flags: MarkFlags, level: Durability) -> Work {
-        assert!(self.flight.is_none(), "one group in flight");
-        assert_eq!(group.place.position, self.head.position, "groups follow each other");
+        assert!(self.flight.is_none(), "only one write group may be in flight");
+        assert_eq!(group.place.position, self.head.position, "write groups are contiguous in the file");
         assert_eq!(group.base, self.written, "groups are written in order");
         let mode = match level {
             Durability::Memory | Durability::Written => Mode::Plain,
@@ -268,10 +269,10 @@ impl Machine {
             Durability::Synced => Mode::PlainThenSync,
         };
         let alone = mode != Mode::Synced || self.syncing.is_none();
-        assert!(alone, "a sync is out for bytes that are said to be synced");
+        assert!(alone, "a sync is in flight for bytes that are recorded as synced");
         let mark = Mark {
             position: group.place.position,
-            group_len: u32::try_from(group.body_len()).expect("a group is below 4 GiB"),
+            group_len: u32::try_from(group.body_len()).expect("a write group is smaller than 4 GiB"),
             batches_crc: group.batches_crc,
             base_offset: group.base,
             synced_offset: self.synced,
@@ -299,7 +300,7 @@ impl Machine {
         Work::Write(write)
     }
 
-    /// Makes the bytes of the write, and keeps the batches for readers.
+    /// Builds the buffer to write, and adds the batches to the tail for readers.
     fn finish(&mut self, group: Group, mark: &Mark, mode: Mode) -> Write {
         let span = Span { base: group.base, end: group.end, arrived: group.arrived };
         let (capacity, len) = (group.capacity(), group.body_len());
@@ -316,15 +317,15 @@ impl Machine {
         Write { position, buffer, mode }
     }
 
-    /// The write in flight is done.
-    #[inline(never)] // As `poll`.
+    /// Handles the completion of the write in flight.
+    #[inline(never)] // `perf/instructions` finds this function by its name.
     pub(crate) fn written(&mut self, now: Now) {
         let flight = self.flight.take().expect("a write was in flight");
         assert_eq!(flight.base, self.written, "groups are written in order");
         let len = flight.write.buffer.len();
         let in_block = flight.end_position.in_block();
         let from_start = flight.end_position.since(flight.write.position);
-        let end = usize::try_from(from_start).expect("a write fits memory");
+        let end = usize::try_from(from_start).expect("the length of a write fits in usize");
         self.carry.clear();
         self.carry.extend_from_slice(&flight.write.buffer[end - in_block..end]);
         self.written = flight.end;
@@ -344,8 +345,8 @@ impl Machine {
                 let GroupPosition { segment, .. } = flight.place;
                 let place = GroupPosition { segment, position: flight.end_position };
                 if let Some(syncing) = &mut self.syncing {
-                    // The sync beside it began first. Should that fail, what it covers is not on
-                    // stable storage, whatever this one said: only both together tell.
+                    // A concurrent sync started first. If it fails, the bytes that it covers are not on stable storage,
+                    // even though this write succeeded. The records count as synced only when both have succeeded.
                     *syncing = (self.written, place);
                 } else {
                     (self.synced, self.synced_position) = (self.written, place.position);
@@ -359,7 +360,7 @@ impl Machine {
         self.answer_reached();
     }
 
-    /// The sync in flight is done.
+    /// Handles the completion of the sync in flight.
     pub(crate) fn synced(&mut self) {
         let (end, place) = self.syncing.take().expect("a sync was in flight");
         self.stats.syncs += 1;
@@ -370,11 +371,12 @@ impl Machine {
         self.answer_reached();
     }
 
-    /// The new segment is there, with `generation`. Returns the one before it, for its index file.
+    /// Switches to the newly created segment, which has `generation`. Returns the previous segment and its index, which
+    /// the caller writes to a file.
     pub(crate) fn rolled(&mut self, generation: u64, key: StampKey) -> (Closed, Index) {
-        let head = self.upcoming.pop_front().expect("a roll was asked for");
-        assert_eq!(self.synced, self.written, "the segment before is synced");
-        assert!(self.flight.is_none() && self.syncing.is_none(), "nothing in flight");
+        let head = self.upcoming.pop_front().expect("a roll was requested");
+        assert_eq!(self.synced, self.written, "the previous segment is synced");
+        assert!(self.flight.is_none() && self.syncing.is_none(), "no write or sync is in flight");
         let before = std::mem::replace(&mut self.head, head);
         let closed = Closed {
             base: before.segment,
@@ -391,14 +393,15 @@ impl Machine {
         (closed, before.index)
     }
 
-    /// The write or the roll found no space, or the file may not grow. Returns the records that are lost although a producer may
-    /// have an acknowledgement for them: none unless the partition is closing, because it does not try again then.
+    /// Handles a write or roll that failed because the disk is full or the file may not grow. Returns the records that
+    /// are lost although they may have been acknowledged. The range is empty unless the partition is closing, in which
+    /// case it does not retry.
     pub(crate) fn starve(&mut self, fault: Fault, now: Now) -> Range<Offset> {
         let none = self.written..self.written;
         let mark_alone = self.flight.as_ref().is_some_and(|flight| flight.base == flight.end);
         let owed = self.owed();
         if self.phase == Phase::Open && self.flight.is_none() && self.queue.is_empty() {
-            // A roll that was only asked for: nobody waits for it, and who asked asks again.
+            // No append waits for this roll, and the task that requested it will request it again.
             self.upcoming.clear();
             return none;
         }
@@ -418,24 +421,24 @@ impl Machine {
         none
     }
 
-    /// Space was freed: the next append tries at once.
+    /// Lets the next append retry immediately, because disk space was freed.
     pub(crate) fn look_for_space(&mut self) {
         if matches!(self.phase, Phase::Starved(..)) {
             self.phase = Phase::Open;
         }
     }
 
-    /// The records that are in no file although a producer may have an acknowledgement for them, or a reader has seen them.
+    /// Returns the unwritten records that may have been acknowledged to a producer or seen by a reader.
     fn owed(&self) -> Range<Offset> {
         let is_owed = self.flight.iter().any(|flight| flight.acknowledged)
             || self.queue.iter().any(|group| group.acknowledged);
         self.written..if is_owed { self.end } else { self.written }
     }
 
-    /// Takes back everything that is not written.
+    /// Rolls back all unwritten records and fails their appends with `NoSpace`.
     fn refuse_unwritten(&mut self, fault: Fault) {
         if let Some(flight) = self.flight.take() {
-            assert_eq!(flight.place.segment, self.head.segment, "written to the head");
+            assert_eq!(flight.place.segment, self.head.segment, "the write in flight targets the active segment");
             self.head.position = flight.place.position;
             self.head.opens = flight.flags.contains(MarkFlags::OPENING);
         }
@@ -453,19 +456,19 @@ impl Machine {
         self.answer_above(self.end, AppendError::NoSpace(fault));
     }
 
-    /// A write or sync failed: nothing is acknowledged any more, and nothing on disk will say that
-    /// what came before was synced. Returns the records that no file will get although a producer may have an acknowledgement
-    /// for them: readers see them until the partition is closed.
+    /// Handles a failed write or sync. From now on no append is acknowledged, and nothing is written that would record
+    /// the earlier data as synced. Returns the records that will never be written although they may have been
+    /// acknowledged. They stay readable until the partition is closed.
     pub(crate) fn poison(&mut self, fault: Fault) -> Range<Offset> {
         if self.phase == Phase::Closed {
             return self.written..self.written;
         }
         let owed = self.owed();
-        // Readers go on seeing what they saw, of a log at `memory` also what is in no file.
+        // Visible records must stay visible. With `memory` durability, this includes unwritten records.
         for group in self.queue.strand() {
             self.keep(group);
         }
-        // One that was closing has no more to wait for.
+        // A partition that was closing has nothing left to wait for, so it is closed now.
         let closing = self.phase == Phase::Closing;
         self.phase = if closing { Phase::Closed } else { Phase::Poisoned(fault) };
         self.clean = false;
@@ -475,7 +478,7 @@ impl Machine {
         owed
     }
 
-    /// Answers every append that is as safe as it was asked for.
+    /// Acknowledges every append that has reached its requested durability on the requested replicas.
     pub(super) fn answer_reached(&mut self) {
         self.settle_transactions();
         let reached = Acks::ALL.map(|acks| Durability::ALL.map(|it| self.acknowledged(acks, it)));
@@ -497,7 +500,7 @@ impl Machine {
         });
     }
 
-    /// Answers every append that ends above `offset` with `error`.
+    /// Fails every waiting append that ends above `offset` with `error`.
     pub(super) fn answer_above(&mut self, offset: Offset, error: AppendError) {
         let answers = &mut self.answers;
         let mut keep = |waiting: &Waiting| {

@@ -1,4 +1,5 @@
-//! What a partition does in the background class: preparing, reserving, initialising, remembering.
+//! The background tasks of a partition: preparing the next segment, preallocating and initialising blocks, and writing
+//! recovery checkpoints.
 
 use std::rc::Rc;
 
@@ -14,10 +15,10 @@ use crate::segment::index_name;
 use crate::segment_file::{self, SegmentFile, is_full};
 
 impl Shell {
-    /// Starts what is due. Cheap when nothing is.
+    /// Starts the background tasks that are due. The call is cheap if none is due.
     pub(super) fn start_background(self: &Rc<Self>) {
         let Some(files) = &self.files else { return };
-        // Before its first record a partition takes no space.
+        // A partition must not use disk space before its first record.
         if self.machine.borrow().phase() != Phase::Open || self.has_no_record() {
             return;
         }
@@ -27,13 +28,13 @@ impl Shell {
         self.start_checkpoint();
     }
 
-    /// Runs a task of the background class for which closing waits.
+    /// Spawns a task in the background class. Closing the partition waits for the task.
     pub(super) fn start<F>(self: &Rc<Self>, task: F)
     where
         F: Future<Output = ()> + 'static,
     {
         let Some(pass) = self.background.enter() else { return };
-        // The gate waits for it.
+        // The task can be detached because the gate waits for it.
         spawn_into(Class::Background, async move {
             task.await;
             drop(pass);
@@ -41,7 +42,7 @@ impl Shell {
         .detach();
     }
 
-    /// Prepares the file for the next segment once this one is half full.
+    /// Prepares the file for the next segment once the active segment is half full.
     fn start_preparing(self: &Rc<Self>, files: &Files) {
         let due = {
             let machine = self.machine.borrow();
@@ -57,8 +58,8 @@ impl Shell {
                 let header = shell.next_header();
                 match segment_file::prepare(&files.dir, &files.recycle, &header).await {
                     Ok(prepared) => drop(files.prepared.replace(Some(prepared))),
-                    // Rolling tries again and says so if it fails too.
-                    Err(error) => tracing::debug!(%error, "next segment not prepared"),
+                    // The roll retries the preparation and reports the error if that fails too.
+                    Err(error) => tracing::debug!(%error, "cannot prepare the next segment"),
                 }
             }
             shell.preparing.set(false);
@@ -80,7 +81,7 @@ impl Shell {
         });
     }
 
-    /// Initialises blocks ahead of a writer of small groups for which somebody waits.
+    /// Initialises blocks ahead of the writer if write groups are small and appends wait for the disk.
     fn start_initialising(self: &Rc<Self>, files: &Files) {
         let (position, due) = {
             let machine = self.machine.borrow();
@@ -94,11 +95,11 @@ impl Shell {
         let Some(pass) = self.background.enter() else { return };
         if let Some(blocks) = head.begin_initialise(position) {
             let shell = Rc::clone(self);
-            // The gate waits for it.
+            // The task can be detached because the gate waits for it.
             spawn_into(Class::Background, async move {
                 match head.initialise(blocks).await {
                     Err(error) if is_full(&error) => {
-                        tracing::warn!(%error, "cannot initialise blocks ahead");
+                        tracing::warn!(%error, "cannot initialise blocks ahead of the writer");
                     }
                     Err(error) => shell.fail_beside(&error),
                     Ok(()) => {}
@@ -109,7 +110,7 @@ impl Shell {
         }
     }
 
-    /// Writes a checkpoint now and then, so that a recovery scans little.
+    /// Writes a recovery checkpoint every `CHECKPOINT_BYTES`, which limits how much recovery must scan.
     fn start_checkpoint(self: &Rc<Self>) {
         let position = self.machine.borrow().head().position.get();
         let due = position >= self.checkpoint_position.get() + CHECKPOINT_BYTES;
@@ -119,7 +120,7 @@ impl Shell {
         }
     }
 
-    /// Finishes a segment that was rolled out of: its index, a checkpoint.
+    /// Writes the index of a segment that was just closed, followed by a recovery checkpoint.
     pub(super) fn finish_segment(
         self: &Rc<Self>,
         closed: Closed,
@@ -128,7 +129,7 @@ impl Shell {
     ) {
         let Some(files) = &self.files else { return };
         files.note_rolled(closed.base, &before);
-        // Readers are most often just behind: they have it open already.
+        // Most readers are close to the end of the log, so keep the segment open for them.
         let segment = files.readers.take_over(closed.base, before, index);
         let shell = Rc::clone(self);
         self.start(async move {
@@ -136,14 +137,14 @@ impl Shell {
                 let path = files.dir.join(index_name(closed.base));
                 let bytes = segment.index().encode(closed.generation);
                 if let Err(error) = file::write_small_atomic(&path, bytes).await {
-                    warn_unless_full(&error, "index not written, made again when it is needed");
+                    warn_unless_full(&error, "cannot write the segment index; it will be rebuilt when needed");
                 }
                 checkpoint(Rc::clone(&shell)).await;
             }
         });
     }
 
-    /// The checkpoint of a partition that is closed.
+    /// Writes the last recovery checkpoint of a cleanly closed partition.
     pub(super) async fn last_checkpoint(self: &Rc<Self>) {
         let clean = self.machine.borrow().is_clean();
         if clean && self.files.is_some() {
@@ -155,7 +156,7 @@ impl Shell {
     }
 }
 
-/// A full disk is told once, and not by every partition.
+/// Logs a warning, unless the disk is full. A full disk is reported once, not by every partition.
 fn warn_unless_full(error: &IoError, consequence: &'static str) {
     if is_full(error) {
         tracing::debug!(%error, "{consequence}");
@@ -164,26 +165,27 @@ fn warn_unless_full(error: &IoError, consequence: &'static str) {
     }
 }
 
-/// Writes the index of the head as far as it is synced, then a checkpoint that starts there.
+/// Writes the index of the synced part of the active segment, then a recovery checkpoint that points to the end of that
+/// part.
 async fn checkpoint(shell: Rc<Shell>) {
     let Some(files) = &shell.files else { return };
     if shell.checkpointing.replace(true) {
-        return; // The one that is being written, or the next, will do.
+        return; // The checkpoint in progress, or the next one, is sufficient.
     }
     let (index, content) = contents(&shell, files);
     if let Some((name, bytes)) = index
         && let Err(error) = file::write_small_atomic(files.dir.join(name), bytes).await
     {
-        warn_unless_full(&error, "index not written");
+        warn_unless_full(&error, "cannot write the segment index");
     }
     if let Err(error) = file::write_small_atomic(files.dir.join(CHECKPOINT_NAME), content).await {
-        warn_unless_full(&error, "checkpoint not written: the next start scans more");
+        warn_unless_full(&error, "cannot write the recovery checkpoint; the next start will scan more data");
     }
     shell.checkpointing.set(false);
     shell.changed.notify_all();
 }
 
-/// Writes a checkpoint of how things are now, after the one that is being written.
+/// Waits for any checkpoint in progress, then writes a recovery checkpoint of the current state.
 pub(super) async fn checkpoint_now(shell: &Shell, files: &Files) -> Result<(), IoError> {
     while shell.checkpointing.get() {
         let changed = shell.changed.listen();
@@ -199,10 +201,11 @@ pub(super) async fn checkpoint_now(shell: &Shell, files: &Files) -> Result<(), I
     written
 }
 
-/// The index file of the head, by name, and the checkpoint file.
+/// Returns the name and content of the active segment's index file, and the content of the checkpoint file.
 pub(super) fn contents(shell: &Shell, files: &Files) -> (Option<(String, Vec<u8>)>, Vec<u8>) {
     let machine = shell.machine.borrow();
-    // What finishes a segment may write one after the last of a partition that is closed: it must say the same.
+    // `finish_segment` may write a checkpoint after the last checkpoint of a closed partition, so both must record the
+    // same `clean` flag.
     let clean = machine.phase() == Phase::Closed && machine.is_clean();
     let (position, offset) = machine.synced_end();
     let head = machine.head();

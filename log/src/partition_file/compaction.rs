@@ -1,11 +1,13 @@
-//! Runs compaction: reads the closed segments, writes what stays, and swaps.
+//! Runs compaction: reads closed segments, writes the surviving records to a new segment, and swaps that segment in.
 //!
-//! A swap may end anywhere. What is to take the place of others is complete, synced, and under a name that recovery throws
-//! away; then the manifest says that it counts; then it gets its name, and the others go; then the checkpoint knows it, and the
-//! manifest forgets the swap. Readers that have an old file open go on in it: a file that is read is not recycled, and who
-//! fails because a segment went meanwhile asks again.
+//! A swap may be interrupted at any step. First, the new segment is written and synced under a temporary name that
+//! recovery discards. Then the manifest records the swap, the file is renamed, and the old segments are deleted.
+//! Finally, a recovery checkpoint records the new segment, and the swap is removed from the manifest. Readers that have
+//! an old file open continue to read it, because a file in use is not recycled. A read that fails because its segment
+//! was deleted is retried.
 //!
-//! It reads files only. The tail may still hold what an earlier run has taken away, and to write that again would undo it.
+//! Compaction reads only files. The tail may still hold records that an earlier run removed, and writing them again
+//! would undo that run.
 
 mod swap;
 
@@ -29,21 +31,22 @@ use crate::segment_file;
 use crate::segment_writer::{SegmentWriteError, SegmentWriter, Written};
 use crate::transactions::{Readers, is_held, release};
 
-/// Why a run of compaction ended early. What it had swapped until then stays swapped.
+/// The reason why a compaction run ended early. Swaps that the run has already completed remain in effect.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum CompactError {
-    /// A segment cannot be read. Records that are damaged are not compacted away: segments from there on stay as they are.
+    /// A segment cannot be read. Corrupt records are never compacted away: that segment and all later ones stay
+    /// unchanged.
     Read(ReadError),
-    /// What stays could not be written.
+    /// The compacted segment could not be written.
     Write(SegmentWriteError),
-    /// The file system fails.
+    /// A file system operation failed.
     Io(IoError),
-    /// What is written beside the segments that it replaces would not leave enough space to appends.
+    /// Writing the new segment in addition to the old ones would not leave enough disk space for appends.
     NoSpace {
-        /// Bytes that have to be free.
+        /// The required free space, in bytes.
         needed: u64,
-        /// Bytes that are.
+        /// The actual free space, in bytes.
         free: u64,
     },
 }
@@ -51,12 +54,13 @@ pub enum CompactError {
 impl std::fmt::Display for CompactError {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Read(error) => write!(formatter, "not compacted: {error}"),
-            Self::Write(error) => write!(formatter, "what stays was not written: {error}"),
+            Self::Read(error) => write!(formatter, "compaction cannot read a segment: {error}"),
+            Self::Write(error) => write!(formatter, "cannot write the compacted segment: {error}"),
             Self::Io(error) => error.fmt(formatter),
             Self::NoSpace { needed, free } => write!(
                 formatter,
-                "not compacted: {free} bytes of the disk are free and {needed} have to be; free space, and the next round goes on"
+                "not compacted: the disk has {free} bytes free, but {needed} are needed; free \
+                 some space, and the next run will continue"
             ),
         }
     }
@@ -91,57 +95,58 @@ impl From<SegmentWriteError> for CompactError {
     }
 }
 
-/// What a partition remembers of its compaction.
+/// The in-memory compaction state of a partition.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
-    /// How far it has come, once the file was read.
+    /// The compaction progress, or `None` until the progress file has been read.
     progress: Option<Progress>,
     stats: CompactionStats,
-    /// How often it was stopped.
+    /// The number of stop requests that compaction has received.
     stops: u64,
 }
 
-/// One run. All of it may be dropped at any await but for a swap.
+/// One compaction run. It may be dropped at any `await`, except during a swap.
 struct Run<'a> {
     shell: &'a Shell,
     files: &'a Files,
     policy: &'a Policy,
     pace: &'a Pace,
-    /// [`Memory::stops`] when it began.
+    /// The value of [`Memory::stops`] when the run started.
     stops: u64,
     decoder: Decoder,
     thinner: Thinner,
-    /// A batch on its way to the new segment.
+    /// A buffer for the batch that is being written to the new segment.
     batch: Vec<u8>,
-    /// Records that this pass has left where they are, or written again.
+    /// The number of records that this pass has kept, either in place or rewritten.
     left_records: u64,
 }
 
-/// How many records of a partition can be read.
+/// The number of readable records in a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordCount {
-    /// The records.
+    /// The number of records.
     pub records: u64,
-    /// Whether there are exactly so many. Otherwise there are at most: no run of compaction has counted since the oldest
-    /// offset was another.
+    /// Whether `records` is exact. Otherwise it is an upper bound, because no compaction run has counted the records
+    /// since the low watermark last moved.
     pub is_exact: bool,
 }
 
-/// How a segment or a group ended.
+/// The outcome of processing a segment or a group of adjacent segments.
 enum Ended {
-    /// It was gone through.
+    /// Processing completed.
     Through,
-    /// Its segments went meanwhile, or it was stopped, or the partition closes: enough for now.
+    /// The run must end: the segments were deleted, compaction was stopped, or the partition is closing.
     Stopped,
 }
 
 impl Partition {
-    /// Takes the records with a key of which there are newer ones out of the closed segments, and tombstones whose time is
-    /// over; offsets stay as they are. Does nothing if it is not worth it yet, and for a partition in memory. Who calls it
-    /// again meanwhile waits. Not to be dropped midway: then the partition has to be opened again.
+    /// Compacts the closed segments: removes expired tombstones and every record that has a newer record with the same
+    /// key. Offsets do not change. Does nothing if too little of the log is dirty, or if the partition is in memory. A
+    /// concurrent call waits for the current run. Do not drop the future before it completes, or the partition must be
+    /// reopened.
     ///
     /// # Errors
-    /// If records cannot be read or written; what readers see is right in any case.
+    /// Fails if records cannot be read or written. Readers see correct data even then.
     pub fn compact<'a>(
         &'a self,
         policy: &'a Policy,
@@ -171,7 +176,7 @@ impl Partition {
         })
     }
 
-    /// How many records can be read: fewer than offsets, if some were compacted.
+    /// Returns the number of readable records. After compaction, this can be less than the number of offsets.
     pub async fn record_count(&self) -> RecordCount {
         let progress = match &self.shell.files {
             Some(files) => self.shell.read_progress(files).await,
@@ -189,13 +194,13 @@ impl Partition {
         RecordCount { records: left.records + marks.high.since(left.until), is_exact: true }
     }
 
-    /// Has the run under way end before its next read, because compaction was switched off or altered. A swap that was begun
-    /// is ended, and what was swapped before stays so.
+    /// Stops the current compaction run before its next read, because compaction was disabled or reconfigured. A swap
+    /// in progress is completed, and earlier swaps remain in effect.
     pub fn stop_compaction(&self) {
         self.shell.compaction.borrow_mut().stops += 1;
     }
 
-    /// What compaction has done.
+    /// Returns the compaction statistics.
     #[must_use]
     pub fn compaction_stats(&self) -> CompactionStats {
         self.shell.compaction.borrow().stats
@@ -203,7 +208,7 @@ impl Partition {
 }
 
 impl Run<'_> {
-    /// Goes on until nothing is dirty, or it is not worth it.
+    /// Runs passes until no dirty records remain, or too few to justify compaction.
     async fn all_passes(&mut self) -> Result<(), CompactError> {
         self.shell.settle_swap(self.files).await?;
         let mut progress = self.shell.read_progress(self.files).await;
@@ -221,7 +226,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// What to do next. Once begun, a run goes on to the end of what is dirty.
+    /// Plans the next pass. Only the first pass checks the dirty threshold, so a run that has started compacts all
+    /// dirty records.
     fn plan(&self, progress: Progress, is_first: bool) -> Option<Plan> {
         let machine = self.shell.machine.borrow();
         let manifest = self.files.manifest.get();
@@ -243,7 +249,8 @@ impl Run<'_> {
         plan(&policy, &facts)
     }
 
-    /// One map, and one way through all that it can say something about. `None` if it has to stop.
+    /// Runs one pass: builds an offset map, then compacts all segments that the map applies to. Returns `None` if the
+    /// run must stop.
     async fn pass(
         &mut self,
         plan: &Plan,
@@ -271,15 +278,16 @@ impl Run<'_> {
         let ran = Timestamp::new(time::unix_us());
         (memory.stats.ran, memory.stats.clean) = (ran, end);
         let until = plan.segments[..known].last().map_or(Offset::ZERO, |closed| closed.end);
-        // Where the oldest offset lies within a segment, what lies before it was counted as well.
+        // If the low watermark is inside a segment, the count includes records below it and cannot be used.
         let is_whole = plan.segments.first().is_some_and(|closed| closed.base == low);
         let left = Left { from: low, until, records: self.left_records };
         let left = if is_whole { left } else { Left::default() };
         Ok(Some(Progress { clean: end.max(before.clean), oldest_tombstone, ran, left }))
     }
 
-    /// The newest offsets of the keys of the dirty part, as many as fit, and where what they are of ends. Half of the memory
-    /// at most goes to tombstones of the clean part whose time is over.
+    /// Builds a map from the keys of the dirty range to their newest offsets, for as many keys as fit in memory.
+    /// Returns the map and the end of the range that it covers. Expired tombstones of the clean range may use at most
+    /// half of the map.
     async fn fill(&mut self, plan: &Plan) -> Result<Option<(OffsetMap, Offset)>, CompactError> {
         let first = plan.segments.first().map_or(plan.dirty.start, |closed| closed.base);
         let from = if plan.clears_tombstones { first } else { plan.dirty.start };
@@ -323,8 +331,8 @@ impl Run<'_> {
         Ok(Some((map, end)))
     }
 
-    /// Shows the batches of a segment from an offset on, in order, until somebody has seen enough. `rows`: unless the body
-    /// is none that a reader could open.
+    /// Calls `show` for each batch of a segment in order, starting at `from`, until `show` breaks. The rows are `None`
+    /// if the batch body cannot be decoded.
     async fn each_batch(
         &mut self,
         closed: &Closed,
@@ -350,13 +358,14 @@ impl Run<'_> {
         Ok(Ended::Through)
     }
 
-    /// Whether it is to end.
+    /// Returns whether the run must end.
     fn is_stopped(&self) -> bool {
         let is_open = self.shell.machine.borrow().phase() == Phase::Open;
         !is_open || self.shell.compaction.borrow().stops != self.stops
     }
 
-    /// The batches at an offset of a segment. `None` if it is gone, or the run is to end.
+    /// Reads the batches at offset `from` of a segment. Returns `None` if the segment no longer exists or the run must
+    /// end.
     async fn read(&self, closed: &Closed, from: Offset) -> Result<Option<Read>, CompactError> {
         if self.is_stopped() {
             return Ok(None);
@@ -377,7 +386,7 @@ impl Run<'_> {
         Ok(Some(read))
     }
 
-    /// Goes through neighbours that become one segment; alone and with nothing to remove, a segment stays as it is.
+    /// Compacts a group of adjacent segments into one. A single segment with nothing to remove stays unchanged.
     async fn group(
         &mut self,
         group: &[Closed],
@@ -405,13 +414,13 @@ impl Run<'_> {
         let rewritten = self.rewrite(group, sift).await;
         let is_named = self.files.manifest.get().swap.is_some();
         if rewritten.is_err() && !is_named {
-            // It may be the disk that is full. Err: the next run removes it.
+            // The disk may be full, so free the temporary file's space. If that fails, the next run deletes the file.
             segment_file::remove_if_there(&self.files.dir.join(SWAP_NAME)).await.ok();
         }
         rewritten
     }
 
-    /// Puts one segment in the place of neighbours.
+    /// Replaces a group of adjacent segments with one compacted segment.
     async fn rewrite(
         &mut self,
         group: &[Closed],
@@ -426,7 +435,8 @@ impl Run<'_> {
         Ok(if is_swapped { Ended::Through } else { Ended::Stopped })
     }
 
-    /// Refuses to begin what would take the last space from appends: nobody waits for compaction.
+    /// Fails if the rewrite could use up the disk space that appends need. Appends have priority, because no client
+    /// waits for compaction.
     async fn require_space(&self, group: &[Closed]) -> Result<(), CompactError> {
         let most: u64 = group.iter().map(|closed| closed.end_position.get()).sum();
         let needed = most + PREALLOCATE_STEP_MAX;
@@ -434,7 +444,8 @@ impl Run<'_> {
         if free < needed { Err(CompactError::NoSpace { needed, free }) } else { Ok(()) }
     }
 
-    /// Writes what stays of neighbours as one segment. `None` if one of them went meanwhile, or the run is to end.
+    /// Writes the surviving records of adjacent segments as one segment. Returns `None` if one of the segments no
+    /// longer exists or the run must end.
     async fn write(
         &mut self,
         group: &[Closed],
@@ -464,7 +475,7 @@ impl Run<'_> {
         Ok(Some(written))
     }
 
-    /// Writes what stays of a batch.
+    /// Writes the surviving records of a batch.
     async fn write_batch(
         &mut self,
         batch: &Batch<'_>,
@@ -508,20 +519,20 @@ impl Run<'_> {
     }
 }
 
-/// Encrypts a batch that was thinned. False if that makes it too large.
+/// Re-encrypts a batch from which records were removed. Returns `false` if the result would be too large.
 fn encrypt_again(key: &SecretKey, batch: &mut Vec<u8>) -> bool {
     let plain = std::mem::take(batch);
     Batch::parse(&plain).and_then(|plain| key.encrypt(&plain, rng::entropy_bytes(), batch)).is_ok()
 }
 
-/// The record that a group ends with.
+/// Returns the offset of the last record in a group of segments.
 fn last_of(group: &[Closed]) -> Offset {
     let end = group.last().map_or(0, |closed| closed.end.get());
     Offset::new(end.saturating_sub(1))
 }
 
 impl Shell {
-    /// How far compaction has come; nowhere if nobody can say.
+    /// Returns the compaction progress, or the initial progress if the file is missing or unreadable.
     pub(super) async fn read_progress(&self, files: &Files) -> Progress {
         if let Some(progress) = self.compaction.borrow().progress {
             return progress;
@@ -533,7 +544,7 @@ impl Shell {
         progress
     }
 
-    /// Remembers how far it has come.
+    /// Saves the compaction progress in memory and on disk.
     async fn write_progress(&self, files: &Files, progress: &Progress) -> Result<(), IoError> {
         self.compaction.borrow_mut().progress = Some(*progress);
         let bytes = compaction::encode(self.log, self.partition, progress);

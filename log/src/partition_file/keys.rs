@@ -1,19 +1,19 @@
-//! The latest record of a key, without a scan.
+//! The key index, which finds the latest record of a key without a scan.
 //!
-//! The index is made by reading: a task of the background class follows the high watermark as any reader
-//! does, so appends know nothing of it and what is not visible is in no index. It notes the latest offset
-//! of each key of the segment that it is in, in a [`KeyTable`]; when it has left a segment and that is
-//! closed, the table becomes the file `<base offset>.keys`, a map by fingerprint ([`crate::index::pphm`]).
-//! A lookup first reads what the task has left, then asks the tables and files, newest first.
+//! A task in the background class builds the index by following the high watermark like any other reader. Appends are
+//! therefore unaffected, and the index contains only visible records. The task records the latest offset of each key of
+//! the current segment in a [`KeyTable`]. Once the task has moved past a segment and that segment is closed, the table
+//! is written to the file `<base offset>.keys`, a map keyed by fingerprint ([`crate::index::pphm`]). A lookup first
+//! indexes the records that the task has not reached, then searches the tables and files, newest first.
 //!
-//! Nothing that it finds is believed: the record at the offset has the key, or the segment is scanned.
-//! What it does not find is believed if the bytes that say so have the right checksum, and the file says
-//! that it is of this segment, of this generation and up to this end. Without such a file the segment is
-//! scanned, counted, and indexed anew by the task. Where records cannot be read a segment has no index,
-//! and whoever asks for a key that is not found behind them is told of the damage: it may have been there.
+//! Every hit is verified: if the record at that offset has another key, the segment is scanned. A miss is trusted if
+//! the index bytes pass their checksum and the file's tag matches the segment, its generation and its end. A segment
+//! without a valid index file is scanned, the scan is counted, and the task rebuilds the index. A segment with
+//! unreadable records has no index. A lookup that does not find the key after those records reports the corruption,
+//! because the key may be among them.
 //!
-//! Rejected: noting keys when they are appended. It would decompress and open every batch on the path of
-//! the append, and would have to take back what lack of space takes back.
+//! Indexing keys at append time was rejected: it would decompress and decode every batch on the append path, and would
+//! have to roll back the index when a full disk rolls back appends.
 
 mod build;
 
@@ -34,10 +34,11 @@ use crate::limits::READ_BYTES_MAX;
 use crate::partition::{Closed, Phase, Read, ReadError};
 use build::KeyFile;
 
-/// Rows that are looked at before others may run.
+/// The number of rows to process before yielding to other tasks.
 const ROWS_AT_ONCE: usize = 1024;
 
-/// Tables held: of the segment that is written, and of the one before it until it has a file.
+/// The maximum number of tables in memory: one for the active segment, and one for the previous segment until its index
+/// file exists.
 const TABLES_MAX: usize = 2;
 
 /// The latest record of a key.
@@ -45,50 +46,51 @@ const TABLES_MAX: usize = 2;
 pub struct Latest {
     /// Its offset.
     pub offset: Offset,
-    /// The batch that it is in.
+    /// The batch that contains the record.
     pub read: Read,
 }
 
-/// Counters of an index of keys, since it was switched on, and what it holds.
+/// The statistics of a key index since it was enabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyIndexStats {
-    /// Lookups.
+    /// The number of lookups.
     pub lookups: u64,
-    /// Segments that lookups scanned, because they had no index or the index named another key.
+    /// The number of segments that lookups scanned, because the index was missing or pointed to another key.
     pub scans: u64,
-    /// Times that a lookup found another key where the index pointed to.
+    /// The number of times that the index pointed to a record with another key.
     pub mismatches: u64,
-    /// Index files written.
+    /// The number of index files written.
     pub built: u64,
-    /// Index files that could not be written.
+    /// The number of index files that could not be written.
     pub failed: u64,
-    /// Keys held in memory.
+    /// The number of keys held in memory.
     pub keys_held: u64,
 }
 
-/// The index of a partition.
+/// The key index of a partition.
 pub(super) struct Keys {
-    /// Seed of the hashes: secret, because keys come from strangers.
+    /// The hash seed. It is secret because keys come from untrusted clients.
     seed: u64,
-    /// Most keys of a table.
+    /// The maximum number of keys in one table.
     held_max: usize,
-    /// Oldest first; the last one is of the segment that is read.
+    /// The in-memory tables, oldest first. The last one belongs to the segment that is being indexed.
     tables: RefCell<VecDeque<Rc<RefCell<KeyTable>>>>,
-    /// Open index files, most recent last.
+    /// The open index files, most recently used last.
     files: RefCell<VecDeque<(Offset, Rc<KeyFile>)>>,
-    /// Where the closed segments start that the task has looked at.
+    /// The range of base offsets of the closed segments that the indexing task has checked.
     checked: Cell<(Offset, Offset)>,
-    /// Segments among them whose file turned out to be unusable.
+    /// The checked segments whose index file later turned out to be unusable.
     again: RefCell<BTreeSet<Offset>>,
-    /// Segments of which no file can be made.
+    /// The segments for which no index file can be built.
     without: RefCell<BTreeSet<Offset>>,
-    /// Somebody is reading on for all.
+    /// Whether a task is currently indexing new records on behalf of all lookups.
     reading: Cell<bool>,
     read: Event,
     stats: Cell<KeyIndexStats>,
 }
 
-/// Holds the place of whoever reads on, also if it is dropped.
+/// A guard for the task that is indexing new records. Dropping it clears the `reading` flag and wakes the waiting
+/// tasks.
 struct Reading<'a>(&'a Keys);
 
 impl Drop for Reading<'_> {
@@ -98,17 +100,17 @@ impl Drop for Reading<'_> {
     }
 }
 
-/// What a walk through records meets.
+/// An event that a walk through records passes to its callback.
 enum Visit<'a> {
-    /// A batch that starts there.
+    /// A batch starts at this offset.
     Batch(Offset),
-    /// A key of a record of that batch.
+    /// The key and the offset of a record in the current batch.
     Key(&'a [u8], Offset),
-    /// The end of that batch.
+    /// The current batch ends at this offset.
     End(Offset),
 }
 
-/// A segment to look into.
+/// A segment to search, with its index.
 struct Segment {
     offsets: Range<Offset>,
     index: Index,
@@ -145,17 +147,17 @@ impl Keys {
         self.stats.set(stats);
     }
 
-    /// The table of the segment that is read.
+    /// Returns the table of the segment that is being indexed.
     fn open_table(&self) -> Rc<RefCell<KeyTable>> {
-        Rc::clone(self.tables.borrow().back().expect("there is always one"))
+        Rc::clone(self.tables.borrow().back().expect("the key index always has a table"))
     }
 
-    /// Everything visible before it is in the tables, or in segments before them.
+    /// Returns the offset up to which visible records are in the tables, or in segments older than the tables.
     fn end(&self) -> Offset {
         self.open_table().borrow().end()
     }
 
-    /// Goes on with the table of `segment`, if it is another one.
+    /// Starts a new table if `segment` is newer than the segment of the current table.
     fn enter(&self, segment: Offset) {
         let before = self.open_table();
         if segment <= before.borrow().segment() {
@@ -168,24 +170,25 @@ impl Keys {
         let mut tables = self.tables.borrow_mut();
         tables.push_back(Rc::new(RefCell::new(table)));
         if tables.len() > TABLES_MAX {
-            tables.pop_front(); // The task is behind: it reads the segment when it comes to it.
+            tables.pop_front(); // The indexing task is lagging. It will reread the dropped table's segment later.
         }
     }
 
-    /// The table of a segment, if it is still held.
+    /// Returns the table of a segment, if it is still in memory.
     fn table_of(&self, segment: Offset) -> Option<Rc<RefCell<KeyTable>>> {
         let tables = self.tables.borrow();
         tables.iter().find(|table| table.borrow().segment() == segment).cloned()
     }
 
-    /// A segment is gone, or was replaced: nothing of it is held any more.
+    /// Drops the index state of a segment that was deleted or replaced.
     pub(super) fn forget(&self, segment: Offset) {
         self.files.borrow_mut().retain(|(base, _)| *base != segment);
         self.again.borrow_mut().remove(&segment);
         self.without.borrow_mut().remove(&segment);
     }
 
-    /// Has the task look at a segment once more, if that can help. It is to be woken then.
+    /// Schedules another check of a segment's index file, if that can help. If this returns `true`, the caller must
+    /// wake the indexing task.
     fn check_again(&self, segment: Offset) -> bool {
         let (first, end) = self.checked.get();
         let is_hopeless = self.without.borrow().contains(&segment);
@@ -196,7 +199,7 @@ impl Keys {
         is_due
     }
 
-    /// The task has looked at a segment; its neighbours are next.
+    /// Records that the indexing task has checked a segment, so that it continues with the adjacent segments.
     fn note_checked(&self, segment: Offset) {
         let (first, end) = self.checked.get();
         let end = if segment < end { end } else { segment.next().unwrap_or(segment) };
@@ -206,7 +209,7 @@ impl Keys {
 }
 
 impl Shell {
-    /// Has the index of a closed segment made again, in the background.
+    /// Schedules a background rebuild of a closed segment's key index.
     pub(super) fn index_again(&self, keys: &Keys, segment: Offset) {
         if keys.check_again(segment) {
             self.changed.notify_all();
@@ -215,9 +218,8 @@ impl Shell {
 }
 
 impl Partition {
-    /// Switches the index of keys on or off, at once. Switched on it reads the segment that is written from
-    /// its start, in the background. [`PartitionConfig::key_index`](super::PartitionConfig::key_index) is
-    /// what it starts with.
+    /// Enables or disables the key index immediately. Once enabled, the index reads the active segment from its start,
+    /// in the background. [`PartitionConfig::key_index`](super::PartitionConfig::key_index) sets the initial state.
     pub fn index_keys(&self, on: bool) {
         let shell = &self.shell;
         let is_on = shell.keys.borrow().is_some();
@@ -231,7 +233,7 @@ impl Partition {
         }
     }
 
-    /// Counters of the index of keys; zero without one.
+    /// Returns the statistics of the key index, or zeros if the index is disabled.
     #[must_use]
     pub fn key_index_stats(&self) -> KeyIndexStats {
         let keys = self.shell.keys.borrow();
@@ -240,19 +242,20 @@ impl Partition {
         KeyIndexStats { keys_held: held, ..keys.stats.get() }
     }
 
-    /// The latest record with this key that readers see, a tombstone like any other; `None` if there is
-    /// none. Records of Arrow batches have no keys. It takes one read per segment back to the record, three
-    /// more where the file of the index is not open, and one of the record; where an index is missing, the
-    /// segment is read, and counted. May be dropped at any time.
+    /// Returns the latest visible record with this key, which may be a tombstone, or `None` if the key has no record.
+    /// Records in Arrow batches have no keys. A lookup costs one read per segment searched, three more for each index
+    /// file that is not open, and one for the record. A segment without an index is scanned, and the scan is counted.
+    /// The future may be dropped at any time.
     ///
     /// # Errors
-    /// [`ReadError::NoKeyIndex`] without an index, [`ReadError::Damaged`] if records cannot be read that
-    /// may have been later ones, and as [`Partition::read`].
+    /// Returns [`ReadError::NoKeyIndex`] if the index is disabled, and [`ReadError::Damaged`] if unreadable records may
+    /// include a later record of the key. Also fails in the same cases as [`Partition::read`].
     pub async fn latest_by_key(&self, key: &[u8]) -> Result<Option<Latest>, ReadError> {
         let keys = self.keys()?;
         keys.count(|stats| stats.lookups += 1);
-        // Retention and compaction take records away, the second because the key has a newer one. If that was written behind
-        // the search, the search misses both.
+        // Retention and compaction remove records during the search. Compaction removes a record when its key has a
+        // newer one. If the newer record was appended after the search started, the search misses both, so it must be
+        // retried.
         let removed = || (self.watermarks().low, self.compaction_stats().replaced_segments);
         loop {
             let before = removed();
@@ -263,7 +266,7 @@ impl Partition {
         }
     }
 
-    /// Looks through all segments, newest first.
+    /// Searches all segments for the key, newest first.
     async fn search(&self, keys: &Rc<Keys>, key: &[u8]) -> Result<Option<Latest>, ReadError> {
         let high = self.watermarks().high;
         while keys.end() < high {
@@ -290,7 +293,7 @@ impl Partition {
         self.shell.keys.borrow().clone().ok_or(ReadError::NoKeyIndex)
     }
 
-    /// The newest segment that starts below an offset.
+    /// Returns the newest segment that starts below the offset `below`.
     fn segment_before(&self, keys: &Keys, below: Offset) -> Option<Segment> {
         let closed = self.shell.machine.borrow().closed_before(below);
         let tables = keys.tables.borrow();
@@ -299,7 +302,8 @@ impl Partition {
         match (table, closed) {
             (Some(table), closed) if closed.is_none_or(|closed| held >= Some(closed.base)) => {
                 let start = table.borrow().segment();
-                // One that is rolled out of ends where it was closed; one that is being so, at the next.
+                // A closed segment has a recorded end. A segment that is still being rolled ends where the next one
+                // starts.
                 let closed = closed.filter(|closed| closed.base == start).map(|closed| closed.end);
                 let end = closed.unwrap_or_else(|| below.min(table.borrow().end()));
                 Some(Segment { offsets: start..end, index: Index::Table(Rc::clone(table)) })
@@ -311,7 +315,7 @@ impl Partition {
         }
     }
 
-    /// The latest record with the key in a segment.
+    /// Returns the latest record with the key in one segment.
     async fn look_into(
         &self,
         keys: &Keys,
@@ -338,7 +342,7 @@ impl Partition {
             Found::Unknown => {}
             Found::At(offset) => match self.record_with_key(offset, key).await {
                 Ok(None) => keys.count(|stats| stats.mismatches += 1),
-                // It went, and so did all before it: they were in memory.
+                // The record was evicted from memory, and so were all earlier records.
                 Err(ReadError::OutOfRange { low, .. }) if offset < low => return Ok(None),
                 found => return found,
             },
@@ -350,7 +354,7 @@ impl Partition {
         }
     }
 
-    /// The record at `offset`, if it has the key.
+    /// Returns the record at `offset`, if it has the key.
     async fn record_with_key(
         &self,
         offset: Offset,
@@ -368,7 +372,7 @@ impl Partition {
         Ok(found.then_some(Latest { offset, read }))
     }
 
-    /// Offset of the latest record with the key among these, by reading them all.
+    /// Reads all records in `offsets` and returns the offset of the latest one with the key.
     async fn scan(&self, offsets: Range<Offset>, key: &[u8]) -> Result<Option<Offset>, ReadError> {
         let (mut next, mut found, mut unread) = (offsets.start, None, None::<Range<Offset>>);
         while next < offsets.end {
@@ -395,7 +399,7 @@ impl Partition {
         }
     }
 
-    /// Notes some of what became visible since somebody did so last; waits if somebody does it now.
+    /// Indexes some of the newly visible records. If another task is already doing so, waits for that task instead.
     async fn read_on(&self, keys: &Keys) -> Result<(), ReadError> {
         if keys.reading.replace(true) {
             keys.read.listen().await;
@@ -425,7 +429,7 @@ impl Partition {
                 keys.enter(shell.machine.borrow().segment_of(offsets.end));
                 Ok(())
             }
-            // Evicted before it was read: nobody can ask for it.
+            // The records were evicted before they were indexed, so no lookup can return them.
             Err(ReadError::OutOfRange { low, .. }) if next < low => {
                 keys.open_table().borrow_mut().advance(low);
                 Ok(())
@@ -434,7 +438,8 @@ impl Partition {
         }
     }
 
-    /// Reads from `next`, the start of a batch, and shows what it reads. Returns where to read on.
+    /// Reads batches from `next`, which must be the start of a batch, and passes them and their keys to `visit`.
+    /// Returns the offset to continue from.
     async fn walk(
         &self,
         next: Offset,
@@ -445,7 +450,7 @@ impl Partition {
         for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()).flatten() {
             let (base, end) = (batch.header().owner.base_offset, batch.header().next_offset());
             visit(Visit::Batch(base));
-            // A body that is not rows, or not sound, has no keys for any reader, nor has what is not for clients.
+            // Control batches, and bodies that are invalid or not in row format, have no keys that a client could read.
             if !batch.header().flags.contains(Flags::CONTROL)
                 && let Ok(rows) = decoder.rows(&batch)
             {
@@ -466,8 +471,8 @@ impl Partition {
     }
 }
 
-/// Forgets what a log in memory has evicted. A table that stays nearly full gives up a half at once, for it
-/// would be full again soon.
+/// Removes the keys that an in-memory log has evicted. If the table is still nearly full, it drops half of its shards
+/// at once, because it would soon be full again.
 fn make_room(table: &mut KeyTable, low: Offset) {
     let before = table.len();
     table.forget_below(low);

@@ -1,4 +1,4 @@
-//! The keeper of the manifest: one change after another, each durable before it counts.
+//! Serializes changes to the manifest. Each change is durable before it takes effect.
 
 use std::cell::{Ref, RefCell};
 use std::path::PathBuf;
@@ -10,8 +10,8 @@ use pyralog_runtime::{IoError, spawn_durable};
 use crate::manifest::{MANIFEST_NAME, Manifest};
 use crate::manifest_file;
 
-/// The manifest of a partition on its core. What it shows is on disk; a change that failed may be too, and counts
-/// only if it is made again or a recovery finds it.
+/// The manifest of an open partition. The state that it exposes is always on disk. A failed change may also be on disk,
+/// but takes effect only if it is repeated or recovery finds it.
 pub(crate) struct Keeper {
     path: PathBuf,
     manifest: Rc<RefCell<Manifest>>,
@@ -19,26 +19,28 @@ pub(crate) struct Keeper {
 }
 
 impl Keeper {
-    /// Of the partition in `dir`, whose manifest is this.
+    /// Wraps the current `manifest` of the partition in `dir`.
     pub(super) fn new(dir: &std::path::Path, manifest: Manifest) -> Self {
         let path = dir.join(MANIFEST_NAME);
         Self { path, manifest: Rc::new(RefCell::new(manifest)), turns: Turns::default() }
     }
 
-    /// What it says. Not to be held across an `await`.
+    /// Returns the current manifest. Do not hold the reference across an `await`.
     pub(crate) fn get(&self) -> Ref<'_, Manifest> {
         self.manifest.borrow()
     }
 
-    /// Changes it, after the changes that others have begun. Durable when it resolves. `change` must be
-    /// content with whatever they made of it. Dropped midway, it is not changed, or will be: what is being written is
-    /// written to its end before the next turn, lest it overtake what is written then.
+    /// Applies `change` after all earlier updates, and resolves when the result is durable. `change` must handle any
+    /// state that those updates leave. If the future is dropped, the change is either not applied or completes in the
+    /// background. A write in progress always finishes before the next update starts, so that it cannot overwrite that
+    /// update.
     ///
     /// # Errors
-    /// If it cannot be written; then it says what it said, until the partition is opened again.
+    /// Fails if the manifest cannot be written. The previous state then stays in effect until the partition is
+    /// reopened.
     ///
     /// # Panics
-    /// If the low watermark would go back, or the manifest would contradict itself.
+    /// Panics if the low watermark would decrease or the manifest would be inconsistent.
     pub(crate) async fn update<T>(
         &self,
         change: impl FnOnce(&mut Manifest) -> T,
@@ -48,28 +50,28 @@ impl Keeper {
         let mut next = before.clone();
         let made = change(&mut next);
         next.note_final();
-        assert!(before.low <= next.low, "the low watermark goes back to {}", next.low);
-        assert_eq!(next.check(), Ok(()), "a manifest that contradicts itself");
+        assert!(before.low <= next.low, "the low watermark must not decrease to {}", next.low);
+        assert_eq!(next.check(), Ok(()), "the manifest is inconsistent");
         if next == before {
             return Ok(made);
         }
         let (answer, answered) = oneshot();
         let (path, manifest) = (self.path.clone(), Rc::clone(&self.manifest));
-        // `settle` waits for it.
+        // The task can be detached because `settle` waits for it.
         spawn_durable("manifest", async move {
             let written = manifest_file::change(&path, &before, &mut next).await;
             if written.is_ok() {
                 manifest.replace(next);
             }
             drop(turn);
-            answer.send(written).ok(); // Err: whoever asked went away.
+            answer.send(written).ok(); // Sending fails only if the caller was dropped.
         })
         .detach();
-        answered.await.expect("the task that writes answers before it ends")?;
+        answered.await.expect("the manifest writer task sends its result before it ends")?;
         Ok(made)
     }
 
-    /// Resolves when nothing of what was begun is still being written.
+    /// Waits until all manifest writes in progress have finished.
     pub(super) async fn settle(&self) {
         drop(self.turns.take().await);
     }

@@ -1,11 +1,12 @@
-//! Reads: from memory without copying, else from the segments.
+//! Reads records from memory without copying, or otherwise from the segments.
 //!
-//! What a segment gives goes through these steps, from the top of this file to its end:
+//! A read has these steps, in the order in which they appear in this file:
 //!
-//! 1. The machine locates the records: in memory, and the read is done, or in a segment.
-//! 2. The disk, or the store, brings bytes of the segment until their headers say that the records are there.
-//! 3. If the reader goes on where it ended, its next read begins now, so that the disk has something to do ([`ahead`]).
-//! 4. Checksums are verified, and the reader gets slices of what was brought.
+//! 1. The state machine locates the records. If they are in memory, the read is complete.
+//! 2. Bytes of the segment are loaded from the disk or the object store until the headers show that the requested
+//!    records are included.
+//! 3. If the reader is sequential, its next read starts now, to keep the disk busy ([`ahead`]).
+//! 4. Checksums are verified, and the reader gets slices of the loaded bytes.
 
 mod ahead;
 mod open;
@@ -32,58 +33,59 @@ pub use ahead::ReadAhead;
 use ahead::Reader;
 pub(super) use open::{OpenSegment, Readers};
 
-/// Least bytes of one read of a file: an interval of the index.
+/// The minimum size of a file read, in bytes. It equals one index interval.
 const READ_BYTES_MIN: usize = 64 << 10;
 
-/// A place in a file that has records, for programs on this machine that read it by themselves.
+/// The location of records in a segment file, for programs on this host that read the file directly.
 #[derive(Clone, Debug)]
 pub struct FilePlace {
-    /// The segment.
+    /// The path of the segment file.
     pub path: PathBuf,
-    /// Stamps its marks.
+    /// The key that stamps the file's commit marks.
     pub key: StampKey,
-    /// Where to begin.
+    /// The position and offset at which to start reading.
     pub start: Start,
-    /// The offset after the last record to be read there.
+    /// The offset after the last record that may be read from the file.
     pub end: Offset,
 }
 
-/// What was brought of a segment, before its checksums are verified.
+/// Bytes loaded from a segment, whose checksums have not been verified yet.
 #[derive(Debug)]
 struct Loaded {
     plan: FilePlan,
     segment: Rc<OpenSegment>,
     pieces: Vec<Slice>,
-    /// Where it goes through the pieces from.
+    /// The walk, positioned at the start of `pieces`.
     walk: Walk,
-    /// Where the read will end if all is sound; `None` if headers say already that something is not, or not there.
+    /// The offset at which the read ends if the checksums are valid. `None` if the headers already show that the
+    /// records are corrupt or missing.
     end: Option<Offset>,
 }
 
 impl Partition {
-    /// Reads from the batch that contains `from`: at least one whole batch and otherwise at most
-    /// `bytes_max` bytes, and never beyond the high watermark; nothing if `from` is the high watermark. What is damaged on the disk
-    /// is read from the object store, if that has it.
+    /// Reads batches, starting with the one that contains `from`. Returns at least one whole batch and otherwise at
+    /// most `bytes_max` bytes, and never reads beyond the high watermark. The read is empty if `from` is the high
+    /// watermark. Records that are corrupt on disk are read from the object store if it has them.
     ///
     /// # Errors
-    /// If the offset is out of range, damaged, or the file cannot be read.
+    /// Fails if the offset is out of range, the records are corrupt, or the file cannot be read.
     pub async fn read(&self, from: Offset, bytes_max: usize) -> Result<Read, ReadError> {
         self.read_for(None, from, View::Committed, bytes_max).await
     }
 
-    /// As [`Self::read`], but up to the end of the log: what a leader sends to its followers.
+    /// Reads like [`Self::read`], but up to the end of the log. A leader uses this to replicate to its followers.
     ///
     /// # Errors
-    /// As [`Self::read`].
+    /// Fails in the same cases as [`Self::read`].
     pub async fn read_appended(&self, from: Offset, bytes_max: usize) -> Result<Read, ReadError> {
         self.read_for(None, from, View::Appended, bytes_max).await
     }
 
-    /// As [`Self::read`], for a reader that may go on where this ends: then files are read ahead, if the core has room for it
-    /// ([`ReadAhead`]).
+    /// Reads like [`Self::read`], for a reader that may be sequential. Files are read ahead for such a reader if the
+    /// core's memory budget allows it ([`ReadAhead`]).
     ///
     /// # Errors
-    /// As [`Self::read`].
+    /// Fails in the same cases as [`Self::read`].
     pub async fn fetch(&self, from: Offset, bytes_max: usize) -> Result<Read, ReadError> {
         let mut reader = Reader::new(self, from, bytes_max);
         let read = self.read_for(Some(&mut reader), from, View::Committed, bytes_max).await?;
@@ -106,7 +108,7 @@ impl Partition {
                     let (target, reader) = (Target::Offset(bytes_max), reader.as_deref_mut());
                     let read = shell.read_file(files, &plan, target, reader).await;
                     if read.is_err() && !shell.machine.borrow().has(&plan) {
-                        continue; // The segment went meanwhile, or was replaced: the offset is elsewhere, or gone.
+                        continue; // The segment was deleted or replaced during the read, so locate the offset again.
                     }
                     read
                 }
@@ -125,11 +127,12 @@ impl Partition {
         }
     }
 
-    /// The file that has the record at `from`; `None` if there is no such record, or it is not in a file of this machine. Up to `end`,
-    /// the file stays as it is until it is removed and becomes another one, with another key.
+    /// Returns the location of the record at `from` in its segment file, or `None` if the record does not exist or is
+    /// not in a local file. The file's content up to `end` does not change until the file is deleted or recycled. A
+    /// recycled file has a different key.
     ///
     /// # Errors
-    /// If the file cannot be opened.
+    /// Fails if the file cannot be opened.
     pub async fn file_of(&self, from: Offset) -> Result<Option<FilePlace>, ReadError> {
         let (shell, plan) = (&self.shell, self.shell.machine.borrow().plan_of_file(from));
         let (Some(files), Some(plan)) = (&shell.files, plan) else { return Ok(None) };
@@ -145,12 +148,11 @@ impl Partition {
         }))
     }
 
-    /// Offset of the first batch that readers see with a record created at or after `time`; the high
-    /// watermark if there is none. Create times are the producers'. The batch may begin with older
-    /// records.
+    /// Returns the offset of the first visible batch with a record created at or after `time`, or the high watermark if
+    /// there is none. Create times are set by producers. The batch may start with older records.
     ///
     /// # Errors
-    /// If the file cannot be read.
+    /// Fails if the file cannot be read.
     pub async fn offset_at_time(&self, time: Timestamp) -> Result<Offset, ReadError> {
         let shell = &*self.shell;
         let low = shell.machine.borrow().watermarks().low;
@@ -167,7 +169,8 @@ impl Partition {
 }
 
 impl Shell {
-    /// Whether the records at `from`, of which the disk gave something else, come from the object store from now on.
+    /// Tries to replace the corrupt local segment that contains `from` with its copy in the object store. Returns
+    /// whether the records are now read from the object store.
     async fn heals(self: &Rc<Self>, from: Offset, error: &ReadError) -> bool {
         let Some(files) = self.files.as_ref().filter(|_| error.is_of_the_disk()) else {
             return false;
@@ -177,7 +180,7 @@ impl Shell {
         hurt.is_some() && self.can_heal(files, hurt) && self.heal(hurt).await
     }
 
-    /// The first batch in files with a record created at or after `time`.
+    /// Returns the offset of the first batch in the segment files with a record created at or after `time`.
     async fn time_in_files(
         &self,
         files: &Files,
@@ -192,7 +195,7 @@ impl Shell {
                 Err(_) if !self.machine.borrow().has(&plan) => {
                     from = from.max(self.machine.borrow().watermarks().low);
                 }
-                // All that it has since then is before the low watermark.
+                // All matching records of this segment are below the low watermark.
                 Ok(read) if read.is_empty() && plan.closed.is_some() => from = plan.limit,
                 Ok(read) if read.is_empty() => return Ok(None),
                 read => return Ok(Some(read?.first_offset)),
@@ -200,8 +203,8 @@ impl Shell {
         }
     }
 
-    /// Reads what `target` looks for in the segment of a plan: nothing if it is a time that no record there has. `reader` may go
-    /// on behind it.
+    /// Reads the batches that match `target` from the plan's segment. The read is empty if the target is a time that no
+    /// record in the segment matches. If `reader` is sequential, its next block is read ahead.
     pub(super) async fn read_file(
         &self,
         files: &Files,
@@ -227,8 +230,8 @@ impl Shell {
             if let (Some(reader), Some(end)) = (&reader, loaded.end)
                 && reader.begin_next(end)
             {
-                // What was begun is not with the kernel before the core next looks at its rings, and
-                // verifying keeps the core for a millisecond.
+                // The read-ahead is submitted to the kernel only when the core next polls its rings. Yield now, because
+                // verification occupies the core for a millisecond.
                 yield_now().await;
             }
             let (slices, offsets) = match loaded.walk.verifying().through(&loaded.pieces) {
@@ -242,7 +245,7 @@ impl Shell {
                 Walked::Nothing if matches!(target, Target::Time(_)) => {
                     (Vec::new(), plan.limit..plan.limit)
                 }
-                // The store may have taken the place of a damaged file since then.
+                // The object store may have replaced a corrupt file since the block was read ahead.
                 _ if is_ahead => continue,
                 _ if loaded.segment.handle.may_be_better(&mut is_again) => continue,
                 Walked::Damaged(at, end) => return Err(self.damaged(&loaded, at, end)),
@@ -261,7 +264,7 @@ impl Shell {
         }
     }
 
-    /// Has the disk, or the store, bring what `target` looks for in the segment of a plan.
+    /// Loads the bytes that match `target` in the plan's segment, from the disk or the object store.
     async fn load(
         &self,
         files: &Files,
@@ -272,7 +275,7 @@ impl Shell {
         let segment = self.open(files, plan).await?;
         let (mut plan, mut most) = (plan.clone(), READ_BYTES_MAX);
         if let Target::Offset(bytes_max) = target {
-            // To open it an index may have been made, and damage found.
+            // Opening the segment may have rebuilt its index and found corruption.
             plan = self.machine.borrow().heeding_damages(&plan).map_err(damaged)?;
             most = bytes_max.clamp(READ_BYTES_MIN, FETCH_READ_BYTES_MAX);
         }
@@ -295,7 +298,7 @@ impl Shell {
         }
     }
 
-    /// Where to start in a segment.
+    /// Returns the position in the segment at which the walk starts.
     fn start_of(
         &self,
         files: &Files,
@@ -316,7 +319,7 @@ impl Shell {
         }
     }
 
-    /// What a walk through the segment of a plan has to know.
+    /// Returns the context for a walk through the plan's segment.
     fn known(&self, files: &Files, plan: &FilePlan) -> Known {
         let key = match &plan.closed {
             Some(closed) => self.key(closed),
@@ -328,31 +331,31 @@ impl Shell {
         Known { key, opening: opening_of(files, plan), holes }
     }
 
-    /// A walk met what it cannot read: one batch, or everything up to the next that the index knows
-    /// and readers may see.
+    /// Records and logs the corruption that a walk found. The corrupt range is either one batch, or extends to the next
+    /// index entry that is visible to readers.
     fn damaged(&self, loaded: &Loaded, at: Start, end: Option<Start>) -> ReadError {
         let Loaded { plan, segment, .. } = loaded;
         let mut machine = self.machine.borrow_mut();
         if !machine.has(plan) {
-            return damaged(at.offset..at.offset); // Of a segment that is gone: the read looks the offset up again.
+            return damaged(at.offset..at.offset); // The segment no longer exists, so the caller locates the offset again.
         }
         let after = index_of(&machine, segment, plan).entry_after(at.position);
         let after = after.filter(|entry| entry.offset <= plan.limit).map(|entry| entry.start());
         let from = at.offset.max(plan.from);
-        // Without an end a read behind it meets the place again.
+        // Without a known end, readers cannot skip the corruption, and a later read encounters it again.
         let (positions, offsets) = match end.or(after).filter(|end| end.offset > from) {
             Some(end) => (at.position..end.position, at.offset..end.offset),
             None => (at.position..at.position, from..plan.limit.max(from)),
         };
         let damage = Damage { segment: plan.segment, positions, offsets: offsets.clone() };
         let object = segment.handle.key();
-        tracing::error!(log = %self.log, partition = %self.partition, %damage, object, "damaged records");
+        tracing::error!(log = %self.log, partition = %self.partition, %damage, object, "found corrupt records");
         machine.note_damage(damage);
         ReadError::Damaged { offsets }
     }
 }
 
-/// The index of the segment of a plan: that of the one being written is the machine's.
+/// Returns the index of the plan's segment. The state machine holds the index of the active segment.
 fn index_of<'a>(machine: &'a Machine, segment: &'a OpenSegment, plan: &FilePlan) -> &'a Index {
     if plan.closed.is_some() { segment.index() } else { &machine.head().index }
 }
@@ -361,8 +364,9 @@ fn damaged(offsets: Range<Offset>) -> ReadError {
     ReadError::Damaged { offsets }
 }
 
-/// Whether a closed segment was open, and its file cannot be opened again after it rested, because another one has its name. Then
-/// the name is looked up anew: it may be the same segment, copied back.
+/// Drops the cached handle of a closed segment whose idle file could not be reopened because another file now has its
+/// name. Returns whether it did so. The caller then opens the file by name again, because it may be a restored copy of
+/// the same segment.
 fn forgets_lost(files: &Files, plan: &FilePlan, error: &ReadError) -> bool {
     let is_lost = matches!(error, ReadError::Io(error) if error.operation() == REOPEN);
     is_lost && plan.closed.is_some() && files.readers.forget(plan.segment)

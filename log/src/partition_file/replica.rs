@@ -1,9 +1,9 @@
-//! A partition as one of several replicas: epochs, the leader's batches, the commit point, and cuts.
+//! The replica operations of a partition: epochs, the leader's batches, the commit point, and truncation.
 //!
-//! What must not be forgotten is in the manifest before it counts: up to which epoch nobody may write here any more, where
-//! epochs began, and a cut. Records are cut by a recovery, which has to be able to finish a cut anyway: the partition is
-//! closed, the manifest says where it ends, and it is opened again. Only a former leader or its followers have records to
-//! cut, after a failover, so no client waits for it.
+//! Three facts are stored in the manifest before they take effect: the highest sealed epoch, the start offset of each
+//! epoch, and a pending truncation. Recovery performs the truncation, because it must be able to finish an interrupted
+//! one anyway: the manifest records the new end, and the partition is closed and reopened. Only a former leader or its
+//! followers have records to truncate after a failover, so no client waits for this.
 
 use std::rc::Rc;
 
@@ -27,31 +27,31 @@ use crate::sessions::Sessions;
 const SESSIONS_MAGIC: [u8; 8] = *b"PYSES001";
 const SESSIONS_VERSION: u32 = 1;
 
-/// The right to change what the replica does. The partition does not close meanwhile.
+/// A guard for a change of the replica's role. The partition does not close while the guard is held.
 struct Change<'a> {
     files: &'a Files,
-    /// No later epoch is sealed.
+    /// An upper bound of the sealed epochs: no later epoch is sealed.
     sealed: Epoch,
     pass: Pass,
     _turn: Turn,
 }
 
 impl Partition {
-    /// The commit point: every record below it is final, and readers see it.
+    /// Returns the commit point. Every record below it is committed and visible to readers.
     #[must_use]
     pub fn committed(&self) -> Offset {
         self.shell.machine.borrow().committed()
     }
 
-    /// The offset below which every record has reached `level` here.
+    /// Returns the offset below which every record has reached the durability `level` on this replica.
     #[must_use]
     pub fn reached(&self, level: Durability) -> Offset {
         self.shell.machine.borrow().reached(level)
     }
 
-    /// The level that the replicas have to reach before their leader moves the commit point: the log's, or a higher one that an
-    /// append waits for. What the leader began with has to be synced, because the appends of earlier leaders may have asked for
-    /// that.
+    /// Returns the durability level that replicas must reach before the leader advances the commit point: the log's
+    /// level, or a higher one that a pending append requested. Records from before the leader's epoch must be synced,
+    /// because appends to earlier leaders may have requested that.
     #[must_use]
     pub fn level_wanted(&self) -> Durability {
         let began = self.shell.files.as_ref().map(|files| files.manifest.get().epoch_began());
@@ -62,21 +62,23 @@ impl Partition {
         machine.level_wanted()
     }
 
-    /// Whether it has every record that it ever said to have. After a crash a replica of a log below `synced` may have lost some;
-    /// until it has followed a leader up to where that leader's log ended, its [`Self::history`] does not count.
+    /// Returns whether this replica has every record that it ever acknowledged. With a durability below `synced`, a
+    /// crash may have lost some. The replica's [`Self::history`] then must not be used in an election until the replica
+    /// has caught up with the end of a leader's log.
     #[must_use]
     pub fn has_all(&self) -> bool {
         self.reached(Durability::Memory) >= self.shell.complete_from.get()
     }
 
-    /// Whether it takes nothing until it is opened again: its file has failed, or it is closed.
+    /// Returns whether the partition rejects all records until it is reopened, because its file has failed or it is
+    /// closed.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         let phase = self.shell.machine.borrow().phase();
         matches!(phase, Phase::Poisoned(_) | Phase::Closing | Phase::Closed)
     }
 
-    /// The epochs of the log, and where it begins and ends.
+    /// Returns the log's epochs and its start and end offsets.
     #[must_use]
     pub fn history(&self) -> History {
         let Watermarks { low, end, .. } = self.watermarks();
@@ -90,8 +92,8 @@ impl Partition {
         history
     }
 
-    /// As [`Self::history`], for followers: one that begins anew can only begin with a whole batch, and a log may have been truncated
-    /// within one.
+    /// Returns the [`Self::history`] to send to followers, with `low` rounded down to a batch boundary. The log may
+    /// have been truncated inside a batch, but a follower can only restart its log with a whole batch.
     pub async fn history_for_followers(&self) -> History {
         let mut history = self.history();
         let first = {
@@ -100,7 +102,7 @@ impl Partition {
         };
         if first < history.low
             && history.low < history.end
-            // Err: it cannot be read now, nor can it be sent.
+            // A read error is ignored, because an unreadable batch cannot be sent either.
             && let Ok(read) = self.read_appended(history.low, 1).await
         {
             history.low = history.low.min(read.first_offset);
@@ -108,8 +110,8 @@ impl Partition {
         history
     }
 
-    /// Whether it may lack sessions: it has no file with records, and they may have sent some that were removed before it began, or are
-    /// in the object store.
+    /// Returns whether this replica may be missing producer sessions. This is the case if it has no local records,
+    /// because the sessions' records may have been deleted before its log started, or may be in the object store.
     #[must_use]
     pub fn may_lack_sessions(&self) -> bool {
         let Watermarks { low, end, .. } = self.watermarks();
@@ -118,7 +120,8 @@ impl Partition {
         low.max(local) == end && end > Offset::ZERO
     }
 
-    /// The sessions that have sent nothing at or above `end`, for [`Self::adopt_sessions`] of a replica that begins there.
+    /// Encodes the producer sessions that have no record at or above `end`. A replica whose log starts at `end` passes
+    /// them to [`Self::adopt_sessions`].
     #[must_use]
     pub fn sessions_until(&self, end: Offset) -> Vec<u8> {
         let mut builder = Builder::new(SESSIONS_MAGIC, SESSIONS_VERSION);
@@ -126,10 +129,10 @@ impl Partition {
         builder.finish()
     }
 
-    /// Adds the sessions of another replica that are unknown here. Durable when it resolves.
+    /// Adds the producer sessions from another replica that this replica does not have. Resolves when they are durable.
     ///
     /// # Errors
-    /// If these are no sessions, the partition is closed, or the disk fails.
+    /// Fails if the bytes are not valid session data, the partition is closed, or the disk fails.
     pub async fn adopt_sessions(&self, sessions: &[u8]) -> Result<(), ReplicaError> {
         let shell = &self.shell;
         let files = shell.files.as_ref().ok_or(ReplicaError::InMemory)?;
@@ -144,16 +147,17 @@ impl Partition {
         Ok(checkpoint_now(shell, files).await?)
     }
 
-    /// Takes nothing more from leaders of epochs up to `epoch`, and leads none of them: those who choose the next leader may
-    /// rely on [`Self::history`]. Durable when it resolves, with all records. Dropped midway, it has happened or not.
+    /// Seals all epochs up to `epoch`: the replica no longer leads them or accepts records from their leaders, so an
+    /// election can rely on its [`Self::history`]. Resolves when the seal and all records are durable. If the future is
+    /// dropped, the seal may or may not have taken effect.
     ///
     /// # Errors
-    /// If a later epoch is sealed, or the disk fails. In the second case do not rely on it.
+    /// Fails if a later epoch is sealed, or if the disk fails. After a disk failure, do not rely on the seal.
     pub async fn seal(&self, epoch: Epoch) -> Result<(), ReplicaError> {
         let change = self.begin(epoch, Some(epoch)).await?;
         self.record(&change, epoch, |_, _| ()).await?;
         self.enter(Role::Idle, epoch);
-        // Who is chosen to lead by records that a loss of power takes would lack what is final.
+        // A leader elected because of unsynced records could lose committed records in a power failure.
         self.flush(Durability::Synced).await?;
         Ok(())
     }
@@ -166,19 +170,20 @@ impl Partition {
         }
     }
 
-    /// Leads `epoch`: takes appends, which are answered once they are final. An epoch is led once, because a replica that was
-    /// restarted may have lost what its followers have. Dropped midway, the replica is idle.
+    /// Makes this replica the leader of `epoch`. It then accepts appends and acknowledges them once they are committed.
+    /// A replica leads an epoch only once, because after a restart it may have lost records that its followers have. If
+    /// the future is dropped, the replica is idle.
     ///
     /// # Errors
-    /// If this or a later epoch is sealed, or the disk fails. In the second case the replica is idle.
+    /// Fails if this or a later epoch is sealed, or if the disk fails. After a disk failure, the replica is idle.
     pub async fn lead(&self, epoch: Epoch) -> Result<(), ReplicaError> {
         let change = self.begin(epoch, before(epoch)).await?;
         self.stand_down();
-        // From here on the log does not grow; once it is synced, it does not shrink for want of space.
+        // The log no longer grows. Once it is synced, a full disk cannot shrink it either.
         self.flush(Durability::Synced).await?;
         let start = self.watermarks().end;
         let add = |replica: &mut ReplicaState, _: &mut Offset| {
-            // Epochs of which it has no record say nothing: none was appended, or it has lagged behind.
+            // Drop the epochs that have no record here: either none was appended, or this replica was lagging.
             replica.epochs.retain(|known| known.start < start);
             if replica.epochs.len() == EPOCHS_MAX {
                 replica.epochs.remove(0);
@@ -191,16 +196,18 @@ impl Partition {
         Ok(())
     }
 
-    /// Follows the leader of `epoch`. Records that its log does not have are cut; a replica that ends before the leader's low watermark, or
-    /// before records that are in the object store, begins anew behind them. Returns the partition to go on with: to cut, it
-    /// is closed and opened again. Dropped midway, it is idle or closed.
+    /// Makes this replica a follower in `epoch`, and truncates the records that the leader does not have. If the log
+    /// ends before the leader's low watermark, or before the end of the records in the object store, it restarts at
+    /// that offset. Returns the partition to use from now on, because truncation closes and reopens it. If the future
+    /// is dropped, the replica is idle or closed.
     ///
     /// # Errors
-    /// If this or a later epoch is sealed, the replica has yet to hear of objects in the object store, the leader does not have records
-    /// that are final, or the disk fails. Then the replica is idle or closed, and in the first case as it was.
+    /// Fails if this or a later epoch is sealed, in which case the replica is unchanged. Also fails if the replica has
+    /// not yet received the list of objects in the object store, the leader is missing committed records, or the disk
+    /// fails. The replica is then idle or closed.
     ///
     /// # Panics
-    /// If `epoch` is not the newest one in `leader`.
+    /// Panics if `epoch` is not the newest epoch in `leader`.
     #[must_use = "it does nothing until it is awaited"]
     pub fn follow<'a>(
         &'a self,
@@ -214,22 +221,24 @@ impl Partition {
             let begin = self.follower_begin(leader).await?;
             let complete_from = if self.has_all() { Offset::ZERO } else { leader.end };
             let newest = leader.epochs.last().map(|newest| newest.epoch);
-            assert_eq!(newest, Some(epoch), "the history of who leads");
-            // What is here of this epoch came from this leader, whose log has grown since it was asked for its history.
+            assert_eq!(newest, Some(epoch), "the history must come from the leader of this epoch");
+            // All local records of this epoch came from this leader, whose log may have grown since it reported its
+            // history.
             let leader = &History { end: Offset::MAX, ..leader.clone() };
             let (common, end) = (self.history().common_end(leader), self.watermarks().end);
-            // Nothing that it has, and the leader too, is still wanted, or the object store has it: it begins anew.
+            // The log restarts if every record that it shares with the leader has been deleted or is in the object
+            // store.
             let begins_anew = common < begin;
             let at = common.max(begin);
             let committed = shell.machine.borrow().final_end();
             let committed = committed.max(self.proven_until().unwrap_or_default());
             if at < committed {
                 let refused = ReplicaError::Final { agreed: at, committed };
-                tracing::error!(partition = ?self, %epoch, "a replica does not follow its leader: {refused}");
+                tracing::error!(partition = ?self, %epoch, "the replica cannot follow its leader: {refused}");
                 return Err(refused);
             }
             if self.reached(Durability::Synced) < at {
-                // Recovery takes it for damage if records before a cut are missing.
+                // Sync first, because recovery treats missing records before the truncation point as corruption.
                 self.flush(Durability::Synced).await?;
             }
             let incarnation = shell.machine.borrow().incarnation();
@@ -241,11 +250,11 @@ impl Partition {
                     (*low, replica.local) = (leader.low.max(*low), at);
                 }
             };
-            // A follower may follow again after a restart, so this epoch is not sealed.
+            // Do not seal this epoch, because a follower may follow it again after a restart.
             self.record(&change, change.sealed, adopt).await?;
             let partition = if cut.is_some() {
                 let (log, partition) = (shell.log, shell.partition);
-                tracing::warn!(%log, %partition, %epoch, from = %at, to = %end, "cutting records that the leader does not have");
+                tracing::warn!(%log, %partition, %epoch, from = %at, to = %end, "truncating records that the leader does not have");
                 drop(change.pass);
                 Box::pin(self.open_again()).await?
             } else {
@@ -257,12 +266,14 @@ impl Partition {
         })
     }
 
-    /// Takes sealed batches as the leader of `epoch` has them, with marks between them or not. All or none; what is here
-    /// already is no error. They are copied before this returns the end of the log. They are written so that they reach `level`, or
-    /// the log's if that is higher; [`Self::reach`] tells when they have.
+    /// Atomically appends sealed batches from the leader of `epoch`, and returns the end offset of the log. The batches
+    /// may have commit marks between them, and are copied before this returns. Batches that are already in the log are
+    /// not an error. They are written with durability `level`, or the log's durability if that is higher. Use
+    /// [`Self::reach`] to wait for that level.
     ///
     /// # Errors
-    /// If they are of another leader or do not begin where the log ends, or an append would be refused now.
+    /// Fails if the batches come from another leader, do not start at the end of the log, or would currently be
+    /// rejected as an append.
     pub fn take(
         &self,
         epoch: Epoch,
@@ -275,13 +286,13 @@ impl Partition {
         Ok(end)
     }
 
-    /// Moves the commit point to `offset`, where a batch ends, or as far towards it as the log goes. The leader of `epoch` says so
-    /// once enough replicas that follow it have all records below. Before they have all that it began with, nothing is final by
-    /// their number: another replica with records of a later epoch could still become the leader. So a lower offset changes
-    /// nothing. Answers appends that have become final.
+    /// Advances the commit point to `offset`, a batch boundary, or to the end of the log if that is lower. Acknowledges
+    /// the appends that are now committed. The leader of `epoch` reports `offset` once enough followers have all
+    /// records below it. An offset below the start of the epoch is ignored: until the followers have reached that
+    /// start, a replica with records of a later epoch could still become the leader.
     ///
     /// # Errors
-    /// If the partition neither leads nor follows in this epoch.
+    /// Fails if the partition is not a leader or follower in this epoch.
     pub fn commit(&self, epoch: Epoch, offset: Offset) -> Result<(), ReplicaError> {
         let shell = &self.shell;
         let files = shell.files.as_ref().ok_or(ReplicaError::InMemory)?;
@@ -293,8 +304,9 @@ impl Partition {
         Ok(())
     }
 
-    /// The leader of `epoch` says that every replica that keeps up has all records below `offset`: answers appends that wait for
-    /// that. It is said before [`Self::commit`], so that no append is acknowledged by what was true of an earlier epoch.
+    /// Records that every in-sync replica has all records below `offset`, as reported by the leader of `epoch`, and
+    /// acknowledges the appends that wait for this. Call it before [`Self::commit`], so that no append is acknowledged
+    /// based on a value from an earlier epoch.
     pub fn note_everywhere(&self, epoch: Epoch, offset: Offset) {
         let answers = self.leads(epoch) && self.shell.machine.borrow_mut().note_everywhere(offset);
         if answers {
@@ -302,19 +314,20 @@ impl Partition {
         }
     }
 
-    /// Takes over the low watermark of the leader of `epoch`, as far as records are final here. Durable when it resolves. Followers
-    /// remove nothing else from the front.
+    /// Raises the low watermark to that of the leader of `epoch`, but not above the local commit point. Resolves when
+    /// the change is durable. This is the only way in which a follower deletes records from the start of its log.
     ///
     /// # Errors
-    /// If the partition neither leads nor follows in this epoch, or as [`Self::truncate_before`].
+    /// Fails if the partition is not a leader or follower in this epoch, and in the same cases as
+    /// [`Self::truncate_before`].
     pub async fn follow_low(&self, epoch: Epoch, low: Offset) -> Result<Offset, ReplicaError> {
         self.shell.machine.borrow().check_epoch(epoch, &[Role::Leader, Role::Follower])?;
         let low = low.min(self.committed());
         self.truncate_before(low).await.map_err(ReplicaError::Truncate)
     }
 
-    /// Begins to change what the replica does, after the changes that others have begun; not if an epoch after `sealed` is
-    /// sealed, or there is none before the one that was asked for.
+    /// Starts a role change, after waiting for earlier ones. Fails if an epoch after `sealed` is already sealed, or if
+    /// `sealed` is `None` because no epoch precedes `asked`.
     async fn begin(&self, asked: Epoch, sealed: Option<Epoch>) -> Result<Change<'_>, ReplicaError> {
         let files = self.shell.files.as_ref().ok_or(ReplicaError::InMemory)?;
         let turn = files.entering.take().await;
@@ -326,8 +339,8 @@ impl Partition {
         }
     }
 
-    /// Has the manifest say what this replica agreed to; `change` is given that, and the low watermark. A cut that was broken off is
-    /// not made any more, unless `change` says so.
+    /// Stores the replica's state in the manifest. `change` may modify that state and the low watermark. An interrupted
+    /// truncation is cancelled, unless `change` sets it again.
     async fn record(
         &self,
         Change { files, .. }: &Change<'_>,
@@ -349,13 +362,13 @@ impl Partition {
         self.shell.deliver();
     }
 
-    /// Takes nothing for now.
+    /// Makes the replica idle, so that it accepts no records.
     fn stand_down(&self) {
         self.shell.machine.borrow_mut().stand_down();
         self.shell.deliver();
     }
 
-    /// Closes the partition and opens it again.
+    /// Closes and reopens the partition.
     async fn open_again(&self) -> Result<Self, ReplicaError> {
         self.close().await;
         let tier = self.shell.files.as_ref().and_then(|files| files.tier.clone());
@@ -363,7 +376,7 @@ impl Partition {
         Ok(opened.map_err(ReplicaError::Open)?.0)
     }
 
-    /// What it was opened with, and what was altered since.
+    /// Returns the configuration that the partition was opened with, including all later changes.
     fn present_config(&self) -> PartitionConfig {
         let Settings { durability, segment_bytes, life, tiering, .. } =
             *self.shell.machine.borrow().settings();
@@ -372,7 +385,8 @@ impl Partition {
         PartitionConfig { durability, segment_bytes, key_index, life, tiering, ..config }
     }
 
-    /// After an orderly restart a replica knows at once what is final; after a crash only when its leader says so.
+    /// Stores the commit point in the manifest, so that the replica has it immediately after a clean restart. After a
+    /// crash, the replica learns it from the leader.
     pub(super) async fn remember_commit_point(&self) {
         let (role, committed) = (self.shell.machine.borrow().role(), self.committed());
         let (Some(files), Some(_pass)) = (&self.shell.files, self.shell.background.enter()) else {
@@ -389,18 +403,19 @@ impl Partition {
             }
         });
         if let Err(error) = updated.await {
-            tracing::warn!(%error, "the commit point was not written: readers see less until a leader is known");
+            tracing::warn!(%error, "cannot write the commit point; readers will see fewer records until a leader is \
+                 known");
         }
     }
 }
 
-/// The epoch before, if there is one.
+/// Returns the previous epoch, if there is one.
 fn before(epoch: Epoch) -> Option<Epoch> {
     epoch.get().checked_sub(1).map(Epoch::new)
 }
 
-/// Notes that a partition shall have other replicas which had none until now: all that it has is final. The manifest on disk says so
-/// from the first epoch on.
+/// Turns an unreplicated partition into a replica if the configuration requires it. All existing records count as
+/// committed. The manifest on disk records this when the first epoch starts.
 pub(super) fn expect_others(config: &PartitionConfig, opened: &mut Opened) {
     if config.is_replica {
         let committed = opened.recovered.end;
@@ -409,7 +424,8 @@ pub(super) fn expect_others(config: &PartitionConfig, opened: &mut Opened) {
     }
 }
 
-/// From which end of its log on a partition that was just opened has every record that it ever said to have.
+/// Returns the end offset that a newly opened partition must reach before it is certain to have every record that it
+/// ever acknowledged.
 pub(super) fn complete_from(
     config: &PartitionConfig,
     files: Option<&Files>,

@@ -1,4 +1,4 @@
-//! Taking records from the front of the log: the low watermark, then the files.
+//! Deletes records from the start of the log: first raises the low watermark, then deletes the files.
 
 use std::rc::{Rc, Weak};
 
@@ -16,14 +16,14 @@ use crate::segment::{advisory_names, segment_name};
 use crate::segment_file::{self, SegmentFile, lacks_space};
 
 impl Partition {
-    /// Makes `offset` the first that can be read, and removes the segments before it. Returns the low watermark, which
-    /// is higher if it was so before. Durable when it resolves; in memory, as durable as memory is. What is not synced
-    /// yet is synced first, so that no offset below the low watermark is ever dealt again. Dropped midway, it has
-    /// happened or not.
+    /// Raises the low watermark to `offset` and deletes the segments below it. Returns the low watermark, which may
+    /// already have been higher. Resolves when the change is durable, or immediately for an in-memory log. Unsynced
+    /// records are synced first, so that no offset below the low watermark is ever issued again. If the future is
+    /// dropped, the truncation may or may not have taken effect.
     ///
     /// # Errors
-    /// If readers do not see that far, the partition is poisoned or closed, or the disk fails; then the low watermark
-    /// is where it was, but for an error of the disk, after which a restart may find it moved.
+    /// Fails if `offset` is above the high watermark, the partition is poisoned or closed, or the disk fails. The low
+    /// watermark is then unchanged. After a disk failure, however, a restart may find it raised.
     #[must_use = "it does nothing until it is awaited"]
     pub fn truncate_before(
         &self,
@@ -45,14 +45,15 @@ impl Partition {
         })
     }
 
-    /// Makes sure that the records before `offset` may be removed, here and from other replicas: they are final, synced, and proven if the
-    /// log has proofs. May be dropped at any time.
+    /// Ensures that the records below `offset` may be deleted on all replicas: they must be committed and synced, and
+    /// provable if the log has proofs. The future may be dropped at any time.
     ///
     /// # Errors
-    /// As [`Self::truncate_before`].
+    /// Fails in the same cases as [`Self::truncate_before`].
     pub async fn permit_truncation(&self, offset: Offset) -> Result<(), TruncateError> {
         let marks = self.watermarks();
-        // A follower may not have heard yet how transactions ended that its leader has removed.
+        // A follower may not yet have the outcome of transactions that its leader has already deleted, so its limit is
+        // the commit point.
         let is_follower = self.shell.machine.borrow().role() == Role::Follower;
         if offset > if is_follower { self.committed() } else { marks.high } {
             return Err(TruncateError::OutOfRange { low: marks.low, high: marks.high });
@@ -67,8 +68,8 @@ impl Partition {
         self.until_proven(offset).await
     }
 
-    /// Closes the segment that is written if its first record is older than [`Life::roll_age`], so that retention and
-    /// compaction can take it. Resolves when that is done, or will not be; an empty segment is never closed.
+    /// Closes the active segment if its first record is older than [`Life::roll_age`], so that retention and compaction
+    /// can process it. Resolves when the roll has completed or been abandoned. An empty segment is never closed.
     pub async fn roll_if_older(&self, now: Timestamp) {
         let shell = &self.shell;
         let due = shell.machine.borrow_mut().roll_if_older(now);
@@ -87,15 +88,16 @@ impl Partition {
         }
     }
 
-    /// Nothing at or above this offset goes by itself: what is not synced, the segment that is written, and what no tree
-    /// that was published holds, if the log has proofs.
+    /// Returns the offset below which records may be deleted automatically. Unsynced records and the active segment are
+    /// kept. If the log has proofs, so are the records that no published checkpoint covers.
     #[must_use]
     pub fn removable_until(&self) -> Offset {
         let until = self.shell.machine.borrow().removable_until();
         self.proven_until().map_or(until, |proven| until.min(proven))
     }
 
-    /// The low watermark that [`Life::retention`] asks for, if this replica takes appends and something has to go.
+    /// Returns the low watermark that [`Life::retention`] requires, if this replica accepts appends and has records to
+    /// delete.
     #[must_use]
     pub fn overdue(&self, now: Timestamp) -> Option<Offset> {
         let until = self.removable_until();
@@ -104,12 +106,14 @@ impl Partition {
         cut.flatten().filter(|cut| *cut > machine.watermarks().low)
     }
 
-    /// Removes the oldest segments while [`Life::retention`] is passed, and those that truncation left without a record; in
-    /// memory nothing, for that has a budget and a time to live. With other replicas retention is up to their leader, which has them remove
-    /// what is [`Self::overdue`] first. Returns how many records went. May be dropped at any time.
+    /// Deletes the oldest segments while [`Life::retention`] is exceeded, and any segments that truncation left without
+    /// records. Returns the number of deleted records. Does nothing for an in-memory log, which has a memory budget and
+    /// a time to live instead. In a replicated partition the leader applies retention, and has the other replicas
+    /// delete the [`Self::overdue`] records first. The future may be dropped at any time.
     ///
     /// # Errors
-    /// If the manifest cannot be written, or files not removed; these go at the next opening.
+    /// Fails if the manifest cannot be written or files cannot be deleted. Leftover files are deleted when the
+    /// partition is next opened.
     #[must_use = "it does nothing until it is awaited"]
     pub fn retain(&self, now: Timestamp) -> crate::Boxed<'_, Result<u64, TruncateError>> {
         Box::pin(async move {
@@ -127,7 +131,8 @@ impl Partition {
         })
     }
 
-    /// Raises the low watermark of a partition with files to what is synced, and removes the files before it.
+    /// Raises the low watermark of a durable partition to `offset`, which must be synced, and deletes the files below
+    /// it.
     async fn raise_low(&self, files: &Files, offset: Offset) -> Result<(), TruncateError> {
         let shell = &self.shell;
         let Some(pass) = shell.background.enter() else {
@@ -152,13 +157,13 @@ impl Partition {
 }
 
 impl Shell {
-    /// Whether the closed segment is still there, and the same.
+    /// Returns whether the closed segment still exists unchanged.
     pub(super) fn has(&self, closed: &Closed) -> bool {
         self.machine.borrow().closed().contains(closed)
     }
 
-    /// Removes the files of a segment that the machine does not know any more. A file that somebody still reads or
-    /// writes is not recycled: another partition would write over it under their hands.
+    /// Deletes the files of a segment that the state machine no longer lists. A file that is still being read or
+    /// written is not recycled, because another partition would overwrite it while it is in use.
     pub(super) async fn remove(&self, files: &Files, closed: &Closed) -> Result<(), IoError> {
         files.readers.forget(closed.base);
         if let Some(keys) = self.keys.borrow().as_ref() {
@@ -178,9 +183,9 @@ impl Shell {
 }
 
 impl Files {
-    /// Changes the manifest so that files of these segments may go. On a full disk that is how space comes back, so it must
-    /// not want for some: then what waits to be used again goes first, with the reserve, and the indexes of these segments, which
-    /// can be made again.
+    /// Updates the manifest so that the files of `segments` can be deleted. This is how a full disk regains space, so
+    /// the update must not fail for lack of space. If the disk is full, it deletes the recycled files, the disk space
+    /// reserve and the rebuildable indexes of these segments, then retries.
     pub(super) async fn update_to_free<T>(
         &self,
         segments: &[Offset],
@@ -193,21 +198,22 @@ impl Files {
         reserve::release(&self.recycle).await;
         for base in segments {
             for name in advisory_names(*base) {
-                // Err: what is not gone gives no space.
+                // A failure is ignored, because it only means that less space is freed.
                 segment_file::remove_if_there(&self.dir.join(name)).await.ok();
             }
         }
         self.manifest.update(&change).await
     }
 
-    /// Notes who may still write zeros into a segment that was rolled out of.
+    /// Tracks the file handle of the previously active segment, because a background task may still be writing zeros to
+    /// it.
     pub(super) fn note_rolled(&self, base: Offset, file: &Rc<SegmentFile>) {
         let mut rolled = self.rolled.borrow_mut();
         rolled.retain(|(_, file)| file.strong_count() > 0);
         rolled.push((base, Rc::downgrade(file)));
     }
 
-    /// Whether somebody has the segment open for writing.
+    /// Returns whether a task still has the segment open for writing.
     pub(super) fn is_written(&self, base: Offset) -> bool {
         let is_held =
             |(other, file): &(Offset, Weak<SegmentFile>)| *other == base && file.strong_count() > 0;

@@ -1,4 +1,4 @@
-//! Scrubbing: reads the closed segments whose files are here again, so that damage is found before a reader meets it.
+//! Scrubbing: rereads the local closed segments to find corruption before a reader does.
 
 mod comparing;
 mod healing;
@@ -22,36 +22,37 @@ use crate::segment::{FilePosition, segment_name};
 pub use comparing::Checksums;
 pub use healing::ReadElsewhere;
 
-/// What one pass over the closed segments of a partition has read and found.
+/// The result of one scrubbing pass over the closed segments of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// Segments that were read.
+    /// The number of segments that were read.
     pub segments: u64,
-    /// Bytes that were read.
+    /// The number of bytes that were read.
     pub bytes: u64,
-    /// What of them is damaged, in file order, whether it was known before or not.
+    /// All corruption that the pass found, in file order, including corruption that was already known.
     pub damaged: Vec<Damage>,
-    /// Records among these that nobody knew to be damaged.
+    /// The number of corrupt records that were not known before this pass.
     pub new_records: u64,
 }
 
-/// What was read of one segment.
+/// The result of scrubbing one segment.
 struct Segment {
     bytes: u64,
     damages: Vec<Damage>,
-    /// It is sound, and its records are not those that its root was made of.
+    /// Whether the segment passes its checksums but does not match its Merkle root.
     differs: bool,
 }
 
 impl Partition {
-    /// Reads every closed segment whose file is here, oldest first, at `pace`: marks, headers and bodies of batches, and of
-    /// logs with proofs their hashes, which must lead to the root of the segment. Damage
-    /// that nobody knew is logged once and known to readers from then on, those of later lives included; what the object store
-    /// has, too, is read from there from then on. A segment that the disk does not give is damaged
-    /// as a whole, but readers go on trying. Nothing for a partition in memory. May be dropped at any time.
+    /// Verifies every local closed segment, oldest first, throttled by `pace`. It checks commit marks, batch headers
+    /// and batch bodies. If the log has proofs, the batch hashes must also match the segment's Merkle root. New
+    /// corruption is logged once and reported to readers from then on, also after a restart. A corrupt segment that has
+    /// a copy in the object store is read from there from then on. A segment that cannot be read is reported as
+    /// entirely corrupt, but readers still try to read it. Does nothing for an in-memory partition. The future may be
+    /// dropped at any time.
     ///
     /// # Errors
-    /// If the partition closes before the end.
+    /// Fails if the partition closes before the pass completes.
     pub fn scrub<'a>(&'a self, pace: &'a Pace) -> crate::Boxed<'a, Result<Scrubbed, ReadError>> {
         Box::pin(async move {
             let shell = &*self.shell;
@@ -66,7 +67,7 @@ impl Partition {
                 }
                 let segment = shell.scrub_segment(files, &closed, pace).await;
                 if !shell.has(&closed) {
-                    continue; // It went, or was replaced, while it was read.
+                    continue; // The segment was deleted or replaced during the read.
                 }
                 match segment {
                     Ok(Some(mut segment)) => {
@@ -102,7 +103,8 @@ impl Partition {
         })
     }
 
-    /// The batches of a segment that are not those of the tree, although their checksums are right: somebody made these, too.
+    /// Returns the batches of a segment that do not match the Merkle tree although their checksums are valid. Such
+    /// batches were altered, and their checksums were recomputed.
     async fn find_altered(
         &self,
         files: &Files,
@@ -129,7 +131,7 @@ impl Partition {
                 match self.altered(leaf, offsets, segment, position..end).await {
                     Ok(damage) => altered.extend(damage),
                     Err(error) => {
-                        tracing::error!(%log, %partition, %segment, %error, "the records of a segment are not those of its root, and its tree does not say which are wrong");
+                        tracing::error!(%log, %partition, %segment, %error, "a segment does not match its Merkle root, and the tree cannot identify the altered records");
                         return Ok(altered);
                     }
                 }
@@ -138,14 +140,14 @@ impl Partition {
         if altered.is_empty() {
             self.mend_root(files, closed).await;
         } else {
-            tracing::error!(%log, %partition, %segment, batches = altered.len(), "records are not those that the tree was made of, and their checksums are right: somebody altered them");
+            tracing::error!(%log, %partition, %segment, batches = altered.len(), "records have valid checksums but do not match the Merkle tree: they were altered");
         }
         Ok(altered)
     }
 }
 
 impl Shell {
-    /// The first closed segment behind the one at `last`.
+    /// Returns the first closed segment after the one with base offset `last`.
     fn closed_after(&self, last: Option<Offset>) -> Option<Closed> {
         let machine = self.machine.borrow();
         machine.closed().iter().find(|closed| last.is_none_or(|last| closed.base > last)).copied()
@@ -162,7 +164,7 @@ impl Shell {
         }
     }
 
-    /// Reads one segment from the disk; `None` if compaction has replaced it.
+    /// Reads and verifies one segment on disk. Returns `None` if compaction has replaced it.
     async fn scrub_segment(
         &self,
         files: &Files,
@@ -193,7 +195,8 @@ impl Shell {
         Ok(Some(Segment { bytes: window.read_bytes, damages, differs }))
     }
 
-    /// Reads all of a closed segment with `fetch`: its index, and what of it is damaged. The batches go into `fold`.
+    /// Scans a whole closed segment through `fetch`, and returns its index and its corrupt ranges. The hashes of its
+    /// batches are added to `fold`.
     pub(super) async fn scan_closed(
         &self,
         closed: &Closed,
@@ -226,7 +229,7 @@ impl Shell {
         Ok((index, damages))
     }
 
-    /// Makes a damage known, and says so, unless it is known. Returns how many records it adds.
+    /// Records and logs a corrupt range, unless it is already known. Returns the number of newly corrupt records.
     fn note_found(&self, damage: &Damage) -> u64 {
         let mut machine = self.machine.borrow_mut();
         let covers = |known: &Damage| {
@@ -238,22 +241,22 @@ impl Shell {
         if machine.damages().iter().any(covers) {
             return 0;
         }
-        tracing::error!(log = %self.log, partition = %self.partition, %damage, "scrubbing found damaged records");
+        tracing::error!(log = %self.log, partition = %self.partition, %damage, "scrubbing found corrupt records");
         machine.note_damage(damage.clone());
         damage.offsets.end.since(damage.offsets.start)
     }
 
-    /// Lists what is damaged for the next life, which does not read closed segments.
+    /// Persists the list of corrupt ranges, because the next recovery does not read closed segments.
     pub(super) async fn remember_damages(&self, files: &Files) {
         let turn = files.removing.take().await;
         let bytes = encode_damages(self.machine.borrow().damages());
         if let Err(error) = file::write_small_atomic(files.dir.join(DAMAGED_NAME), bytes).await {
-            tracing::warn!(log = %self.log, partition = %self.partition, %error, "damaged records not listed: after a restart they are found again");
+            tracing::warn!(log = %self.log, partition = %self.partition, %error, "cannot save the list of corrupt records; they will be found again after a restart");
         }
         drop(turn);
     }
 
-    /// All of a segment, which the disk does not give now.
+    /// Logs that a segment cannot be read, and returns a corrupt range that covers the whole segment.
     fn unreadable(&self, closed: &Closed, error: &ReadError) -> Damage {
         let (log, partition, segment) = (self.log, self.partition, closed.base);
         tracing::error!(%log, %partition, %segment, end = %closed.end, %error, "scrubbing cannot read a segment");

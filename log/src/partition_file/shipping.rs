@@ -1,4 +1,4 @@
-//! What those wait for who send records to other replicas, or answer that records of a leader have arrived.
+//! Progress notifications for the tasks that send records to other replicas, or that acknowledge a leader's records.
 
 use std::ops::Range;
 
@@ -10,33 +10,33 @@ use crate::ids::{Epoch, Offset};
 use crate::partition::{AppendError, Phase, Role};
 
 impl Partition {
-    /// The next step of the writer, or change of what the replica does. There is one step for all records that gathered during
-    /// the last write: not one for each append.
+    /// Returns a listener for the writer's next step or the replica's next role change. One step covers all records
+    /// that accumulated during the previous write, so there is not one notification per append.
     pub fn stepped(&self) -> Listener {
         self.shell.stepped.listen()
     }
 
-    /// Whether it takes no records until there is space on the disk.
+    /// Returns whether the partition is rejecting records until disk space is available.
     #[must_use]
     pub fn lacks_space(&self) -> bool {
         self.shell.machine.borrow().lacks_space()
     }
 
-    /// Offset after the last record that is in the file or on its way there. [`Self::read_appended`] gives these without copying
-    /// them; what still gathers it would have to copy.
+    /// Returns the offset after the last record that is written or being written. [`Self::read_appended`] returns those
+    /// records without copying, but has to copy records in pending write groups.
     #[must_use]
     pub fn departed(&self) -> Offset {
         self.shell.machine.borrow().departed()
     }
 
-    /// The append of several batches that an offset lies within, if this replica leads and it is not final yet. Other replicas take it
-    /// as a whole, so that no reader ever sees a part of it.
+    /// Returns the offset range of the uncommitted multi-batch append that contains `offset`, if this replica is the
+    /// leader. Followers must receive such an append as a whole, so that no reader ever sees a part of it.
     #[must_use]
     pub fn append_around(&self, offset: Offset) -> Option<Range<Offset>> {
         self.shell.machine.borrow().append_around(offset)
     }
 
-    /// Whether it leads `epoch` and its disk works.
+    /// Returns whether this replica is the leader of `epoch` and its disk has not failed.
     #[must_use]
     pub fn leads(&self, epoch: Epoch) -> bool {
         let machine = self.shell.machine.borrow();
@@ -44,11 +44,12 @@ impl Partition {
         works && machine.role() == Role::Leader && machine.settings().epoch == epoch
     }
 
-    /// Resolves when every record below `offset` has reached `level`, and returns up to where all have. It does not wait for what
-    /// is appended meanwhile. May be dropped at any time.
+    /// Resolves when every record below `offset` has reached `level`, and returns the offset below which all records
+    /// have reached it. It does not wait for later appends. The future may be dropped at any time.
     ///
     /// # Errors
-    /// If it will not: the partition is poisoned or closed, has no space, or has no disk.
+    /// Fails if the records cannot reach `level`: the partition is poisoned, closed, out of disk space, or in memory
+    /// only.
     pub async fn reach(&self, offset: Offset, level: Durability) -> Result<Offset, AppendError> {
         let shell = &*self.shell;
         if shell.files.is_none() && level > Durability::Memory {

@@ -1,4 +1,4 @@
-//! The partition over real files on a real core, and over simulated ones.
+//! Tests of a partition with real files on a real core, and with simulated files.
 
 mod altered;
 mod compaction;
@@ -222,7 +222,7 @@ fn a_waiting_reader_is_woken_by_enough_bytes_and_by_closing() {
 fn offsets_are_found_by_time_in_files_and_in_memory() {
     on_core(async |bench: Bench| {
         let (partition, _) = bench.open().await;
-        // The seed is the create time.
+        // The seed is also the batch's create time.
         for seed in [10, 20, 15, 30, 40] {
             let batch = unsealed(seed, 100_000, 2, None);
             bench.append(&partition, &batch, Durability::Synced).await.unwrap();
@@ -360,7 +360,7 @@ fn an_idle_partition_marks_its_last_group_and_then_rests() {
         }
         assert_eq!(partition.shell.machine.borrow().reached(Durability::Synced).get(), 1);
         assert_eq!(partition.stats().syncs, 1);
-        // The mark says that the record was synced: losing it from here on is damage, not a cut.
+        // The mark records that the record was synced, so from now on its loss is corruption and not a torn write.
         let copy = bench.crashed(true).await;
         let (second, report) = copy.open().await;
         assert_eq!((report.end.get(), report.cut), (1, None));
@@ -399,7 +399,7 @@ fn a_partition_poisoned_under_a_write_answers_refuses_reads_on_and_closes() {
         assert_eq!(answer, AppendNow::Pending);
         let poisoner = partition.clone();
         let task = pyralog_runtime::spawn(async move {
-            // The writer was woken first: its write is in flight while a sync beside it fails.
+            // The writer was woken first, so its write is in flight when the concurrent sync fails.
             let mut machine = poisoner.shell.machine.borrow_mut();
             assert!(machine.head().position > before, "in flight");
             assert_eq!(machine.reached(Durability::Written).get(), 1, "and not done");
@@ -409,7 +409,7 @@ fn a_partition_poisoned_under_a_write_answers_refuses_reads_on_and_closes() {
         });
         task.await.unwrap();
         assert_eq!(pending.await.unwrap(), Err(AppendError::Poisoned(fault)));
-        // The write ends well after that; its file is shared until then. It must change nothing.
+        // The write succeeds after the failure, and must have no effect. It shares the file handle until it completes.
         let head = &partition.shell.files.as_ref().unwrap().head;
         while Rc::strong_count(&head.borrow()) > 1 {
             pyralog_runtime::yield_now().await;

@@ -1,14 +1,16 @@
-//! Moving closed segments to the object store, and out of the directory, and out of the store again.
+//! Tiering: uploads closed segments to the object store, deletes their local files, and eventually deletes the objects.
 //!
-//! The order is always the same, so that whoever dies anywhere leaves at most objects that no manifest names:
+//! The steps always run in the same order, so that a crash at any point leaves at most objects that no manifest lists:
 //!
-//! 1. the segment is read, verified and sent; 2. the object is finished; 3. its length is looked at; 4. the manifest names
-//!    it; 5. later, when its length was looked at again, the manifest says that it is no longer local; 6. the file goes.
+//! 1. The segment is read, verified and uploaded. Then the object is completed, its length is checked, and the manifest
+//!    lists it. Later, the length is checked again, the manifest marks the segment as no longer local, and the local
+//!    file is deleted.
 //!
-//! Deleting goes the other way: the manifest forgets an object, then the object goes. What was left behind is found by a
-//! sweep, which lists the partition's prefix and deletes what the manifest does not name, if it is old enough.
+//! Deletion uses the reverse order: the object is removed from the manifest, then from the store. A sweep finds
+//! orphaned objects: it lists the partition's prefix and deletes sufficiently old objects that are not in the manifest.
 //!
-//! With replicas it is they who name and forget objects, and only their leader uploads and deletes: see [`replicas`].
+//! In a replicated partition, the replicas agree on the list of objects, and only the leader uploads and deletes: see
+//! [`replicas`].
 
 mod heal;
 mod replicas;
@@ -37,42 +39,42 @@ use crate::tier::{AgreedObjects, ObjectName, RemoteFile, Tier};
 pub use replicas::ObjectsWanted;
 pub(super) use replicas::opening_of;
 
-/// What a partition has in the store.
+/// A partition's usage of the object store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TierUse {
-    /// Segments in the store.
+    /// The number of segments in the object store.
     pub segments: u64,
     /// Bytes of them.
     pub bytes: u64,
-    /// Segments among them that are in the directory no more.
+    /// The number of segments that exist only in the object store.
     pub remote_only: u64,
-    /// Bytes of those.
+    /// The size of the segments that exist only in the object store, in bytes.
     pub remote_only_bytes: u64,
-    /// Closed segments of a tiered log that are not in the store yet.
+    /// The number of closed segments of a tiered log that have not been uploaded yet.
     pub waiting: u64,
-    /// Bytes of those: how far the store is behind.
+    /// The size of the segments that have not been uploaded yet, in bytes. This is the upload lag.
     pub waiting_bytes: u64,
-    /// Those among them that stay here because records in them are damaged.
+    /// The number of waiting segments that cannot be uploaded because they have corrupt records.
     pub held_back: u64,
 }
 
-/// Why a step of tiering was not taken. The next round tries again.
+/// The reason why a tiering step failed. The next round retries the step.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum TierError {
-    /// The store.
+    /// A request to the object store failed.
     Remote(RemoteError),
-    /// The disk.
+    /// A disk operation failed.
     Io(IoError),
     /// A segment could not be read.
     Read(ReadError),
-    /// The store has another object than was sent.
+    /// The object in the store is missing or differs from the uploaded one.
     Unsound {
-        /// Its key.
+        /// The object key.
         key: String,
-        /// Its length as sent.
+        /// The uploaded length, in bytes.
         sent: u64,
-        /// Its length there, if it is there.
+        /// The length in the store, or `None` if the object does not exist.
         found: Option<u64>,
     },
 }
@@ -86,13 +88,15 @@ impl fmt::Display for TierError {
             Self::Unsound { key, sent, found: Some(found) } => {
                 write!(
                     formatter,
-                    "{sent} bytes were sent as {key}, and {found} are there; it is not relied on"
+                    "{sent} bytes were uploaded as {key}, but the object has {found} bytes; it is \
+                     not used"
                 )
             }
             Self::Unsound { key, sent, found: None } => {
                 write!(
                     formatter,
-                    "{sent} bytes were sent as {key}, and it is not there: tier.url must name the same place at all times and on all nodes"
+                    "{sent} bytes were uploaded as {key}, but the object does not exist: tier.url \
+                     must name the same location at all times and on all nodes"
                 )
             }
         }
@@ -128,35 +132,40 @@ impl From<ReadError> for TierError {
     }
 }
 
-/// What a partition remembers between rounds; none of it need survive.
+/// The tiering state that a partition keeps between rounds. None of it needs to survive a restart.
 #[derive(Debug, Default)]
 pub(super) struct Tiering {
-    /// Objects that the manifest has forgotten and that are still to be deleted. Lost by a crash, the sweep finds them.
+    /// The objects that were removed from the manifest and must still be deleted. If a crash loses this list, the sweep
+    /// finds them.
     gone: RefCell<Vec<RemoteSegment>>,
-    /// When the next sweep is due, unless this replica leads another epoch since the last one.
+    /// The epoch of the last sweep and the time when the next one is due. A sweep is also due when this replica leads a
+    /// new epoch.
     swept: Cell<Option<(Epoch, Monotonic)>>,
-    /// The store has no object of the partition that the manifest does not name. Nobody knows that after a start, whether the log
-    /// is tiered or not: it may have been, and a life before may have ended with objects to delete.
+    /// Whether the object store is known to have no orphaned objects of this partition. This is false after a start
+    /// even if the log is not tiered: it may have been tiered before, and an earlier run may have left objects to
+    /// delete.
     is_tidy: Cell<bool>,
-    /// When the last upload began. It may end in the store long after this side has given it up.
+    /// The start time of the last upload. An upload may complete in the store long after this node has abandoned it.
     sent: Cell<Option<Monotonic>>,
-    /// What the replicas have agreed on last.
+    /// The latest object list that the replicas agreed on.
     agreed: RefCell<Option<Rc<AgreedObjects>>>,
-    /// The manifest names just that.
+    /// Whether the manifest lists exactly the objects in `agreed`.
     is_adopted: Cell<bool>,
-    /// An object on which the replicas have yet to agree.
+    /// An uploaded object that the replicas have not agreed on yet.
     uploaded: Cell<Option<RemoteSegment>>,
-    /// This node sees the objects of the others.
+    /// Whether this node has verified that it can access the objects that other replicas uploaded.
     is_found: Cell<bool>,
 }
 
 impl Partition {
-    /// One round of tiering: uploads the oldest closed segment that is not in the store, lets go of local files that are
-    /// and that local retention does not keep, deletes objects of what is gone, and sweeps now and then. Returns whether
-    /// there is more to upload. Reads and writes as fast as `pace` lets it. May be dropped at any time.
+    /// Runs one tiering round, and returns whether more segments wait to be uploaded. A round uploads the oldest closed
+    /// segment that is not in the object store, deletes the local files of uploaded segments that exceed local
+    /// retention, deletes the objects of removed segments, and occasionally sweeps. I/O is throttled by `pace`. The
+    /// future may be dropped at any time.
     ///
     /// # Errors
-    /// What failed, after the other steps were tried. After a failure of the store nothing is tried for a while.
+    /// Returns the error of a failed step after the other steps have been tried. After an object store failure, tiering
+    /// backs off for a while.
     pub fn tier<'a>(&'a self, pace: &'a Pace) -> crate::Boxed<'a, Result<bool, TierError>> {
         Box::pin(async move {
             let shell = &self.shell;
@@ -189,7 +198,7 @@ impl Partition {
         })
     }
 
-    /// What it has in the store.
+    /// Returns the partition's usage of the object store.
     #[must_use]
     pub fn tier_use(&self) -> TierUse {
         let Some(files) = &self.shell.files else { return TierUse::default() };
@@ -215,7 +224,8 @@ impl Partition {
     }
 }
 
-/// Whether the manifest says that the very segment is in the store; with replicas, that its records are.
+/// Returns whether the manifest lists exactly this segment in the object store. In a replicated partition, returns
+/// whether objects cover its records.
 fn is_stored(manifest: &Manifest, closed: &Closed) -> bool {
     if manifest.replica.is_some() {
         return manifest.stores(&(closed.base.max(manifest.low)..closed.end));
@@ -223,7 +233,7 @@ fn is_stored(manifest: &Manifest, closed: &Closed) -> bool {
     remote_of(manifest, closed).is_some()
 }
 
-/// Whether the file of a segment is in the directory.
+/// Returns whether the segment has a local file.
 fn is_here(manifest: &Manifest, closed: &Closed) -> bool {
     remote_of(manifest, closed).is_none_or(|remote| remote.is_local)
 }
@@ -234,13 +244,14 @@ fn remote_of<'a>(manifest: &'a Manifest, closed: &Closed) -> Option<&'a RemoteSe
 }
 
 impl Shell {
-    /// Whether segments may move. Without space above all: what is in the store may go here.
+    /// Returns whether tiering may run. It also runs on a full disk, because deleting the files of uploaded segments
+    /// frees space.
     fn may_tier(&self) -> bool {
         matches!(self.machine.borrow().phase(), Phase::Open | Phase::Starved(..))
     }
 
-    /// What `work` comes to; `None` if the partition closes before: then `work` is dropped where it stands, for closing
-    /// does not wait for a store.
+    /// Returns the result of `work`, or `None` if the partition closes first. In that case `work` is dropped, because
+    /// closing must not wait for the object store.
     async fn unless_closing<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         loop {
@@ -260,14 +271,14 @@ impl Shell {
 
     async fn tier_round(&self, files: &Files, tier: &Tier, pace: &Pace) -> Result<bool, TierError> {
         let is_on = self.machine.borrow().settings().tiering.is_on;
-        // Followers leave the objects alone.
+        // Followers neither upload nor delete objects.
         let changes_objects = self.machine.borrow().role().takes_appends();
         let uploads = is_on && changes_objects;
         if uploads
             && let Some(closed) = self.next_with_aborted(files)
             && let Err(error) = self.free_of_aborted(files, closed, pace).await
         {
-            tracing::warn!(log = %self.log, partition = %self.partition, %error, "a segment with aborted records is not tiered yet");
+            tracing::warn!(log = %self.log, partition = %self.partition, %error, "cannot remove the aborted records from a segment, so it is not tiered yet");
         }
         let uploaded = match self.next_upload(files).filter(|_| uploads) {
             Some(closed) => {
@@ -279,8 +290,9 @@ impl Shell {
         };
         let let_go = if is_on { self.let_go(files, tier).await } else { Ok(()) };
         if changes_objects && let Err(error) = self.delete_gone(files, tier).await {
-            // Who may write and not delete shall not wait with what is to be written. It is tried again, at last by a sweep.
-            tracing::warn!(log = %self.log, partition = %self.partition, %error, "objects of what is gone stay for now");
+            // A failed deletion must not delay uploads, because the credentials may allow writing but not deleting. The
+            // deletion is retried later, at the latest by a sweep.
+            tracing::warn!(log = %self.log, partition = %self.partition, %error, "cannot delete the objects of removed segments yet");
         }
         uploaded.and(let_go)?;
         if changes_objects {
@@ -289,7 +301,7 @@ impl Shell {
         Ok(uploads && self.next_upload(files).is_some())
     }
 
-    /// The oldest closed segment that cannot go to the store because of aborted records.
+    /// Returns the oldest closed segment that cannot be uploaded because it has aborted records.
     fn next_with_aborted(&self, files: &Files) -> Option<Closed> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let settled = machine.settled();
@@ -299,8 +311,9 @@ impl Shell {
         closed.find(|closed| !is_stored(&manifest, closed) && has_aborted(closed)).copied()
     }
 
-    /// The oldest closed segment that is to go to the store. One with damage stays: rot is not made permanent. So does one
-    /// that is not final, and one with records of an aborted transaction: replicas that read it there would not know of them.
+    /// Returns the oldest closed segment that is ready for upload. A corrupt segment is skipped, so that the corruption
+    /// does not become permanent. So is a segment that is not yet committed. A segment with aborted records is skipped
+    /// too, because replicas that read the object could not identify those records.
     fn next_upload(&self, files: &Files) -> Option<Closed> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let is_full = manifest.remote.len() >= REMOTE_SEGMENTS_MAX;
@@ -320,7 +333,7 @@ impl Shell {
             .copied()
     }
 
-    /// The segment in the store, if that is where it has to be read.
+    /// Returns the segment's object, if the segment must be read from the object store.
     pub(super) fn remote_of(
         &self,
         files: &Files,
@@ -335,7 +348,7 @@ impl Shell {
         Ok(Some(RemoteFile::new(tier, prefix, ObjectName::of(remote), remote.bytes)))
     }
 
-    /// Lets go of the files of segments that are in the store and that local retention does not keep. Oldest first.
+    /// Deletes the local files of uploaded segments that exceed local retention, oldest first.
     async fn let_go(&self, files: &Files, tier: &Tier) -> Result<(), TierError> {
         let not_kept = self.not_kept(files);
         if self.has_replicas() {
@@ -349,7 +362,8 @@ impl Shell {
         Ok(())
     }
 
-    /// Lets go of the file of a segment that is in the store, one of those that are going. Says whether it went.
+    /// Deletes the local file of one uploaded segment, and returns whether it was deleted. `going` lists all segments
+    /// whose files are being deleted.
     async fn let_go_of(
         &self,
         files: &Files,
@@ -359,10 +373,10 @@ impl Shell {
     ) -> Result<bool, TierError> {
         let remote = remote_of(&files.manifest.get(), closed).copied();
         let Some(remote) = remote else { return Ok(false) };
-        // The bucket may have been cleaned meanwhile, and the file here is then the last copy.
+        // Check the object first: if the bucket was emptied since the upload, the local file is the last copy.
         let (prefix, name) = (tier.prefix(self.log, self.partition), ObjectName::of(&remote));
         self.verify_length(tier, &name.segment(&prefix), remote.bytes).await?;
-        // What was asked took its time: a swap may have put another segment in this place.
+        // A swap may have replaced the segment during the request to the object store.
         let turn = files.removing.take().await;
         let is_still = files.update_to_free(going, |manifest| {
             let swapped =
@@ -385,7 +399,7 @@ impl Shell {
         Ok(true)
     }
 
-    /// The segments in the store whose files local retention does not keep. Oldest first.
+    /// Returns the uploaded segments whose local files exceed local retention, oldest first.
     fn not_kept(&self, files: &Files) -> Vec<Closed> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let tiering = machine.settings().tiering;
@@ -411,7 +425,8 @@ impl Shell {
         chosen
     }
 
-    /// Removes the file of a segment that is in the store. Its indexes stay: they are small, and make a lookup one read.
+    /// Deletes the local file of an uploaded segment. Its indexes are kept, because they are small and reduce a lookup
+    /// to one read.
     async fn remove_file(&self, files: &Files, base: Offset) -> Result<(), IoError> {
         files.readers.forget(base);
         let path = files.dir.join(segment_name(base));
@@ -432,7 +447,7 @@ impl Shell {
         Err(TierError::Unsound { key: key.to_owned(), sent, found })
     }
 
-    /// Deletes the objects of segments that the manifest has forgotten.
+    /// Deletes the objects of segments that were removed from the manifest.
     async fn delete_gone(&self, files: &Files, tier: &Tier) -> Result<(), TierError> {
         let prefix = tier.prefix(self.log, self.partition);
         loop {
@@ -445,7 +460,8 @@ impl Shell {
         }
     }
 
-    /// Deletes what no manifest names and is old enough: once after the start, then now and then.
+    /// Deletes sufficiently old objects that the manifest does not list. It runs once after a start, and then
+    /// periodically.
     async fn sweep(&self, files: &Files, tier: &Tier) -> Result<(), TierError> {
         let epoch = self.object_epoch();
         let swept = files.tiering.swept.get();
@@ -459,7 +475,8 @@ impl Shell {
         let age = i64::try_from(ORPHAN_AGE_MIN.as_micros()).unwrap_or(i64::MAX);
         let oldest = Timestamp::new(time::unix_us().saturating_sub(age));
         let (mut orphans, mut is_tidy) = (Vec::new(), true);
-        // Those of this epoch may yet be agreed on, and those of later ones are another leader's.
+        // Delete only objects of earlier epochs. Objects of this epoch may still be agreed on, and later ones belong to
+        // another leader.
         let is_earlier = |name: &ObjectName| name.epoch < epoch.max(Epoch::new(1));
         let looked = tier.list(&prefix, |object| {
             let is_stage = object.key.contains('#');
@@ -473,20 +490,20 @@ impl Shell {
                 }
                 Some(_) => {}
                 None => {
-                    tracing::warn!(key = object.key, "an object that is not ours is left alone");
+                    tracing::warn!(key = object.key, "ignoring an unrecognised object under the partition's prefix");
                 }
             }
         });
         looked.await?;
-        // Whether they can be deleted or not: the next look is not before its time.
+        // Schedule the next sweep now, so that a failed deletion does not cause an early retry.
         files.tiering.swept.set(Some((epoch, time::now() + SWEEP_INTERVAL)));
         for key in &orphans {
             if let Err(error) = tier.delete(key).await {
-                tracing::warn!(%error, "an object that no manifest names stays for now");
+                tracing::warn!(%error, "cannot delete an orphaned object yet");
                 return Ok(());
             }
             tier.count(|stats| stats.orphans += 1);
-            tracing::info!(key, "an object that no manifest names was deleted");
+            tracing::info!(key, "deleted an orphaned object that no manifest lists");
         }
         let sent = files.tiering.sent.get();
         let may_come = sent.is_some_and(|sent| time::now().since(sent) < ORPHAN_AGE_MIN);
@@ -501,13 +518,15 @@ fn is_named(manifest: &Manifest, name: &ObjectName) -> bool {
 }
 
 impl Files {
-    /// Takes what ends at or below the low watermark out of a manifest: to be deleted once that is durable.
+    /// Removes the segments that end at or below the low watermark from a manifest, and returns them. Their objects
+    /// must be deleted only after the manifest is durable.
     pub(super) fn forget_remote(manifest: &mut Manifest) -> Vec<RemoteSegment> {
         let gone = manifest.remote.partition_point(|remote| remote.end <= manifest.low);
         manifest.remote.drain(..gone).collect()
     }
 
-    /// The manifest has forgotten these: their objects go with the next round. With replicas they go when all have forgotten them.
+    /// Queues objects that were removed from the manifest for deletion in the next round. In a replicated partition,
+    /// objects are instead deleted once the replicas have agreed to remove them.
     pub(super) fn note_gone(&self, gone: Vec<RemoteSegment>) {
         let has_replicas = self.manifest.get().replica.is_some();
         if self.tier.is_some() && !gone.is_empty() && !has_replicas {

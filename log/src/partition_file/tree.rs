@@ -1,16 +1,17 @@
-//! The Merkle tree of a partition while it runs: a task of the background class hashes what was synced.
+//! Maintains the Merkle tree of an open partition. A task in the background class hashes the synced records.
 //!
-//! Nothing of it stands between a client and its acknowledgement. The task reads what is on stable storage as any reader does,
-//! from the tail if it is still there, and keeps the nodes in memory until the next checkpoint. The tail has a share for what
-//! waits to be hashed, so that even a short one need not be read back; what lags further is given up and read from the file.
-//! Where a CPU is left for it, a thread of the pool hashes what is worth the trip, over the bytes where they are; else the core
-//! hashes, in pieces between which everybody else may run. A checkpoint is: nodes into their file, sync, then the state file with
-//! peaks, statement and signature, and only then does anybody hear of it. A crash at any point leaves the checkpoint before, and
-//! the task hashes again what came after it: at most an interval and what it lagged behind.
+//! Hashing never delays an acknowledgement. The task reads synced records like any other reader, from the tail if
+//! possible, and keeps the new nodes in memory until the next checkpoint. The tail has an extra allowance for unhashed
+//! records, so that even a small tail avoids reading them back. Records beyond that allowance are evicted and read from
+//! the file. If a CPU is spare, a pool thread hashes sufficiently large reads in place. Otherwise the core hashes them
+//! in chunks and yields between chunks. A checkpoint writes and syncs the nodes, then writes the state file with the
+//! peaks, the statement and the signature, and only then is published. A crash at any point leaves the previous
+//! checkpoint, and the task rehashes the later records: at most one interval plus its lag.
 //!
-//! The writer wakes the task when it was idle and a group was written, or when there is enough for a trip to a thread, or a
-//! mebibyte where the core hashes: a wake-up per group would cost the core more than the hashes of small groups. What comes
-//! during a trip goes with the next one, or with the next checkpoint.
+//! The writer wakes an idle task when a write group has been written. Otherwise it wakes the task only when enough data
+//! for a pool thread has accumulated, or 1 MiB if the core does the hashing. A wake-up per group would cost the core
+//! more than hashing small groups. Records that arrive while a thread is hashing are handled by the next job or at the
+//! next checkpoint.
 
 mod nodes;
 mod opening;
@@ -48,34 +49,35 @@ use nodes::{End, NodeFile};
 use replicas::next_checkpoint;
 pub use restoring::TreeRestore;
 
-/// Bytes that may be written before the task is woken although it has something to do already.
+/// The number of written bytes after which the task is woken even though it already has work scheduled.
 const WAKE_BYTES: u64 = READ_BYTES_MAX as u64;
 
-/// How long it waits for a sync of what was written without one.
+/// The time that the task waits for unsynced records to be synced.
 const SYNC_WAIT: Duration = Duration::from_millis(20);
 
 const _: () = assert!(SYNC_WAIT.as_millis() < UNSYNCED_AGE_MAX.as_millis());
 
-/// How long the tree stands still after a call of the file system failed.
+/// The backoff after a failed file system call.
 const FAILED_WAIT: Duration = Duration::from_secs(5);
 
-/// The tree of a partition. Invariant: `published` is on stable storage with all of its nodes; the frontier goes on from it,
-/// unless the nodes are being made again.
+/// The Merkle tree of a partition. Invariant: `published` and all of its nodes are on stable storage, and the frontier
+/// extends it unless the nodes are being rebuilt.
 pub(super) struct Tree {
     proofs: Proofs,
     grown: RefCell<Grown>,
     file: RefCell<Option<Rc<NodeFile>>>,
-    /// Something to do for the task.
+    /// Notified when the hashing task has work.
     due: Event,
-    /// The task wants to hear when so many bytes have been written.
+    /// The total of written bytes at which the writer wakes the hashing task.
     wake_at: Cell<u64>,
-    /// Bytes that were read to be hashed: from memory, and from files.
+    /// The number of bytes read for hashing, from memory and from files.
     read: Cell<(u64, u64)>,
-    /// Closed segments below it have their roots beside them, as far as they are here.
+    /// The offset below which all local closed segments have a root file.
     rooted: Cell<Offset>,
-    /// Somebody wants a checkpoint of now, whether the tree has grown or not.
+    /// Whether a new checkpoint was requested, even if the tree has not grown.
     is_asked: Cell<bool>,
-    /// The newest checkpoint that clients may know. With other replicas most of them keep it.
+    /// The newest checkpoint that is visible to clients. In a replicated partition, a majority of the replicas stores
+    /// it.
     told: Cell<Option<Published>>,
     replicas: replicas::Replicas,
 }
@@ -83,29 +85,30 @@ pub(super) struct Tree {
 #[derive(Default)]
 struct Grown {
     frontier: Frontier,
-    /// Nodes that are not in the file yet.
+    /// The nodes that have not been written to the file yet.
     pending: Vec<Node>,
     published: Option<TreeState>,
-    /// The nodes below `published` are being made again.
+    /// The state of the rebuild, while the nodes of `published` are being rebuilt.
     rebuild: Option<Rebuild>,
-    /// They were, in this life.
+    /// Whether the nodes were rebuilt since the partition was opened.
     was_rebuilt: bool,
     fault: Option<TreeFault>,
-    /// What was published in an earlier life is known.
+    /// Whether the checkpoint published before the partition was opened has been loaded.
     is_open: bool,
 }
 
-/// How far nodes have come that are made again.
+/// The progress of a rebuild of the tree's nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rebuild {
-    /// Not at the size of the checkpoint.
+    /// The rebuilt tree is still smaller than the checkpoint.
     Behind,
-    /// They have its root.
+    /// The rebuilt tree has reached the checkpoint and matches its root.
     Proven,
 }
 
 impl Grown {
-    /// What was published is known, or will not be. While files cannot be read nobody knows, and they are tried again.
+    /// Returns whether the published checkpoint is known, or can never be known. After an I/O error it is still
+    /// undecided, because the files are read again.
     const fn is_decided(&self) -> bool {
         match self.fault {
             Some(TreeFault::Io(_)) | None => self.is_open,
@@ -113,7 +116,7 @@ impl Grown {
         }
     }
 
-    /// Appends a leaf. If this makes nodes again, they must lead to the root that was published.
+    /// Appends a leaf. During a rebuild, fails if the tree reaches the checkpoint's size with a different root.
     fn push(&mut self, leaf: Node) -> Result<(), TreeFault> {
         self.frontier.append(leaf, &mut self.pending);
         let Some(state) = self.published.as_ref() else { return Ok(()) };
@@ -149,7 +152,7 @@ impl Tree {
         }
     }
 
-    /// The writer has come so far.
+    /// Wakes the hashing task if the writer's total of written `bytes` has reached `wake_at`.
     pub(super) fn written(&self, bytes: u64) {
         if bytes >= self.wake_at.get() {
             self.wake_at.set(u64::MAX);
@@ -157,18 +160,18 @@ impl Tree {
         }
     }
 
-    /// Wakes the task, to see that the partition closes.
+    /// Wakes the hashing task, for example so that it notices that the partition is closing.
     pub(super) fn wake(&self) {
         self.due.notify_all();
     }
 
-    /// Offset below which every record is in a tree that was published, and whose nodes need no record any more.
+    /// Returns the offset below which every record is in a published tree and is not needed to rebuild its nodes.
     fn published_end(&self) -> Offset {
         let told = self.told.get().filter(|_| self.grown.borrow().rebuild.is_none());
         told.map_or(Offset::ZERO, |told| told.checkpoint.end_offset)
     }
 
-    /// Counts what was read to be hashed.
+    /// Adds a read to the statistics of hashed bytes.
     fn count(&self, read: &Read) {
         let (memory, file) = self.read.get();
         let bytes = read.len() as u64;
@@ -179,7 +182,7 @@ impl Tree {
         });
     }
 
-    /// Whether there is something that no checkpoint covers.
+    /// Returns whether the tree has leaves that no checkpoint covers.
     fn has_news(&self) -> bool {
         let grown = self.grown.borrow();
         let published = grown.published.as_ref().map_or(0, |state| state.frontier.size());
@@ -188,7 +191,7 @@ impl Tree {
 }
 
 impl Partition {
-    /// How far the tree has come, or `None` if the log has no proofs.
+    /// Returns the status of the Merkle tree, or `None` if the log has no proofs.
     #[must_use]
     pub fn tree_status(&self) -> Option<TreeStatus> {
         let tree = self.shell.tree.as_ref()?;
@@ -209,8 +212,9 @@ impl Partition {
         })
     }
 
-    /// Makes another checkpoint if the newest is older than `age`: of a log that does not grow its time tells until when there was
-    /// nothing new. Resolves when it was told, or none can be made. May be dropped.
+    /// Creates a new checkpoint if the newest one is older than `age`. For a log that is not growing, the checkpoint's
+    /// time shows that nothing was appended until then. Resolves when the checkpoint is published or cannot be created.
+    /// The future may be dropped.
     pub async fn restate(&self, age: Duration) {
         let Some(tree) = &self.shell.tree else { return };
         let is_old = |published: &Published| {
@@ -230,18 +234,20 @@ impl Partition {
         }
     }
 
-    /// Nothing from here on may be removed from the log: no published tree holds it. `None` if the log has no proofs.
+    /// Returns the offset below which published checkpoints cover all records. Records at or above it must not be
+    /// deleted. Returns `None` if the log has no proofs.
     #[must_use]
     pub fn proven_until(&self) -> Option<Offset> {
         self.shell.tree.as_ref().map(|tree| tree.published_end())
     }
 
-    /// Resolves when no record below `offset` is needed any more to prove anything. At once if the log has no proofs.
+    /// Resolves when no record below `offset` is needed for proofs any more. Resolves immediately if the log has no
+    /// proofs.
     pub(super) async fn until_proven(&self, offset: Offset) -> Result<(), TruncateError> {
         let Some(tree) = &self.shell.tree else { return Ok(()) };
         loop {
             let changed = self.shell.changed.listen();
-            // A follower that removes what it has not hashed gets the nodes from its leader, which has.
+            // A follower may delete records that it has not hashed, because it can copy their nodes from its leader.
             let follows = self.shell.machine.borrow().role() == Role::Follower;
             if tree.published_end() >= offset || follows && tree.grown.borrow().fault.is_none() {
                 return Ok(());
@@ -257,7 +263,7 @@ impl Partition {
         }
     }
 
-    /// Starts the task.
+    /// Starts the hashing task.
     pub(super) fn grow_tree(&self) {
         if let Some(tree) = self.shell.tree.clone() {
             let partition = self.clone();
@@ -266,15 +272,15 @@ impl Partition {
     }
 }
 
-/// Grows the tree until the partition closes or the tree cannot grow. After a call that failed it goes on from the files, as after
-/// a start.
+/// Extends the tree until the partition closes or the tree stops with a fault. After an I/O error, it reloads the tree
+/// from its files, as it does after a start.
 async fn run(partition: &Partition, tree: &Tree) {
     let shell = &partition.shell;
     let Some(files) = &shell.files else { return };
     while let Err(fault) = open_and_grow(partition, tree, files).await {
         replicas::note(partition, &fault);
         tree.grown.borrow_mut().fault = Some(fault);
-        // Nobody will hash what the tail keeps for it.
+        // Hashing has stopped, so the tail no longer needs to keep unhashed records.
         shell.machine.borrow_mut().note_hashed(Offset::new(u64::MAX));
         tree.grown.borrow_mut().pending = Vec::new();
         shell.changed.notify_all();
@@ -284,7 +290,7 @@ async fn run(partition: &Partition, tree: &Tree) {
     }
 }
 
-/// Waits until the file system may answer again. `false` if the partition closes.
+/// Waits for the backoff after an I/O error. Returns `false` if the partition closes.
 async fn wait_out(shell: &Shell, tree: &Tree) -> bool {
     let until = time::now().after(FAILED_WAIT);
     loop {
@@ -293,13 +299,14 @@ async fn wait_out(shell: &Shell, tree: &Tree) -> bool {
         if is_over(shell) || until <= now {
             return !is_over(shell);
         }
-        time::timeout(until.since(now), due).await.ok(); // Which of the two it was does not matter.
+        time::timeout(until.since(now), due).await.ok(); // A timeout and a notification are handled in the same way.
     }
 }
 
 async fn open_and_grow(partition: &Partition, tree: &Tree, files: &Files) -> Result<(), TreeFault> {
     let opened = opening::open(partition, tree, files).await;
-    // Also if it cannot grow: clients may know the checkpoint, and would take its absence for a rollback.
+    // Publish the stored checkpoint even if the tree cannot grow. Clients may have seen it, and would treat its absence
+    // as a rollback.
     if partition.shell.machine.borrow().role() != Role::Leader {
         tree.told.set(tree.grown.borrow().published.as_ref().map(|state| state.published));
     }
@@ -326,7 +333,7 @@ async fn grow(
             shell.machine.borrow_mut().note_hashed(hashed);
             settle(shell, tree, &mut end).await.map_err(failed)?;
             let has_room = make_room(tree, &mut end).await?;
-            // What came meanwhile goes with the next trip.
+            // Records that arrived in the meantime are left for the next hashing job.
             if !has_room || waiting_bytes(shell, tree) < trip_bytes() {
                 break;
             }
@@ -360,7 +367,7 @@ async fn grow(
         let room = trip_bytes().saturating_sub(waiting_bytes(shell, tree)).max(WAKE_BYTES);
         tree.wake_at.set(written + if wait.is_some() { room } else { 1 });
         match wait {
-            // Which of the two it was does not matter.
+            // A timeout and a notification are handled in the same way.
             Some(wait) => drop(time::timeout(wait, due).await),
             None => due.await,
         }
@@ -371,24 +378,25 @@ fn is_over(shell: &Shell) -> bool {
     matches!(shell.machine.borrow().phase(), Phase::Closing | Phase::Closed)
 }
 
-/// Whether something was appended that is not hashed, and will be once it is synced.
+/// Returns whether some appended records are not hashed yet, and will be once they are synced.
 fn is_behind(shell: &Shell, tree: &Tree) -> bool {
     let end = shell.machine.borrow().final_end();
     end.get() > tree.grown.borrow().frontier.records()
 }
 
-/// Bytes that are worth a trip by themselves. The core goes on until nothing is left: it gives way in between anyway.
+/// Returns the minimum number of waiting bytes that justifies another hashing job. It is zero if the core does the
+/// hashing, because the core yields between chunks anyway.
 fn trip_bytes() -> u64 {
     if away::has_spare_cpu() { MERKLE_TRIP_BYTES } else { 0 }
 }
 
-/// Bytes that readers see and that were not hashed; many if the tail has them no more.
+/// Returns the number of visible bytes that have not been hashed, or `u64::MAX` if the tail no longer has them.
 fn waiting_bytes(shell: &Shell, tree: &Tree) -> u64 {
     let hashed = Offset::new(tree.grown.borrow().frontier.records());
     shell.machine.borrow().readable_bytes(hashed)
 }
 
-/// Hashes what one read brings of what is settled. Says whether there was anything.
+/// Hashes the settled records of one read. Returns whether there were any.
 async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool, TreeFault> {
     let shell = &partition.shell;
     let unhashed = || {
@@ -401,7 +409,7 @@ async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool, TreeFault
     let is_much = shell.machine.borrow().readable_bytes(unhashed().start) >= MERKLE_AWAY_BYTES_MIN;
     let turn = if is_much && away::has_spare_cpu() { Some(away::turn().await) } else { None };
     let offsets = unhashed();
-    // A trip costs the same whatever is hashed on it.
+    // Read more for a pool thread, because the cost of the handover does not depend on the size.
     let bytes_max = if turn.is_some() { FETCH_READ_BYTES_MAX } else { READ_BYTES_MAX };
     let read = match partition.read(offsets.start, bytes_max).await {
         Ok(read) => read,
@@ -437,8 +445,8 @@ async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool, TreeFault
     }
 }
 
-/// The leaves of the batches in `pieces` that are below the end of `offsets`, the first of which begins where they do; and why
-/// they end early, if they do. On a thread of the pool.
+/// Computes the leaves of the batches in `pieces` that end within `offsets`. The first batch must start at
+/// `offsets.start`. Also returns the fault that ended the computation early, if any. This runs on a pool thread.
 fn leaves(
     pieces: &[&[u8]],
     offsets: &Range<Offset>,
@@ -459,7 +467,7 @@ fn leaves(
     (leaves, None)
 }
 
-/// The same on this core, in pieces between which others run.
+/// Hashes batches on this core and adds their leaves to the tree, yielding between chunks.
 async fn hash_here(
     tree: &Tree,
     slices: &[Slice],
@@ -477,7 +485,7 @@ async fn hash_here(
     Ok(is_any)
 }
 
-/// The offset after a batch that must begin at `from`; `None` if not all of it is below `until`.
+/// Returns the end offset of a batch, which must start at `from`. Returns `None` if the batch extends beyond `until`.
 fn place(batch: &Batch<'_>, from: Offset, until: Offset) -> Result<Option<Offset>, TreeFault> {
     let (base, next) = (batch.header().owner.base_offset, batch.header().next_offset());
     match next > until {
@@ -487,7 +495,7 @@ fn place(batch: &Batch<'_>, from: Offset, until: Offset) -> Result<Option<Offset
     }
 }
 
-/// Writes the nodes that are only in memory.
+/// Writes the nodes that exist only in memory.
 async fn write_nodes(tree: &Tree, end: &mut End) -> Result<(), IoError> {
     let file = tree.file.borrow().clone();
     let pending = tree.grown.borrow().pending.clone();
@@ -498,7 +506,7 @@ async fn write_nodes(tree: &Tree, end: &mut End) -> Result<(), IoError> {
     Ok(())
 }
 
-/// Writes the nodes that are only in memory, if they have become many. Says whether there is room for more.
+/// Writes the pending nodes if they have reached their limit. Returns whether there is room for more.
 async fn make_room(tree: &Tree, end: &mut End) -> Result<bool, TreeFault> {
     if tree.grown.borrow().pending.len() < MERKLE_PENDING_NODES_MAX {
         return Ok(true);
@@ -510,7 +518,8 @@ async fn make_room(tree: &Tree, end: &mut End) -> Result<bool, TreeFault> {
     }
 }
 
-/// Nodes that were made again, and lead to the root that was published, count once they are on stable storage.
+/// Completes a rebuild whose nodes match the published root. The rebuilt nodes take effect once they are on stable
+/// storage.
 async fn settle(shell: &Shell, tree: &Tree, end: &mut End) -> Result<(), IoError> {
     let is_proven = tree.grown.borrow().rebuild == Some(Rebuild::Proven);
     if is_proven {
@@ -522,13 +531,13 @@ async fn settle(shell: &Shell, tree: &Tree, end: &mut End) -> Result<(), IoError
         tree.grown.borrow_mut().rebuild = None;
         shell.changed.notify_all();
         tracing::warn!(
-            "the nodes of a tree were made again: they lead to the root that was published"
+            "the nodes of a Merkle tree were rebuilt and match the published root"
         );
     }
     Ok(())
 }
 
-/// Publishes a checkpoint: nodes, then statement, then it is told.
+/// Publishes a checkpoint: writes the nodes, then the state file, and then announces the checkpoint.
 async fn publish(
     shell: &Shell,
     tree: &Tree,
@@ -545,19 +554,20 @@ async fn publish(
             Ok(())
         }
         Err(error) if is_full(&error) => {
-            tracing::warn!(%error, "no space for a checkpoint, tried again");
+            tracing::warn!(%error, "no disk space for a Merkle checkpoint; will retry");
             Ok(())
         }
         Err(error) => Err(failed(error)),
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "the shape that map_err wants")]
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
 fn failed(error: IoError) -> TreeFault {
     TreeFault::Io(Fault::from(&error))
 }
 
-/// The state file of everything that was hashed so far. Its time is later than that of the one before.
+/// Builds the tree state for all records hashed so far. The time of its checkpoint is later than that of the previous
+/// checkpoint.
 fn next_state(shell: &Shell, tree: &Tree) -> TreeState {
     let grown = tree.grown.borrow();
     let before = grown.published.as_ref().map(|state| state.published.checkpoint);

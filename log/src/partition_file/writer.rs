@@ -1,4 +1,4 @@
-//! The writer task: asks the machine what to do, does it, tells it.
+//! The writer task, which polls the state machine for work, performs the I/O, and reports the result.
 
 use std::rc::Rc;
 
@@ -24,7 +24,7 @@ pub(super) fn run(shell: Rc<Shell>) -> crate::Boxed<'static, ()> {
                 (Some(Work::Write(write)), Some(files)) => write_group(&shell, files, write).await,
                 (Some(Work::Roll(base)), Some(files)) => roll(&shell, files, base).await,
                 (Some(Work::Sync), Some(files)) => start_sync(&shell, files),
-                (Some(_), None) => unreachable!("a memory-only log has no work on disk"),
+                (Some(_), None) => unreachable!("an in-memory log has no disk operations"),
                 (None, _) => {
                     let (phase, wakes_in) = {
                         let machine = shell.machine.borrow();
@@ -32,7 +32,7 @@ pub(super) fn run(shell: Rc<Shell>) -> crate::Boxed<'static, ()> {
                     };
                     match wakes_in {
                         _ if phase == Phase::Closed => break,
-                        // Which of the two it was does not matter: the machine is asked again.
+                        // After both a timeout and a notification, the state machine is polled again.
                         Some(wait) => drop(time::timeout(wait, work_came).await),
                         None if may_rest && shell.has_no_record() => {
                             if time::timeout(IDLE_MARK_AFTER, work_came).await.is_err() {
@@ -65,7 +65,7 @@ async fn write_group(shell: &Rc<Shell>, files: &Files, write: Write) {
     let result = match (written, write.mode) {
         (Err(error), _) if is_full(&error) => Err((error, true)),
         (Err(error), _) => Err((error, false)),
-        // A sync that fails is never tried again, whatever it says.
+        // A failed sync is never retried, whatever the error.
         (Ok(()), Mode::PlainThenSync) => {
             head.file().sync_data().await.map_err(|error| (error, false))
         }
@@ -73,7 +73,7 @@ async fn write_group(shell: &Rc<Shell>, files: &Files, write: Write) {
     };
     drop(write);
     if shell.is_over() {
-        return; // Deleted meanwhile, or a sync beside it failed: nobody waits for this one.
+        return; // The partition was deleted, or a concurrent sync failed, so nothing waits for this write.
     }
     match result {
         Ok(()) => {
@@ -89,41 +89,42 @@ async fn write_group(shell: &Rc<Shell>, files: &Files, write: Write) {
     }
 }
 
-/// Tells the machine, and the operator, that the disk failed.
+/// Reports a disk failure to the state machine and to the operator.
 fn fail(shell: &Shell, error: &IoError, full: bool) {
     let fault = Fault::from(error);
     let (log, partition) = (shell.log, shell.partition);
     if full {
-        // Once a second as long as it lasts: the sink tells the operator.
-        tracing::debug!(%log, %partition, %error, "appends are refused for now");
+        // This repeats once per second while the disk is full, so log at debug level. The sink informs the operator.
+        tracing::debug!(%log, %partition, %error, "appends are temporarily rejected");
         shell.sink.starved(fault);
         let lost = shell.machine.borrow_mut().starve(fault, now());
         if !lost.is_empty() {
             let (from, to) = (lost.start, lost.end);
             tracing::error!(
                 %log, %partition, %from, %to,
-                "closed without space for records that were acknowledged from memory: they are lost"
+                "the partition closed on a full disk: records that were acknowledged from memory are lost"
             );
         }
     } else {
-        tracing::error!(%log, %partition, %error, "poisoned: nothing is acknowledged any more");
+        tracing::error!(%log, %partition, %error, "the partition is poisoned: no further appends are acknowledged");
         let lost = shell.machine.borrow_mut().poison(fault);
         if !lost.is_empty() {
             let (from, to) = (lost.start, lost.end);
             tracing::error!(
                 %log, %partition, %from, %to,
-                "records that were acknowledged from memory cannot be written: copy them, they are lost when the server stops"
+                "records that were acknowledged from memory cannot be written: copy them now, \
+                 because they are lost when the server stops"
             );
         }
         shell.changed.notify_all();
     }
 }
 
-/// Syncs what is written while the writer goes on.
+/// Syncs the written data in a separate task while the writer continues.
 fn start_sync(shell: &Rc<Shell>, files: &Files) {
     let (shell, head) = (Rc::clone(shell), Rc::clone(&files.head.borrow()));
     let Some(pass) = shell.background.enter() else { return };
-    // The gate waits for it.
+    // The task can be detached because the gate waits for it.
     spawn_durable("partition sync", async move {
         match head.file().sync_data().await {
             Ok(()) if shell.is_over() => {}
@@ -140,14 +141,14 @@ fn start_sync(shell: &Rc<Shell>, files: &Files) {
 }
 
 impl Shell {
-    /// Whether its segment is there for records to come only.
+    /// Returns whether the active segment file has no records yet.
     pub(super) fn has_no_record(&self) -> bool {
         let machine = self.machine.borrow();
         let head = machine.head();
         self.files.is_some() && head.index.end_offset() == head.segment
     }
 
-    /// Closes the segment until there is something to write.
+    /// Closes the active segment's file until there is something to write.
     async fn rest(&self) {
         if let Some(files) = &self.files {
             let head = Rc::clone(&files.head.borrow());
@@ -155,12 +156,12 @@ impl Shell {
         }
     }
 
-    /// Nothing more is written or acknowledged.
+    /// Returns whether the partition has stopped writing and acknowledging, because it is closed or poisoned.
     fn is_over(&self) -> bool {
         matches!(self.machine.borrow().phase(), Phase::Closed | Phase::Poisoned(_))
     }
 
-    /// A write or sync of the segment failed that the writer task does not wait for.
+    /// Handles the failure of a write or sync of the segment that ran outside the writer task.
     pub(super) fn fail_beside(&self, error: &IoError) {
         if !self.is_over() {
             fail(self, error, false);
@@ -170,7 +171,7 @@ impl Shell {
     }
 }
 
-/// Makes the next segment the one that is written.
+/// Makes the next segment the active one.
 async fn roll(shell: &Rc<Shell>, files: &Files, base: Offset) {
     match next_segment(shell, files, base).await {
         Ok(next) => {
@@ -181,8 +182,8 @@ async fn roll(shell: &Rc<Shell>, files: &Files, base: Offset) {
             shell.checkpoint_position.set(0);
             shell.finish_segment(closed, index, before);
         }
-        // Nothing of the new segment is used, so the state of the disk is known, unless its name is
-        // there: then a recovery would take the old segment to end where it starts.
+        // The new segment is unused, so the state of the disk is known once its file is removed. If the file remained,
+        // recovery would assume that the old segment ends where the new one starts.
         Err(error) => match unname(files, base).await {
             Ok(()) => fail(shell, &error, true),
             Err(error) => fail(shell, &error, false),
@@ -190,7 +191,7 @@ async fn roll(shell: &Rc<Shell>, files: &Files, base: Offset) {
     }
 }
 
-/// Removes a segment that was made in part.
+/// Durably deletes a partially created segment.
 async fn unname(files: &Files, base: Offset) -> Result<(), IoError> {
     segment_file::remove_if_there(&files.dir.join(segment_name(base))).await?;
     file::sync_dir(&files.dir).await
@@ -208,7 +209,7 @@ async fn next_segment(shell: &Shell, files: &Files, base: Offset) -> Result<Segm
     segment_file::name(&files.dir, prepared, base).await
 }
 
-/// Prepares the next segment; if need be in the space of files that wait to be used again.
+/// Prepares the next segment. If the disk is full, deletes the recycled files and retries.
 async fn prepare(shell: &Shell, files: &Files) -> Result<SegmentFile, IoError> {
     let header = shell.next_header();
     match segment_file::prepare(&files.dir, &files.recycle, &header).await {

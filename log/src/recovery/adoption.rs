@@ -1,15 +1,15 @@
-//! The adoption: brings the end of the log to stable storage before it is promised.
+//! Adoption: rewrites the end of the log to stable storage before recovery promises that it is durable.
 //!
-//! What a scan finds behind the last promise was readable, and that is all that is known of it. It
-//! may be there because a process ended between a write and a sync; a sync makes that durable. Or a
-//! sync had failed: then the system may take it for clean, no later sync writes it, and a loss of
-//! power takes back what was readable all the time. Only writing it again helps against both.
+//! The data that a scan finds after the last promise is only known to be readable. If the process ended between a write
+//! and its sync, a new sync would make the data durable. But if a sync failed, the kernel may treat the pages as clean:
+//! no later sync writes them, and a power failure loses data that was readable until then. Only rewriting the data
+//! covers both cases.
 //!
-//! The bytes are read again, by a second scan that must find every group as the first one did, and
-//! go back to where they came from. So a read that is wrong this time cannot replace what is right
-//! on disk, and a write that is torn mixes equal bytes: it may be broken off anywhere and repeated.
+//! A second scan rereads the bytes and must find the same write groups as the first. The bytes are then written back to
+//! the same position. A faulty second read therefore cannot overwrite correct data, and a torn write only mixes
+//! identical bytes. Adoption can be interrupted at any point and repeated.
 //!
-//! It knows no file: bytes go in, checked blocks come out.
+//! This module does no I/O: the caller supplies bytes and receives verified blocks.
 
 use std::fmt;
 
@@ -17,19 +17,19 @@ use super::scan::{End, Event, Need, Scan, Subject};
 use crate::limits::READ_BYTES_MAX;
 use crate::segment::{BLOCK_BYTES, FilePosition};
 
-/// Checked bytes that are worth a write before the end.
+/// The minimum number of verified bytes per write, except for the last write.
 const PIECE_BYTES_MIN: usize = READ_BYTES_MAX;
 
-/// The file gave other bytes than the scan was given.
+/// The error that the file returned different bytes than during the first scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Changed;
 
-/// Whole blocks to be written, on stable storage when that is done.
+/// Whole blocks that the caller must write synchronously.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Piece {
-    /// Where: a block boundary.
+    /// The position of the write, which is a block boundary.
     pub(crate) position: FilePosition,
-    /// The blocks; zeros behind the end of the log.
+    /// The content of the blocks, padded with zeros after the end of the log.
     pub(crate) bytes: Vec<u8>,
 }
 
@@ -39,22 +39,24 @@ impl fmt::Debug for Piece {
     }
 }
 
-/// The adoption. Invariant: `bytes` lie at `position` and were checked, but for what is vouched for.
+/// The state machine that rewrites the end of a log. Invariant: `bytes` belongs at `position` and has been verified,
+/// except for the part that is known to be durable.
 #[derive(Debug)]
 pub(crate) struct Adoption {
     scan: Scan,
     end: FilePosition,
-    /// A block boundary.
+    /// The position of `bytes`, which is a block boundary.
     position: FilePosition,
     bytes: Vec<u8>,
-    /// Bytes of the first block that are vouched for and written with the rest; still to come.
+    /// The number of bytes at the start of the first block that have yet to be supplied. They are known to be durable,
+    /// but are rewritten with the rest.
     lead: usize,
     events: Vec<Event>,
 }
 
 impl Adoption {
-    /// Of what lies before `end` and nobody vouches for; `None` if there is nothing. `subject` is
-    /// what is known about the segment.
+    /// Starts the adoption of the data before `end` that is not known to be durable. Returns `None` if there is no such
+    /// data. `subject` describes the segment.
     pub(crate) fn new(subject: Subject, end: &End) -> Option<Self> {
         let vouched = end.vouched;
         if vouched.position == end.position {
@@ -78,7 +80,7 @@ impl Adoption {
         })
     }
 
-    /// The bytes to supply next, or `None` if all are there.
+    /// Returns the byte range to supply next, or `None` if all bytes have been supplied.
     pub(crate) fn need(&self) -> Option<Need> {
         if self.lead > 0 {
             return Some(Need { position: self.position, len: self.lead });
@@ -86,10 +88,10 @@ impl Adoption {
         self.scan.need().ok().filter(|need| need.position < self.end)
     }
 
-    /// Takes the bytes that [`Self::need`] asked for.
+    /// Consumes the bytes that [`Self::need`] requested.
     ///
     /// # Errors
-    /// If they are not what the first scan was given. Nothing of them was or will be written.
+    /// Fails if the bytes differ from those of the first scan. None of them has been or will be written.
     pub(crate) fn supply(&mut self, bytes: &[u8]) -> Result<(), Changed> {
         self.bytes.extend_from_slice(bytes);
         if self.lead > 0 {
@@ -98,11 +100,11 @@ impl Adoption {
             return if whole { Ok(()) } else { Err(Changed) };
         }
         self.scan.supply(bytes, &mut self.events);
-        self.events.clear(); // The first scan reported the same.
+        self.events.clear(); // The first scan already reported these events.
         if self.scan.runs() { Ok(()) } else { Err(Changed) }
     }
 
-    /// Blocks to write now, if there are enough, or all are there.
+    /// Returns the blocks to write now, if enough have accumulated or all bytes have been supplied.
     pub(crate) fn piece(&mut self) -> Option<Piece> {
         let (is_last, len) = (self.need().is_none(), self.bytes.len());
         let len = if is_last { len } else { len - len % BLOCK_BYTES };

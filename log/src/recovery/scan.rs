@@ -1,8 +1,8 @@
-//! The scan of one segment: asks for bytes, checks groups, and applies the decision table.
+//! The recovery scan of one segment: requests bytes, verifies write groups, and applies the decision table.
 //!
-//! It knows no file: [`Scan::need`] says which bytes it wants next and [`Scan::supply`] takes them,
-//! so the tests scan byte vectors and the shell scans files with the same code. What it finds comes
-//! out as [`Event`]s in file order.
+//! The scan does no I/O: [`Scan::need`] returns the byte range that it needs next, and [`Scan::supply`] consumes those
+//! bytes. The same code therefore scans byte vectors in tests and files in the shell. It reports its findings as
+//! [`Event`]s in file order.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,117 +15,118 @@ use crate::limits::{APPEND_BYTES_MAX, GATHER_LARGE_BYTES, READ_BYTES_MAX};
 use crate::mark::{Incarnation, Mark, MarkFlags, StampKey};
 use crate::segment::FilePosition;
 
-/// Longest group: what a gather holds, or one append.
+/// The maximum length of a write group in bytes: a full write buffer or a single append, whichever is larger.
 pub(crate) const GROUP_BYTES_MAX: usize = max_of(GATHER_LARGE_BYTES, APPEND_BYTES_MAX);
 
 const fn max_of(one: usize, other: usize) -> usize {
     if one > other { one } else { other }
 }
 
-/// Where the last recovery of the partition opened its incarnation.
+/// The position at which the partition's last recovery started its incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Opening {
-    /// The segment.
+    /// The base offset of the segment.
     pub(crate) segment: Offset,
-    /// Marks at or behind this place are not older than the incarnation.
+    /// The byte position in the segment. No valid commit mark at or after it has an older incarnation.
     pub(crate) position: FilePosition,
-    /// The incarnation.
+    /// The incarnation that started there.
     pub(crate) incarnation: Incarnation,
 }
 
-/// What is known about a segment before it is scanned.
+/// The input of a scan: the facts that are known about a segment beforehand.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subject {
     /// Base offset of the segment.
     pub(crate) segment: Offset,
-    /// Stamps its marks.
+    /// The key that stamps the file's commit marks.
     pub(crate) key: StampKey,
-    /// Length of the file.
+    /// The length of the file, in bytes.
     pub(crate) file_len: u64,
-    /// No segment follows.
+    /// Whether this is the last segment of the partition.
     pub(crate) last: bool,
-    /// Every record below it was on stable storage, says the next segment or the checkpoint.
+    /// The offset below which every record was on stable storage, according to the next segment or the checkpoint.
     pub(crate) promised: Offset,
-    /// Where to start: a mark lies there, or the stream ends.
+    /// The position at which the scan starts, which is a commit mark or the end of the stream.
     pub(crate) start: FilePosition,
-    /// Offset of the first record at or behind `start`.
+    /// The offset of the first record at or after `start`.
     pub(crate) start_offset: Offset,
-    /// No mark at or behind `start` is older.
+    /// The oldest incarnation that a valid commit mark at or after `start` can have.
     pub(crate) incarnation: Incarnation,
-    /// Where the last recovery opened its incarnation, if known.
+    /// The position at which the last recovery started its incarnation, if known.
     pub(crate) opening: Option<Opening>,
 }
 
-/// Bytes that the scan wants.
+/// The byte range that the scan needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Need {
-    /// From where.
+    /// The start of the range.
     pub(crate) position: FilePosition,
-    /// How many; fewer are supplied only where the file ends.
+    /// The number of bytes. The caller may supply fewer only at the end of the file.
     pub(crate) len: usize,
 }
 
-/// What the scan found, in file order.
+/// A finding of the scan. Events are reported in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     /// A batch that is part of the log.
     Batch { header: BatchHeader, position: FilePosition },
-    /// Records that were promised and cannot be read.
+    /// Records that were known to be on stable storage but cannot be read.
     Damaged(Damage),
-    /// The log was ended before unfinished writes.
+    /// The log was truncated before incomplete writes.
     Cut(Cut),
 }
 
-/// How far the stream is vouched for: everything before the place was on stable storage, says
-/// somebody who must know. A mark lies there, or the log ends.
+/// The point before which the whole stream is known to have been on stable storage. It is at a commit mark or at the
+/// end of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Vouched {
-    /// The place.
+    /// The byte position in the segment.
     pub(crate) position: FilePosition,
-    /// Offset of the first record at or behind it.
+    /// The offset of the first record at or after `position`.
     pub(crate) offset: Offset,
-    /// No mark at or behind it is older.
+    /// The oldest incarnation that a valid commit mark at or after `position` can have.
     pub(crate) incarnation: Incarnation,
 }
 
-/// Where the log ends in the segment.
+/// The end of the log in the scanned segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct End {
-    /// Where the next mark goes.
+    /// The position of the next commit mark.
     pub(crate) position: FilePosition,
-    /// The next offset.
+    /// The offset of the next record.
     pub(crate) offset: Offset,
-    /// The newest incarnation met.
+    /// The newest incarnation that the scan found.
     pub(crate) incarnation: Incarnation,
-    /// At or before `position`; what lies between was read, and that is all that is known of it.
+    /// The end of the data that is known to be durable, at or before `position`. The data between the two is only known
+    /// to be readable.
     pub(crate) vouched: Vouched,
-    /// Promised records before `offset` are gone: go on in a new segment only.
+    /// Whether synced records before `offset` are lost. If so, the log must continue in a new segment.
     pub(crate) lost: bool,
-    /// The last group goes on behind the end of the segment, because the log was cut within it. This is its mark for what stays,
-    /// to be written in place of the one in the file.
+    /// The replacement mark for the last write group, if the log was truncated inside that group. It covers only the
+    /// remaining batches, and must be written over the mark in the file.
     pub(crate) shortened: Option<Mark>,
 }
 
-/// A search for marks of ours behind a stop.
+/// A search for valid commit marks after the position where the scan stopped.
 #[derive(Clone, Copy, Debug)]
 struct Search {
     stop: Stop,
-    /// The group at the stop, if only bodies are damaged.
+    /// The mark of the write group at which the scan stopped, if only its batch bodies are corrupt.
     group: Option<Mark>,
-    /// Where it goes on.
+    /// The position at which the search continues.
     at: FilePosition,
-    /// The first mark found.
+    /// The first mark that the search found.
     first: Option<Mark>,
-    /// It goes to the end of the file, because any mark there may hold a promise.
+    /// Whether the search runs to the end of the file, because any mark there may show that records were synced.
     whole: bool,
 }
 
-/// How to read a group.
+/// The way in which a write group is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reading {
-    /// All of it or none.
+    /// Accept the whole group or none of it.
     Strict,
-    /// Batch by batch: the table said that the damaged ones are skipped.
+    /// Accept each intact batch, because the decision table chose to skip the corrupt ones.
     Salvage,
 }
 
@@ -137,46 +138,48 @@ enum State {
     Ended(End),
 }
 
-/// What the batches of a group are.
+/// The result of verifying the batches of a write group.
 enum Checked {
-    /// All as written.
+    /// All batches are intact.
     Whole(Kept),
-    /// The headers are as written, bodies are not.
+    /// The headers are intact, but at least one body is corrupt.
     Rotten(Kept),
-    /// Not the group that its mark describes.
+    /// The data does not match the group's commit mark.
     Torn,
 }
 
-/// What of a group belongs to the segment: all of it, unless the log was cut within the group.
+/// The part of a write group that belongs to the segment. This is the whole group, unless the log was truncated inside
+/// it.
 struct Kept {
-    /// The offset after the records.
+    /// The offset after the last kept record.
     end: Offset,
-    /// The mark for them.
+    /// The commit mark that describes the kept batches.
     mark: Mark,
 }
 
-/// The scan. Invariant: every record in `start_offset..offset` was reported as batch or damage.
+/// The scan of one segment. Invariant: every record in `start_offset..offset` has been reported as part of a batch or
+/// as corrupt.
 #[derive(Debug)]
 pub(crate) struct Scan {
     subject: Subject,
     position: FilePosition,
     offset: Offset,
     incarnation: Incarnation,
-    /// Every record below it was on stable storage, by all evidence so far.
+    /// The offset below which every record was on stable storage, according to all evidence so far.
     promised: Offset,
-    /// Highest offset that any mark behind a stop speaks of.
+    /// The highest base offset of any commit mark found after a stop.
     spoken: Offset,
-    /// The last mark of ours in the file, once a search has gone through all of it.
+    /// The position of the last valid commit mark, once a search has covered the whole file.
     last_mark: Option<FilePosition>,
-    /// The marks that were kept, from the last one on before which everything is vouched for. As
-    /// many as the groups of one stretch between syncs.
+    /// The accepted marks, starting with the last one before which all data is known to be durable. There are as many
+    /// as there are write groups between two syncs.
     doubted: VecDeque<Vouched>,
     shortened: Option<Mark>,
     state: State,
 }
 
 impl Scan {
-    /// Starts to scan.
+    /// Starts a scan.
     pub(crate) fn new(subject: Subject) -> Self {
         Self {
             subject,
@@ -192,12 +195,12 @@ impl Scan {
         }
     }
 
-    /// Whether nothing has stopped it so far: all that it was given is as it was written.
+    /// Returns whether the scan has not stopped so far, which means that all supplied data was intact.
     pub(super) const fn runs(&self) -> bool {
         matches!(self.state, State::Mark | State::Group(_, Reading::Strict))
     }
 
-    /// The bytes to supply next, or where the log ends.
+    /// Returns the byte range to supply next, or the end of the log once the scan is complete.
     pub(crate) fn need(&self) -> Result<Need, End> {
         match self.state {
             State::Mark => Ok(Need { position: self.position, len: MARK_BYTES }),
@@ -210,7 +213,7 @@ impl Scan {
         }
     }
 
-    /// Takes the bytes that [`Self::need`] asked for and appends what they show to `events`.
+    /// Consumes the bytes that [`Self::need`] requested, and appends the findings to `events`.
     pub(crate) fn supply(&mut self, bytes: &[u8], events: &mut Vec<Event>) {
         match self.state {
             State::Mark => self.at_mark(bytes, events),
@@ -229,17 +232,17 @@ impl Scan {
         }
     }
 
-    /// The mark at the position, if it continues the chain.
+    /// Returns the commit mark at the current position, if it continues the chain of write groups.
     fn chained(&self, bytes: &[u8]) -> Option<Mark> {
         let mark = self.ours(bytes, self.position)?;
         let in_turn =
             mark.incarnation == self.incarnation || mark.flags.contains(MarkFlags::OPENING);
-        // Records of the next segment are in the next segment.
+        // If another segment follows, records at or above its base offset belong to that segment and not to this one.
         let inside = self.subject.last || mark.group_len == 0 || self.offset < self.promised;
         (in_turn && inside && mark.base_offset == self.offset).then_some(mark)
     }
 
-    /// The mark at `position`, if it is of this generation and of no incarnation that was cut.
+    /// Returns the commit mark at `position`, if it belongs to this file generation and not to a truncated incarnation.
     fn ours(&self, bytes: &[u8], position: FilePosition) -> Option<Mark> {
         let mark = Mark::decode(bytes, position, self.subject.key).ok()?;
         let opening = self.subject.opening.filter(|opening| {
@@ -270,7 +273,7 @@ impl Scan {
         }
     }
 
-    /// Reports the batches of a group, the damaged ones as damage.
+    /// Verifies a write group, and reports each of its batches as intact or corrupt.
     fn check_group(&self, mark: &Mark, bytes: &[u8], events: &mut Vec<Event>) -> Checked {
         if bytes.len() != mark.group_len as usize {
             return Checked::Torn;
@@ -293,7 +296,7 @@ impl Scan {
             crc = crc32c::crc32c_append(crc, batch.header_bytes());
             let end = position.plus(header.total_len() as u64);
             if shortened.is_some() {
-                // Of the group only: the log was cut before it.
+                // The batch is part of the write group but not of the log, which was truncated before it.
             } else if batch.verify().is_ok() {
                 events.push(Event::Batch { header, position });
             } else {
@@ -310,15 +313,15 @@ impl Scan {
         }
     }
 
-    /// Goes on behind what belongs to the segment of a group that was reported.
+    /// Advances past the part of a reported write group that belongs to the segment.
     fn keep_group(&mut self, mark: &Mark, kept: &Kept) {
         self.shortened = (kept.mark != *mark).then_some(kept.mark);
         self.keep(&kept.mark, kept.end);
     }
 
-    /// Goes on behind a group that was reported.
+    /// Advances past a write group that has been reported.
     fn keep(&mut self, mark: &Mark, end: Offset) {
-        assert!(end >= self.offset, "the log went back from {} to {end}", self.offset);
+        assert!(end >= self.offset, "the log's end moved backwards from {} to {end}", self.offset);
         self.position = mark.next_position();
         self.offset = end;
         self.incarnation = mark.incarnation;
@@ -327,21 +330,20 @@ impl Scan {
         self.doubted.push_back(Vouched { position, offset, incarnation });
         self.vouch();
         if mark.group_len > 0 && offset < self.promised {
-            self.doubted.clear(); // It was one write, so all of it was synced.
+            self.doubted.clear(); // The group was a single write, so if part of it was synced, all of it was.
         }
         self.state = State::Mark;
     }
 
-    /// Lets go of the marks behind which there is another with nothing but synced records before it.
-    /// Marks without records need no promise of their own: a life syncs each, and writes no other
-    /// mark after one that failed.
+    /// Drops each doubted mark whose successor has only synced records before it. A mark without records needs no
+    /// promise of its own, because an incarnation syncs each such mark and writes no further mark after a failure.
     fn vouch(&mut self) {
         while self.doubted.get(1).is_some_and(|mark| mark.offset <= self.promised) {
             self.doubted.pop_front();
         }
     }
 
-    /// Finds out what the table has to know.
+    /// Handles a stop in the chain of write groups, searching for later marks if the decision table needs them.
     fn stop(&mut self, stop: Stop, group: Option<Mark>, events: &mut Vec<Event>) {
         let promised = self.offset < self.promised;
         let search = |whole| {
@@ -384,14 +386,14 @@ impl Scan {
         }
     }
 
-    /// The mark of ours behind the stop at `position`, if it can be part of this segment.
+    /// Returns the valid commit mark at `position`, after the stop, if it can be part of this segment.
     fn later(&self, bytes: &[u8], position: FilePosition) -> Option<Mark> {
         let mark = self.ours(bytes, position)?;
         let inside = self.subject.last || mark.base_offset <= self.promised;
         (inside && mark.base_offset >= self.offset).then_some(mark)
     }
 
-    /// Does what the table says.
+    /// Applies the action that the decision table selects.
     fn apply(
         &mut self,
         stop: Stop,
@@ -422,11 +424,11 @@ impl Scan {
                 self.position = mark.position;
                 self.offset = mark.base_offset;
                 self.incarnation = mark.incarnation;
-                self.doubted.clear(); // All before the damage is promised; it is kept elsewhere.
+                self.doubted.clear(); // Everything before the corruption is known to be synced, and the corrupt bytes are kept in quarantine.
                 self.state = State::Mark;
             }
             (Row::LoseRest | Row::SkipGroups | Row::SkipBatches, ..) => {
-                assert_eq!(row, Row::LoseRest, "the facts of {row:?} come with what it skips to");
+                assert_eq!(row, Row::LoseRest, "{row:?} requires a mark to skip to");
                 let end = FilePosition::new(self.subject.file_len).max(self.position);
                 events.push(self.damage(self.position..end, self.offset..self.promised));
                 self.offset = self.promised;
@@ -437,10 +439,10 @@ impl Scan {
 
     fn end(&mut self, lost: bool) {
         let (position, offset, incarnation) = (self.position, self.offset, self.incarnation);
-        self.vouch(); // A search may have found later promises.
+        self.vouch(); // A search may have found later marks that raise `promised`.
         let end = Vouched { position, offset, incarnation };
         let vouched = self.doubted.front().copied().unwrap_or(end);
-        assert!(vouched.position <= position, "vouched for beyond the end at {position}");
+        assert!(vouched.position <= position, "the durable part extends beyond the end of the log at {position}");
         let shortened = self.shortened;
         self.state = State::Ended(End { position, offset, incarnation, vouched, lost, shortened });
     }

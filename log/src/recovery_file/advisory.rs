@@ -1,4 +1,4 @@
-//! Files for recovery: reading ahead, the advisory ones, and those that nobody needs any more.
+//! File helpers for recovery: read-ahead, reading the advisory files, and deleting temporary files.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::partition::OpenError;
 use crate::recovery::Damage;
 use crate::segment::{FilePosition, index_name};
 
-/// Bytes of a file that were read ahead, so that marks and small groups cost no read of their own.
+/// A read-ahead buffer for a file, which avoids a separate read for each commit mark and small write group.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     start: FilePosition,
@@ -23,7 +23,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// The `len` bytes at `position`; fewer if the file ends there.
+    /// Returns `len` bytes at `position`, or fewer at the end of the file.
     pub(crate) async fn fetch(
         &mut self,
         file: &DirectFile,
@@ -50,7 +50,7 @@ pub(super) async fn read_checkpoint(dir: &Path) -> Result<Option<Checkpoint>, Op
     match Checkpoint::decode(&bytes) {
         Ok(checkpoint) => Ok(Some(checkpoint)),
         Err(error) => {
-            tracing::warn!(dir = %dir.display(), %error, "checkpoint not used, scanning all");
+            tracing::warn!(dir = %dir.display(), %error, "the recovery checkpoint is unusable; scanning all segments");
             Ok(None)
         }
     }
@@ -61,45 +61,45 @@ pub(super) async fn read_damages(dir: &Path) -> Result<Vec<Damage>, OpenError> {
     match decode_damages(&bytes) {
         Ok(damages) => Ok(damages),
         Err(error) => {
-            tracing::warn!(dir = %dir.display(), %error, "list of damages not used");
+            tracing::warn!(dir = %dir.display(), %error, "the list of corrupt ranges is unusable and is ignored");
             Ok(Vec::new())
         }
     }
 }
 
-/// The index file of the segment of `generation` at `base`, if it can be used.
+/// Reads the index file of the segment with this `generation` and `base`. Returns `None` if it is missing or unusable.
 pub(crate) async fn read_index(dir: &Path, generation: u64, base: Offset) -> Option<Index> {
     let path: PathBuf = dir.join(index_name(base));
     let bytes = file::read_small(&path, SMALL_FILE_BYTES_MAX).await.ok()?;
     match Index::decode(&bytes, generation, base) {
         Ok(index) => Some(index),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "index not used, made again");
+            tracing::warn!(path = %path.display(), %error, "the segment index is unusable and will be rebuilt");
             None
         }
     }
 }
 
-/// Removes what an earlier process made in the directory for a moment and left behind. The lock of
-/// the data directory says that there is no other now.
+/// Deletes the temporary files that an earlier process left in the directory. The lock on the data directory guarantees
+/// that no other process is using them.
 pub(super) async fn remove_temporary(dir: &Path, entries: &[Entry]) {
     for entry in entries.iter().filter(|entry| !entry.is_dir && file::is_temporary(&entry.name)) {
         let path = dir.join(&entry.name);
         if let Err(error) = file::remove_file(&path).await {
-            // Nobody reads it; the next opening tries again.
-            tracing::warn!(path = %path.display(), %error, "left behind, and not removed");
+            // The file is never read, and the next recovery retries the deletion.
+            tracing::warn!(path = %path.display(), %error, "cannot delete a leftover temporary file");
         }
     }
 }
 
-/// A file that may be missing, or unreadable without harm.
+/// Reads an advisory file, which may be missing or unreadable without harm.
 async fn read_advisory(path: &Path) -> Result<Option<Vec<u8>>, OpenError> {
     match file::read_small(path, SMALL_FILE_BYTES_MAX).await {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == IoErrorKind::NotFound => Ok(None),
         Err(error) if error.kind() == IoErrorKind::PermissionDenied => Err(error.into()),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "advisory file not readable");
+            tracing::warn!(path = %path.display(), %error, "cannot read an advisory file");
             Ok(None)
         }
     }

@@ -1,4 +1,4 @@
-//! Making durable what an earlier life left: the end of the log, and the name of its directory.
+//! Makes the state that an earlier incarnation left durable: the end of the log and the name of its directory.
 
 use std::path::Path;
 
@@ -14,8 +14,8 @@ use crate::recovery::scan::{End, Subject};
 use crate::segment_file::SegmentFile;
 
 impl Recovery<'_> {
-    /// Writes what lies before the end and nobody vouches for again, so that it is on stable storage
-    /// when this resolves. Dropped or failed midway, nothing has changed that can be read.
+    /// Rewrites the data before `end` that is not known to be durable, and resolves when it is on stable storage. If
+    /// this fails or is dropped, the readable content is unchanged.
     pub(super) async fn write_again(
         &mut self,
         head: &SegmentFile,
@@ -38,7 +38,7 @@ impl Recovery<'_> {
     }
 }
 
-/// Writes the piece in writes of bounded length, each on stable storage before the next.
+/// Writes the piece in chunks of bounded length, each of which is on stable storage before the next is written.
 async fn write_synced(head: &SegmentFile, piece: &Piece) -> Result<(), IoError> {
     let mut position = piece.position;
     for part in piece.bytes.chunks(READ_BYTES_MAX) {
@@ -51,11 +51,11 @@ async fn write_synced(head: &SegmentFile, piece: &Piece) -> Result<(), IoError> 
     Ok(())
 }
 
-/// Makes the name of a directory durable, as [`file::create_dir_all`] does for one that it makes.
+/// Makes the name of a directory durable, as [`file::create_dir_all`] does for a directory that it creates.
 pub(super) async fn keep_name(dir: &Path) -> Result<(), IoError> {
     let above = dir.parent().filter(|above| !above.as_os_str().is_empty());
     match file::sync_dir(above.unwrap_or(Path::new("."))).await {
-        // Then it cannot be synced either, and the name is left to the file system.
+        // A parent that cannot be opened cannot be synced, so the durability of the name is left to the file system.
         Err(error) if error.kind() == IoErrorKind::PermissionDenied => Ok(()),
         result => result,
     }

@@ -1,12 +1,14 @@
-//! Cuts the end of a log whose replicas agreed that it is shorter, after all of it was synced.
+//! Truncates the synced end of a log whose replicas agreed that it is shorter.
 //!
-//! The manifest names the cut until everything here is done, so each step may run twice. The segment that contains the cut is
-//! scanned as one that another follows: what lies behind its end is left over. If a group goes on behind it, its mark is
-//! replaced by one for the batches that stay, which is one sector. Then the next life opens there, as behind a torn write, and
-//! its higher incarnation tells new groups from old ones that they are written over.
+//! The manifest records the truncation until it is complete, so each step is idempotent. The segment that contains the
+//! truncation point is scanned as if another segment followed, so the data after that point counts as leftover. If a
+//! write group spans the point, a one-sector write replaces its mark with one for the remaining batches. The next
+//! incarnation then starts there, as it does after a torn write. Its higher number distinguishes new groups from the
+//! old ones that they overwrite.
 //!
-//! A replica that has nothing in common with what its leader still has begins anew where that leader's log begins, or behind what is in the
-//! object store: nothing before the cut is here, and all segments go.
+//! A replica that shares no record with its leader's current log restarts at the leader's low watermark, or after the
+//! records in the object store. It then has no local record before the truncation point, and all its segments are
+//! deleted.
 
 use pyralog_runtime::IoError;
 use pyralog_runtime::buffer::BufferMut;
@@ -27,11 +29,13 @@ use crate::sessions::Sessions;
 use crate::transactions::Transactions;
 
 impl Recovery<'_> {
-    /// Removes the segments that begin behind the cut that the manifest names, and what is known of records there.
+    /// Deletes the segments that start after the truncation point in the manifest, and the state derived from their
+    /// records.
     pub(super) async fn remove_cut(&mut self) -> Result<(), OpenError> {
         let Some(cut) = self.manifest.cut() else { return Ok(()) };
-        tracing::info!(dir = %self.dir.display(), at = %cut.at, "cutting the end of the log, as its replicas agreed");
-        // The log begins where it ends: it has no record any more, or never had those before.
+        tracing::info!(dir = %self.dir.display(), at = %cut.at, "truncating the end of the log, as agreed by its replicas");
+        // The local log is empty if it starts at the truncation point: its records were deleted, or it never had the
+        // earlier ones.
         let is_empty = cut.at <= self.manifest.low.max(self.manifest.local());
         while let Some(found) = self.segments.pop_back_if(|found| is_empty || found.base > cut.at) {
             self.remove_segment(found.base).await?;
@@ -42,7 +46,7 @@ impl Recovery<'_> {
             self.transactions = Transactions::default();
         }
         let before = self.damages.len();
-        // What remains of a range that the cut is in is found again.
+        // If a corrupt range spans the truncation point, its remaining part is found again later.
         self.damages.retain(|damage| !is_empty && damage.offsets.end < cut.at);
         if self.damages.len() < before {
             let damages = encode_damages(&self.damages);
@@ -51,8 +55,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Has the scan of a segment that is to be cut start at a group near its new end: after a failover many partitions are cut at
-    /// once, and what lies before needs no scan.
+    /// Moves the start of the scan to a write group near the truncation point. Earlier data needs no scan, and after a
+    /// failover many partitions are truncated at once.
     pub(super) async fn start_near_cut(
         &self,
         file: &DirectFile,
@@ -62,7 +66,8 @@ impl Recovery<'_> {
         let index = read_index(self.dir, header.generation, subject.segment).await;
         let Some(index) = index else { return Ok(subject) };
         let end = index.start_of(subject.promised).position.get();
-        // Most groups are short. Behind a batch as far back as the longest one reaches, another begins before the end.
+        // Try a short distance first, because most write groups are short. Going back by the maximum group length
+        // guarantees that another group starts before the end.
         for back in [READ_BYTES_MAX, GROUP_BYTES_MAX] {
             let before = FilePosition::new(end.saturating_sub(back as u64));
             let entry = index.entry_before(before).filter(|entry| entry.position > subject.start);
@@ -76,7 +81,7 @@ impl Recovery<'_> {
     }
 }
 
-/// The first mark behind a batch and before `end`, if nothing between them is damaged.
+/// Returns the first commit mark after the batch at `at` and before `end`, if the data in between is intact.
 async fn next_mark(
     file: &DirectFile,
     header: &SegmentHeader,
@@ -99,7 +104,7 @@ async fn next_mark(
     Ok(None)
 }
 
-/// Writes another mark over the one at its position.
+/// Overwrites the commit mark at `mark.position` with `mark`.
 pub(super) async fn replace_mark(head: &SegmentFile, mark: &Mark) -> Result<(), OpenError> {
     let (block, at) = (mark.position.block_start(), mark.position.in_block());
     let bytes = head.file().read(block.get(), BLOCK_BYTES).await?;

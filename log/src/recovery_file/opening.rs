@@ -1,4 +1,4 @@
-//! The end of a recovery: opens the new incarnation and remembers it.
+//! The last step of recovery, which starts the new incarnation and records it in a checkpoint.
 
 use pyralog_runtime::buffer::BufferMut;
 use pyralog_runtime::file::{self, Sync};
@@ -15,19 +15,19 @@ use crate::recovery::scan::Opening;
 use crate::segment::{FilePosition, SEGMENT_HEADER_BYTES, index_name};
 use crate::segment_file::{self, SegmentFile, lacks_space, remove_if_there};
 
-/// What the new life begins with.
+/// The initial state of the new incarnation.
 struct Beginning {
     head: SegmentFile,
     place: Head,
-    /// The bytes of the block before the place.
+    /// The bytes of the current block that precede the write position.
     carry: Vec<u8>,
     opening: Opening,
-    /// The life before ended in order.
+    /// Whether the previous incarnation was closed cleanly.
     clean: bool,
 }
 
 impl Recovery<'_> {
-    /// Writes and syncs the mark that opens the new incarnation, then the checkpoint.
+    /// Writes and syncs the commit mark that opens the new incarnation, then writes the checkpoint.
     pub(super) async fn open_incarnation(
         mut self,
         head: SegmentFile,
@@ -64,7 +64,7 @@ impl Recovery<'_> {
         let mut times = None;
         if index.end_offset() > opening.segment {
             let first = first_appended(&head, opening.segment).await?;
-            // Of two guesses the one that lets the segment age.
+            // Use the earlier of the two estimates, so that the segment still ages and gets rolled.
             let first = first.unwrap_or_else(|| header.created.min(append_max));
             times = Some(AppendTimes { first, last: append_max });
         }
@@ -72,7 +72,7 @@ impl Recovery<'_> {
         self.finish(Beginning { head, place, carry, opening, clean }).await
     }
 
-    /// Makes a new segment at the end: the first of the log, or because the newest is not usable.
+    /// Creates a new segment at the end of the log, either as its first segment or because the newest one is unusable.
     pub(super) async fn continue_in_new_segment(
         mut self,
         first: bool,
@@ -86,7 +86,8 @@ impl Recovery<'_> {
         let header = self.new_header(rng::entropy_u64(), Some(self.end));
         let head = segment_file::begin(self.dir, self.recycle, &header).await?;
         if !first {
-            // The checkpoint that is written next makes both names durable, or only its own: of an empty log nothing is missed then.
+            // The first segment needs no sync. The next checkpoint makes both file names durable, or only its
+            // own, which loses nothing if the log is empty.
             file::sync_dir(self.dir).await?;
         }
         let opening = Opening {
@@ -99,12 +100,12 @@ impl Recovery<'_> {
         self.finish(Beginning { head, place, carry: Vec::new(), opening, clean }).await
     }
 
-    /// Writes an index, unless there is no space: it is made again when it is needed.
+    /// Writes an index file, unless the disk is full. A missing index is rebuilt when it is needed.
     pub(super) async fn write_index(&self, base: Offset, index: Vec<u8>) -> Result<(), OpenError> {
         let path = self.dir.join(index_name(base));
         match file::write_small_atomic(&path, index).await {
             Err(error) if lacks_space(&error) => {
-                // What is there is of before, and its space is needed.
+                // Any existing index file is outdated, and its space is needed.
                 remove_if_there(&path).await?;
                 Ok(())
             }
@@ -112,7 +113,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// Lists what was found damaged, before anything is written over it.
+    /// Saves the list of corrupt ranges before anything overwrites them.
     pub(super) async fn save_damages(&mut self) -> Result<(), OpenError> {
         self.damages.sort_by_key(|damage| (damage.offsets.start, damage.positions.start));
         if self.damages.len() > self.known_damages {
@@ -122,7 +123,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Writes the checkpoint of the new incarnation and hands everything over.
+    /// Writes the checkpoint of the new incarnation and returns the recovered partition.
     async fn finish(
         mut self,
         Beginning { head, place, carry, opening, clean }: Beginning,
@@ -178,7 +179,7 @@ impl Recovery<'_> {
         Ok(Opened { recovered, head, opening, report, manifest: self.manifest })
     }
 
-    /// First offset that can be asked for: what is damaged or in the object store counts as there.
+    /// Returns the low watermark. Records that are corrupt or in the object store count as present.
     fn low(&self, head: Offset) -> Offset {
         let first = self.closed.first().map_or(head, |closed| closed.base);
         let damaged = self.damages.first().map_or(first, |damage| damage.offsets.start);
@@ -187,15 +188,17 @@ impl Recovery<'_> {
     }
 }
 
-/// When the first batch of the segment was appended, if it lies where it should. When the segment was made says nothing: its
-/// file may have been prepared long before, by a clock that was set since.
+/// Returns the append time of the segment's first batch, if that batch is at the expected position. The segment's
+/// creation time is unreliable for this: its file may have been prepared much earlier, and the clock may have been set
+/// since.
 async fn first_appended(
     head: &SegmentFile,
     segment: Offset,
 ) -> Result<Option<Timestamp>, OpenError> {
     let start = FilePosition::STREAM_START;
     let block = head.file().read(start.get(), SEGMENT_HEADER_BYTES).await?;
-    // Behind a mark, or several if lives ended before they wrote a batch; both lie at multiples of the length of a mark.
+    // The batch follows one mark, or several if incarnations ended without writing a batch. Marks and batches both
+    // start at multiples of the mark length.
     let places = (0..block.len()).step_by(MARK_BYTES);
     let mut headers = places.filter_map(|at| BatchHeader::parse(&block[at..]).ok());
     let first = headers.find(|header| header.covered_from() == segment);

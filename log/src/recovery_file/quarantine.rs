@@ -1,4 +1,4 @@
-//! What is damaged is kept beside the segments, for people to look at.
+//! The quarantine, which keeps corrupt data next to the segments for manual inspection.
 
 use pyralog_runtime::file::{self, DirectFile};
 
@@ -8,14 +8,14 @@ use crate::limits::READ_BYTES_MAX;
 use crate::partition::OpenError;
 use crate::segment::segment_name;
 
-/// Directory, beside the segments, to which damaged bytes are copied.
+/// The name of the directory, next to the segments, to which corrupt bytes are copied.
 pub const QUARANTINE_NAME: &str = "quarantine";
 
-/// Most bytes of one damaged range that are copied: more is not looked at by hand.
+/// The maximum number of bytes copied from one corrupt range. More would be too much to inspect by hand.
 const QUARANTINE_BYTES_MAX: u64 = 64 << 20;
 
 impl Recovery<'_> {
-    /// Moves the file of a segment to the quarantine.
+    /// Moves a segment file to the quarantine directory.
     pub(super) async fn quarantine_file(&self, base: Offset) -> Result<(), OpenError> {
         let (quarantine, name) = (self.dir.join(QUARANTINE_NAME), segment_name(base));
         file::create_dir_all(&quarantine).await?;
@@ -23,7 +23,7 @@ impl Recovery<'_> {
         Ok(file::sync_dir(self.dir).await?)
     }
 
-    /// Copies the damaged bytes of a segment to the quarantine, once.
+    /// Copies the corrupt bytes of a segment to the quarantine directory, unless they have already been copied.
     pub(super) async fn quarantine(
         &self,
         file: &DirectFile,

@@ -1,4 +1,4 @@
-//! What the manifest says, made so: a swap is finished or undone, and what is gone goes.
+//! Reconciles the directory with the manifest: completes or undoes a swap, and deletes the files of removed segments.
 
 use std::path::Path;
 
@@ -15,8 +15,8 @@ use crate::segment::{
 use crate::segment_file;
 
 impl Recovery<'_> {
-    /// Does what the manifest says, and knows of no segment that is gone. `names`: all files of the
-    /// directory. May be broken off anywhere.
+    /// Reconciles the directory and the segment list with the manifest. `names` lists all files in the directory. This
+    /// may be interrupted at any point.
     pub(super) async fn settle(&mut self, names: &[String]) -> Result<(), OpenError> {
         self.settle_swap(names).await?;
         self.move_leftovers_away().await?;
@@ -39,8 +39,8 @@ impl Recovery<'_> {
         self.remove_cut().await
     }
 
-    /// Moves files to quarantine that compaction had merged into another segment and an operator has put back: their records are
-    /// in that one, or were removed on purpose.
+    /// Quarantines the files of segments that compaction had merged into another segment and that an operator has since
+    /// restored. Their records are in the merged segment, or were removed on purpose.
     async fn move_leftovers_away(&mut self) -> Result<(), OpenError> {
         let Some(known) = &self.checkpoint else { return Ok(()) };
         let segments = std::mem::take(&mut self.segments).into_iter();
@@ -48,17 +48,19 @@ impl Recovery<'_> {
             segments.partition(|found| known.covers(found.base));
         self.segments = kept.into();
         for found in left {
-            tracing::error!(dir = %self.dir.display(), segment = %found.base, "this segment was merged into another by compaction, and its file was put back since: moved to quarantine");
+            tracing::error!(dir = %self.dir.display(), segment = %found.base, "compaction had merged this segment into another, but its file was restored \
+                 afterwards: moved to quarantine");
             self.quarantine_file(found.base).await?;
         }
         Ok(())
     }
 
-    /// Where the first segment ends at the latest, if it is not the newest. What follows it may be in the store only.
+    /// Returns an upper bound for the end offset of the first segment, unless it is the newest one. The segment after
+    /// it may exist only in the object store.
     fn end_of_first(&self) -> Option<Offset> {
         let next = self.segments.get(1)?.base;
         if self.manifest.replica.is_some() {
-            return Some(next); // Objects may be of segments of other replicas, which end elsewhere.
+            return Some(next); // The objects may come from other replicas, whose segments have different boundaries.
         }
         let base = self.segments.front()?.base;
         let remote = &self.manifest.remote;
@@ -67,8 +69,8 @@ impl Recovery<'_> {
         [stored, after].into_iter().flatten().chain([next]).min()
     }
 
-    /// Finishes the swap that the manifest names, if its segment is there, or else undoes it. The manifest
-    /// forgets it when the checkpoint knows what came of it.
+    /// Completes the swap that the manifest records if its new segment exists, and otherwise undoes it. The swap is
+    /// removed from the manifest once a checkpoint records the result.
     async fn settle_swap(&mut self, names: &[String]) -> Result<(), OpenError> {
         let staged = self.dir.join(SWAP_NAME);
         let is_staged = names.iter().any(|name| name == SWAP_NAME);
@@ -85,7 +87,7 @@ impl Recovery<'_> {
             named: is_named && is_of(&target, &swap).await?,
         };
         let row = decide_swap(found);
-        tracing::info!(dir = %self.dir.display(), ?swap, ?found, ?row, "a swap was under way");
+        tracing::info!(dir = %self.dir.display(), ?swap, ?found, ?row, "found an interrupted segment swap");
         match row {
             SwapRow::Finish => {
                 file::rename(&staged, &target).await?;
@@ -102,7 +104,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// The new segment has its name: those that it replaces go, and what was known of them.
+    /// Deletes the segments that the renamed new segment replaces, and drops their metadata.
     async fn take_swapped(&mut self, swap: &Swap) -> Result<(), OpenError> {
         let replaced = swap.first..swap.end;
         let gone: Vec<Found> = self.segments.iter().copied().collect();
@@ -127,15 +129,15 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// What the manifest calls remote only goes, if the file is still there; what it calls local and is
-    /// not there is remote only.
+    /// Deletes leftover local files of segments that the manifest marks as remote only. Marks a segment as remote only
+    /// if its local file is missing.
     async fn remove_remote(&mut self) -> Result<(), OpenError> {
         let mut bases: Vec<Offset> = self.segments.iter().map(|found| found.base).collect();
         let newest = bases.pop();
         for at in 0..self.manifest.remote.len() {
             let remote = self.manifest.remote[at];
             let is_there = bases.binary_search(&remote.base).is_ok();
-            // With replicas the file may be of another segment.
+            // In a replicated partition, a local file with the same base offset may be a different segment.
             if is_there && !remote.is_local && self.manifest.replica.is_none() {
                 self.remove_file(remote.base).await?;
                 self.segments.retain(|found| found.base != remote.base);
@@ -143,7 +145,8 @@ impl Recovery<'_> {
             let is_newest = newest == Some(remote.base);
             self.manifest.remote[at].is_local &= is_there || is_newest;
         }
-        // What was damaged on this disk is read from elsewhere. If it is damaged there, too, the next reader says so.
+        // Segments that were corrupt on this disk are now read from the object store. If that copy is corrupt too, the
+        // next reader reports it.
         let Manifest { remote, replica, .. } = &self.manifest;
         let is_away = |base: Offset| match replica {
             Some(replica) => base < replica.local,
@@ -153,7 +156,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Removes a segment with what was made of it.
+    /// Deletes a segment and the files that are derived from it.
     pub(super) async fn remove_segment(&self, base: Offset) -> Result<(), OpenError> {
         for name in advisory_names(base) {
             segment_file::remove_if_there(&self.dir.join(name)).await?;
@@ -163,16 +166,17 @@ impl Recovery<'_> {
 
     async fn remove_file(&self, base: Offset) -> Result<(), OpenError> {
         let path = self.dir.join(segment_name(base));
-        tracing::info!(path = %path.display(), "removed: the manifest says that it is gone");
+        tracing::info!(path = %path.display(), "deleting a segment file that the manifest records as removed");
         segment_file::discard(&path, self.recycle).await?;
         Ok(())
     }
 
-    /// The manifest once the checkpoint is written: what was under way is over.
+    /// Clears the completed swap or truncation from the manifest. Call this after the checkpoint is written.
     pub(super) async fn settled(&mut self) -> Result<(), OpenError> {
         let cut = self.manifest.replica.as_mut().and_then(|replica| replica.cut.take());
         if self.manifest.swap.take().is_some() || cut.is_some() {
-            // What was moved away may come back until both ends are synced, and nobody would know why it went.
+            // Sync both directories first. Otherwise a moved file could reappear after the manifest no longer explains
+            // why it was removed.
             file::sync_dir(self.recycle).await?;
             file::sync_dir(self.dir).await?;
             let path = self.dir.join(MANIFEST_NAME);
@@ -182,7 +186,7 @@ impl Recovery<'_> {
     }
 }
 
-/// Whether the file is the segment that the swap speaks of.
+/// Returns whether the file is the new segment of the swap.
 async fn is_of(path: &Path, swap: &Swap) -> Result<bool, OpenError> {
     let file = DirectFile::open(path).await?;
     let block = file.read(0, SEGMENT_HEADER_BYTES).await?;

@@ -1,4 +1,4 @@
-//! Opening on a full disk, in space that others give.
+//! Opens a partition on a full disk by freeing space that other files hold.
 
 use std::path::Path;
 
@@ -10,34 +10,35 @@ use crate::partition::{OpenError, PartitionConfig};
 use crate::reserve;
 use crate::segment_file::{self, lacks_space};
 
-/// How often a partition is opened anew after space was freed for it.
+/// The number of times that opening a partition is retried after space was freed for it.
 const TRIES: usize = 2;
 
-/// Opens the partition in `dir`, which is made if it is missing. An existing partition that finds no space gets the reserve.
-/// A new one gets recycled files only, or new partitions would keep the old ones from being opened.
+/// Opens the partition in `dir`, creating the directory if it is missing. On a full disk, an existing partition may use
+/// the disk space reserve. A new partition may use only the space of recycled files, so that new partitions cannot
+/// prevent existing ones from opening.
 ///
 /// # Errors
-/// If the file system fails, or the directory belongs to another partition. Of a new partition that found no space nothing is
-/// left.
+/// Fails if the file system fails or the directory belongs to another partition. A new partition that fails for lack of
+/// space leaves no files.
 pub(crate) fn open<'a>(
     config: &'a PartitionConfig,
     dir: &'a Path,
     recycle: &'a Path,
 ) -> crate::Boxed<'a, Result<Opened, OpenError>> {
     Box::pin(async move {
-        // The first opening ends with a checkpoint.
+        // A partition is new if it has no checkpoint, because the first opening writes one.
         let is_new = !file::exists(dir.join(CHECKPOINT_NAME)).await?;
         let was_there = is_new && file::exists(dir).await?;
         for tries in 0..TRIES {
             match Box::pin(try_open(config, dir, recycle)).await {
                 Err(OpenError::Io(error)) if lacks_space(&error) && is_new => {
-                    tracing::warn!(dir = %dir.display(), %error, "no space for a new partition");
+                    tracing::warn!(dir = %dir.display(), %error, "no disk space for a new partition");
                     if !segment_file::give_back(recycle).await {
                         break;
                     }
                 }
                 Err(OpenError::Io(error)) if lacks_space(&error) => {
-                    tracing::warn!(dir = %dir.display(), %error, "no space to open a partition, some is given");
+                    tracing::warn!(dir = %dir.display(), %error, "no disk space to open a partition; freeing reserved space");
                     reserve::give(recycle, dir, tries).await;
                 }
                 opened => return opened,
@@ -49,7 +50,7 @@ pub(crate) fn open<'a>(
             && is_new
             && !was_there
         {
-            // It was never open, so it has no records.
+            // The partition was never open, so it has no records.
             file::remove_dir_all(dir).await?;
         }
         opened

@@ -1,5 +1,5 @@
-//! An object store in memory for tests and simulations: it outlives the nodes that use it, and fails, is slow and lies
-//! at whatever call it is told to.
+//! An in-memory object store for tests and simulations. It outlives the nodes that use it, and can inject failures,
+//! delays and incorrect results into any call.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,51 +16,51 @@ use super::{
 };
 use crate::ids::Timestamp;
 
-/// Objects of one page of a list: few, so that tests meet a second page.
+/// The number of objects per page of a listing. It is small so that tests reach a second page.
 const PAGE: usize = 3;
 
-/// What befalls a call.
+/// The behaviour that is injected into a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// Nothing.
+    /// The call succeeds normally.
     Done,
-    /// It is done after that time.
+    /// The call is executed after this delay.
     Late(Duration),
-    /// It is done, and the answer takes that time.
+    /// The call is executed immediately, but its response takes this long.
     Answers(Duration),
-    /// It is not done; after that time the connection breaks, which is [`RemoteErrorKind::Away`].
+    /// The call is not executed, and the connection breaks after this delay with [`RemoteErrorKind::Away`].
     Breaks(Duration),
-    /// It fails, and nothing was done.
+    /// The call fails without any effect.
     Fails(RemoteErrorKind),
-    /// It is done, and the answer is lost: the caller gets [`RemoteErrorKind::Away`].
+    /// The call is executed, but its response is lost: the caller gets [`RemoteErrorKind::Away`].
     Unheard,
-    /// It never answers, and nothing was done.
+    /// The call is not executed and never returns.
     Silent,
-    /// It is done and never answers.
+    /// The call is executed but never returns.
     Mute,
-    /// A byte of what is read is another; what is written loses its last byte; a length is one too short; a deletion
-    /// does nothing; the page of a list is in another order.
+    /// The call misbehaves: a read has one byte changed, a write loses its last byte, a length is one byte too short, a
+    /// deletion has no effect, and a listing page is reordered.
     Lies,
 }
 
-/// Decides what befalls the call of this number: the operation and the key.
+/// A callback that chooses the behaviour of a call from its sequence number, operation and key.
 pub type Faults = Rc<dyn Fn(u64, Operation, &str) -> Fate>;
 
-/// Tells the time of the store.
+/// A callback that returns the store's current time.
 pub type StoreClock = Rc<dyn Fn() -> Timestamp>;
 
-/// Counters of a store.
+/// The statistics of an in-memory object store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryStats {
-    /// Calls of all kinds.
+    /// The number of calls of all kinds.
     pub calls: u64,
-    /// Reads.
+    /// The number of reads.
     pub gets: u64,
-    /// Bytes that were read.
+    /// The number of bytes read.
     pub read_bytes: u64,
-    /// Objects finished.
+    /// The number of completed uploads.
     pub finished: u64,
-    /// Objects deleted.
+    /// The number of deleted objects.
     pub deleted: u64,
 }
 
@@ -78,7 +78,7 @@ struct Shared {
     stats: Cell<MemoryStats>,
 }
 
-/// The store. Clones are the same store; none of it belongs to a node.
+/// An in-memory object store. Clones refer to the same store, which does not belong to any node.
 #[derive(Clone, Default)]
 pub struct MemoryStore {
     shared: Rc<Shared>,
@@ -91,65 +91,65 @@ impl fmt::Debug for MemoryStore {
 }
 
 impl MemoryStore {
-    /// An empty store that does what it is told.
+    /// Creates an empty store without injected faults.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// From now on calls have these fates.
+    /// Sets the callback that injects faults into all later calls.
     pub fn set_faults(&self, faults: impl Fn(u64, Operation, &str) -> Fate + 'static) {
         *self.shared.faults.borrow_mut() = Some(Rc::new(faults));
     }
 
-    /// From now on nothing befalls a call.
+    /// Stops injecting faults.
     pub fn heal(&self) {
         *self.shared.faults.borrow_mut() = None;
     }
 
-    /// From now on the store goes by this clock, not by the writer's.
+    /// Makes the store use `clock` instead of the writer's clock.
     pub fn set_clock(&self, clock: impl Fn() -> Timestamp + 'static) {
         *self.shared.clock.borrow_mut() = Some(Rc::new(clock));
     }
 
-    /// What the clock shows by which objects are written.
+    /// Returns the current time of the clock that timestamps objects.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         let clock = self.shared.clock.borrow().clone();
         clock.map_or_else(|| Timestamp::new(time::unix_us()), |clock| clock())
     }
 
-    /// Counters.
+    /// Returns the store's statistics.
     #[must_use]
     pub fn stats(&self) -> MemoryStats {
         self.shared.stats.get()
     }
 
-    /// All keys, in order.
+    /// Returns all keys in sorted order.
     #[must_use]
     pub fn keys(&self) -> Vec<String> {
         self.shared.objects.borrow().keys().cloned().collect()
     }
 
-    /// An object as it is.
+    /// Returns the current content of an object.
     #[must_use]
     pub fn object(&self, key: &str) -> Option<Vec<u8>> {
         self.shared.objects.borrow().get(key).map(|object| object.bytes.to_vec())
     }
 
-    /// When an object was written, by the clock of the store.
+    /// Returns the time when an object was written, according to the store's clock.
     #[must_use]
     pub fn modified(&self, key: &str) -> Option<Timestamp> {
         self.shared.objects.borrow().get(key).map(|object| object.modified)
     }
 
-    /// Puts an object there at once, as somebody else would, written at `modified`.
+    /// Inserts an object directly with the modification time `modified`, as an external writer would.
     pub fn place(&self, key: &str, bytes: Vec<u8>, modified: Timestamp) {
         let object = Object { bytes: Rc::new(bytes), modified };
         self.shared.objects.borrow_mut().insert(key.to_owned(), object);
     }
 
-    /// Changes an object in place, as a store that rots would.
+    /// Modifies an object in place, to simulate corruption in the store.
     pub fn rot(&self, key: &str, change: impl FnOnce(&mut Vec<u8>)) {
         if let Some(object) = self.shared.objects.borrow_mut().get_mut(key) {
             let mut bytes = object.bytes.to_vec();
@@ -164,7 +164,7 @@ impl MemoryStore {
         self.shared.stats.set(stats);
     }
 
-    /// Carries a call out as its fate says: `done` is told whether to lie.
+    /// Executes a call with its injected behaviour. The argument of `done` is true if the call must misbehave.
     async fn call<T>(
         &self,
         operation: Operation,
@@ -192,8 +192,8 @@ impl MemoryStore {
                 time::sleep(after).await;
                 away("the connection broke")
             }
-            Fate::Fails(kind) => Err(RemoteError::new(operation, key, kind, "it was told to fail")),
-            Fate::Unheard => done(false).and_then(|_| away("the answer was lost")),
+            Fate::Fails(kind) => Err(RemoteError::new(operation, key, kind, "injected failure")),
+            Fate::Unheard => done(false).and_then(|_| away("the response was lost")),
             Fate::Silent => std::future::pending().await,
             Fate::Mute => {
                 drop(done(false));
@@ -205,7 +205,7 @@ impl MemoryStore {
 
 impl RemoteStore for MemoryStore {
     fn name(&self) -> &'static str {
-        "memory of the test"
+        "in-memory test store"
     }
 
     fn put<'a>(&'a self, key: &'a str) -> RemoteFuture<'a, Box<dyn Upload>> {
@@ -229,7 +229,7 @@ impl RemoteStore for MemoryStore {
             };
             let whole = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
             let Some(bytes) = object.bytes.get(whole(range.start)..whole(range.end)) else {
-                return fail(RemoteErrorKind::Short, "the object is shorter");
+                return fail(RemoteErrorKind::Short, "the object is shorter than the requested range");
             };
             memory.clear();
             memory.extend_from_slice(bytes);
@@ -308,7 +308,7 @@ impl Upload for MemoryUpload {
 struct MemoryListing {
     store: MemoryStore,
     prefix: String,
-    /// The last key of the page before.
+    /// The last key of the previous page.
     after: String,
 }
 

@@ -1,4 +1,4 @@
-//! Segments that were written as a whole are segments like any other.
+//! Tests that segments from the segment writer behave like any other segment.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::testing::unsealed;
 
 const BASE: Offset = Offset::new(1000);
 
-/// Batches with these body lengths and gaps before them, from [`BASE`].
+/// Builds batches with these body lengths and preceding gaps, starting at [`BASE`].
 fn batches(shapes: &[(usize, u64)]) -> Vec<Vec<u8>> {
     let mut covered = BASE;
     let batch = |(body_len, gap): &(usize, u64)| {
@@ -27,7 +27,7 @@ fn batches(shapes: &[(usize, u64)]) -> Vec<Vec<u8>> {
     shapes.iter().map(batch).collect()
 }
 
-/// What the writer makes of the batches: the file, and what it says of it.
+/// Writes the batches with a segment writer, and returns the file's content and metadata.
 fn written(batches: Vec<Vec<u8>>) -> Result<(Vec<u8>, Written), SegmentWriteError> {
     let directory = tempfile::tempdir().unwrap();
     let (sender, receiver) = std::sync::mpsc::channel();
@@ -59,7 +59,7 @@ async fn write_all(dir: &Path, batches: &[Vec<u8>]) -> Result<Written, SegmentWr
     Ok(writer.finish(dir).await?)
 }
 
-/// What a recovery that promised nothing finds in the file.
+/// Scans the file as a recovery would that has no promised records.
 fn scanned(file: &[u8]) -> (Vec<Event>, crate::recovery::scan::End) {
     let header = SegmentHeader::decode(file).unwrap();
     let mut scan = Scan::new(Subject {
@@ -89,7 +89,7 @@ fn scanned(file: &[u8]) -> (Vec<Event>, crate::recovery::scan::End) {
 fn a_recovery_finds_every_batch_and_a_promise_for_each() {
     #[expect(clippy::needless_pass_by_value, reason = "quickcheck passes values")]
     fn property(shapes: Vec<(u16, u8)>) {
-        // Some batches are longer than a group.
+        // Some batches are longer than a write group.
         let shapes: Vec<_> =
             shapes.iter().map(|(len, gap)| (usize::from(*len) * 24 + 8, u64::from(*gap))).collect();
         let batches = batches(&shapes);

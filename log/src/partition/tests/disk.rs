@@ -1,17 +1,17 @@
-//! A segment file that tears, forgets, and takes for clean what a failed sync left behind.
+//! A simulated segment file that tears writes, loses unsynced data, and treats the blocks of a failed sync as clean.
 
 const SECTOR: usize = 512;
 const BLOCK: usize = 4096;
 
-/// What is on stable storage and what is not.
+/// The synced and unsynced content of a simulated file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct File {
     pub(super) generation: u64,
-    /// On stable storage.
+    /// The bytes on stable storage.
     pub(super) stable: Vec<u8>,
-    /// Blocks that were written and are not on stable storage, oldest first.
+    /// The blocks that were written but are not on stable storage, oldest first.
     loose: Vec<Loose>,
-    /// Blocks written so far.
+    /// The number of blocks written so far.
     written: u64,
 }
 
@@ -20,11 +20,11 @@ struct Loose {
     number: u64,
     at: usize,
     bytes: Vec<u8>,
-    /// A sync that should have taken it failed: no later one will.
+    /// Whether a sync that covered this block failed. No later sync writes the block.
     forsaken: bool,
 }
 
-/// What a sync takes: the blocks written before it began.
+/// The blocks that a sync covers: all blocks written before the sync started.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Taken(u64);
 
@@ -36,19 +36,19 @@ fn apply(bytes: &mut Vec<u8>, at: usize, write: &[u8]) {
 }
 
 impl File {
-    /// A file that holds this already.
+    /// Returns a recycled file whose existing content is `stable`.
     pub(super) fn recycled(generation: u64, stable: Vec<u8>) -> Self {
         Self { generation, stable, ..Self::default() }
     }
 
-    /// What reads see.
+    /// Returns the content that a read sees, including unsynced blocks.
     pub(super) fn content(&self) -> Vec<u8> {
         let mut bytes = self.stable.clone();
         self.loose.iter().for_each(|block| apply(&mut bytes, block.at, &block.bytes));
         bytes
     }
 
-    /// Whether a loss of power can change nothing before `end`.
+    /// Returns whether all bytes before `end` would survive a power failure.
     pub(super) fn is_stable(&self, end: usize) -> bool {
         self.loose.iter().all(|block| block.at + BLOCK > end)
     }
@@ -61,13 +61,13 @@ impl File {
         }
     }
 
-    /// A write that is on stable storage when it is done.
+    /// Writes bytes directly to stable storage, like a synchronous write.
     pub(super) fn write_synced(&mut self, at: usize, write: &[u8]) {
         apply(&mut self.stable, at, write);
         self.loose.retain(|block| block.at < at || block.at >= at + write.len());
     }
 
-    /// Some sectors of a write are in the file.
+    /// Applies a torn write: only a random subset of its sectors reaches the file.
     pub(super) fn tear(&mut self, at: usize, write: &[u8], random: &mut Random) {
         let mut torn = self.content();
         torn.resize(torn.len().max(at + write.len()), 0);
@@ -96,7 +96,7 @@ impl File {
         due.for_each(|block| block.forsaken = true);
     }
 
-    /// Any sectors of what is loose are kept; few of what is forsaken.
+    /// Simulates a power failure. Each unsynced sector survives at random, with a lower probability if its sync failed.
     pub(super) fn lose_power(&mut self, random: &mut Random) {
         for block in std::mem::take(&mut self.loose) {
             let of = if block.forsaken { 8 } else { 2 };
@@ -109,7 +109,7 @@ impl File {
     }
 }
 
-/// Pseudo-random numbers of a case.
+/// The pseudo-random number generator of one test case.
 pub(super) struct Random(pub(super) u64);
 
 impl Random {

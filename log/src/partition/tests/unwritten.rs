@@ -1,19 +1,20 @@
-//! What is acknowledged from memory and waits to be written: how much, for whom, and what becomes of it.
+//! Tests records that are acknowledged from memory before they are written: their memory budget, how partitions share
+//! it, and what happens to the records afterwards.
 
 use super::*;
 use crate::limits::GATHER_LARGE_BYTES;
 
 const MIB: usize = 1 << 20;
 
-/// A log at `memory` with a budget of so many bytes, in segments of 9 MiB.
+/// Creates a log with `memory` durability and 9 MiB segments that uses `budget`.
 fn world(budget: &Budget) -> World {
     let mut world = World::with_segments(Durability::Memory, 9 << 20);
     world.machine.share(budget);
     world
 }
 
-/// Appends batches of about a MiB, two to a buffer, until there is no room. Returns how many were taken. Whether there is room is
-/// known before the bytes of an append are looked at: so a rotten one is refused for that reason, too.
+/// Appends batches of about 1 MiB, two per buffer, until the buffers are full, and returns how many were accepted.
+/// Buffer space is checked before checksums, so a corrupt batch is then also rejected as `Busy`.
 fn burst(world: &mut World, level: Durability) -> usize {
     let (batch, now) = (unsealed(1, MIB - 8192, 1, None), world.now);
     let mut rotten = batch.clone();
@@ -29,7 +30,7 @@ fn burst(world: &mut World, level: Durability) -> usize {
     taken.count()
 }
 
-/// Does what there is to do, until there is nothing. Returns how many groups were written.
+/// Completes all pending work and returns the number of write groups that were written.
 fn drain(world: &mut World) -> usize {
     let mut groups = 0;
     while let Some(work) = world.machine.poll(world.now) {
@@ -47,7 +48,7 @@ fn a_burst_is_acknowledged_until_the_budget_is_used_and_then_as_groups_are_writt
     assert!((72..=80).contains(&taken), "{taken} MiB, though a segment holds 8");
     assert!(budget.held() <= 80 << 20, "{}", budget.held());
     assert_eq!(burst(&mut world, Durability::Memory), 0);
-    // A group of 2 MiB leaves: there is room for another.
+    // Writing one group of 2 MiB frees enough memory for another.
     while budget.free() < 12 << 20 {
         let work = world.start_work();
         world.complete(work);
@@ -79,7 +80,7 @@ fn a_partition_that_bursts_leaves_room_for_the_others_of_its_core() {
     let late = burst(&mut second, Durability::Memory);
     assert!(late >= 4, "{late} MiB for the late one");
     drain(&mut first);
-    assert!(burst(&mut second, Durability::Memory) > 4 * late, "what the first gave back");
+    assert!(burst(&mut second, Durability::Memory) > 4 * late, "the second partition uses the memory that the first released");
 }
 
 #[test]
@@ -128,7 +129,7 @@ fn readers_see_a_burst_before_it_is_written_and_after_the_disk_failed() {
     assert_eq!(all, batch as u64 * taken);
     for from in [1, taken / 2, taken - 1] {
         assert_eq!(read(&mut world.machine, from), batch);
-        // Whole groups count, of two batches each at most.
+        // The count includes whole write groups, each of at most two batches.
         let least = batch as u64 * (taken - from);
         assert!((least..=least + GATHER_LARGE_BYTES as u64).contains(&sum(&world.machine, from)));
     }
@@ -184,6 +185,6 @@ fn an_old_segment_is_closed_although_others_wait_to_follow_it() {
         let work = world.start_work();
         world.complete(work);
     }
-    assert!(!world.machine.upcoming.is_empty(), "the burst goes on");
+    assert!(!world.machine.upcoming.is_empty(), "more segments of the burst are still pending");
     assert!(!world.machine.is_rolling(segment));
 }

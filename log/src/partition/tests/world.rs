@@ -1,10 +1,9 @@
-//! A machine, its disk and the log as it should be.
+//! The test simulation: a partition state machine, its disk, and a model of the expected log.
 //!
-//! The disk keeps, per segment, what is on stable storage and the writes that are not. A kill keeps
-//! all finished writes and any sectors of the one in flight, no more durable than they were; a power
-//! cut keeps any sectors of every write since the last sync. What a sync that fails should have taken
-//! stays readable, and no later sync takes it. Recovery is the scan and the adoption that ship, over
-//! these bytes, and may itself be cut off by the power.
+//! For each segment, the disk tracks the bytes on stable storage and the unsynced writes. A kill keeps all completed
+//! writes and random sectors of the write in flight, but does not make them durable. A power failure keeps random
+//! sectors of every write since the last sync. The data of a failed sync stays readable, but no later sync writes it.
+//! Recovery runs the production scan and adoption code over these bytes, and a power failure may interrupt it too.
 
 mod life;
 
@@ -21,7 +20,7 @@ use crate::index::Start;
 use crate::recovery::scan::Opening;
 use crate::testing::segment_header;
 
-/// How a piece of work ends.
+/// The simulated result of an I/O operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Done,
@@ -29,7 +28,7 @@ pub(super) enum Outcome {
     Failed,
 }
 
-/// A batch that should be in the log: its bytes from the producer's line on.
+/// A batch that the log must contain. `body` holds its bytes, starting at the producer's part of the header.
 #[derive(Clone, Debug)]
 struct Expected {
     base: Offset,
@@ -43,19 +42,19 @@ pub(super) struct World {
     pub(super) now: Now,
     settings: Settings,
     files: BTreeMap<Offset, File>,
-    /// Write in flight, and what the sync in flight takes.
+    /// The write in flight. `sync` holds the blocks that the sync in flight covers.
     flight: Option<Write>,
     sync: Option<Taken>,
     log: Vec<Expected>,
-    /// By ticket: where an append ends and what it was promised.
+    /// The end offset and the requested durability of each pending append, by ticket.
     pending: BTreeMap<u64, (Offset, Durability)>,
     tickets: u64,
-    /// Below it everything was acknowledged at the level of the index.
+    /// For each durability level, the offset below which every record was acknowledged at that level.
     acknowledged: [Offset; 3],
-    /// Highest high watermark that readers saw.
+    /// The highest high watermark that readers have seen.
     seen: Offset,
     generations: u64,
-    /// Where this life began.
+    /// The position at which the current incarnation started.
     opening: Opening,
 }
 
@@ -77,7 +76,7 @@ impl World {
             epoch: Epoch::new(3),
             durability: level,
             segment_bytes,
-            // Readers depend on the tail only for what is not on disk yet.
+            // With a tail size of zero, readers use the tail only for records that are not on disk yet.
             tail_bytes: if segment_bytes == 64 << 10 { 0 } else { 100 << 10 },
             unhashed_bytes: 0,
             memory: None,
@@ -125,7 +124,7 @@ impl World {
         }
     }
 
-    /// Appends what must be taken and answered later.
+    /// Appends batches and asserts that the append is accepted as pending.
     pub(super) fn take(&mut self, batches: &[u8], level: Durability, ticket: u64) {
         let answer = self.machine.append_plain(batches, level, Ticket(ticket, 0), self.now);
         assert_eq!(answer, AppendNow::Pending);
@@ -135,7 +134,7 @@ impl World {
         self.machine.poll(self.now).expect("there is work")
     }
 
-    /// Ends work well, without a disk.
+    /// Completes `work` successfully without touching the simulated disk.
     #[expect(clippy::needless_pass_by_value, reason = "work is done once")]
     pub(super) fn complete(&mut self, work: Work) -> Vec<AppendOutcome> {
         match work {
@@ -152,7 +151,7 @@ impl World {
         answers
     }
 
-    /// Appends one to three batches of some session or none.
+    /// Appends one to three batches, with or without a producer session.
     pub(super) fn append(&mut self, argument: u16, seed: u8) {
         let level = Durability::ALL[usize::from(argument % 3)];
         let id = u64::from(argument / 3 % 4);
@@ -201,7 +200,7 @@ impl World {
         }
     }
 
-    /// What session `id` should continue with, by the log.
+    /// Returns the next sequence number of producer session `id`, according to the model log.
     fn next_sequence(&self, id: u64) -> u64 {
         let of_session = |batch: &&Expected| {
             batch.session.is_some_and(|session| session.id == SessionId::new(id))
@@ -212,7 +211,7 @@ impl World {
         })
     }
 
-    /// Sends the last batch of session `id` again.
+    /// Resends the last batch of producer session `id`.
     fn repeat(&mut self, id: u64) {
         let wanted = SessionId::new(id);
         let of_session =
@@ -257,7 +256,7 @@ impl World {
         }
     }
 
-    /// Lets the machine do one piece of work, which ends like this.
+    /// Runs one I/O operation of the state machine and ends it with `outcome`.
     pub(super) fn work(&mut self, outcome: Outcome) {
         if self.flight.is_none() {
             match self.machine.poll(self.now) {
@@ -274,9 +273,9 @@ impl World {
         let Some(write) = self.flight.take() else { return };
         let at = usize::try_from(write.position.get()).unwrap();
         let head = self.machine.head().segment;
-        let file = self.files.get_mut(&head).expect("the head is there");
+        let file = self.files.get_mut(&head).expect("the active segment has a file");
         if matches!(self.machine.phase(), Phase::Poisoned(_)) {
-            file.write(at, &write.buffer); // A sync beside it has failed: nobody waits for it.
+            file.write(at, &write.buffer); // A concurrent sync has failed, so nothing waits for this write.
             return;
         }
         match outcome {
@@ -295,7 +294,7 @@ impl World {
                 self.machine.written(self.now);
             }
             Outcome::Full => {
-                // The last block is missing at least.
+                // At least the last block is not written.
                 let bytes = write.buffer[..write.buffer.len() - 4096].to_vec();
                 file.tear(at, &bytes, &mut Random(at as u64 + 99));
                 self.machine.starve(FULL, self.now);
@@ -321,7 +320,7 @@ impl World {
             return;
         }
         self.generations += 1;
-        // Recycled: it still holds what the last segment holds, of another generation.
+        // The recycled file still holds the previous segment's content, which has another generation.
         let head = self.machine.head().segment;
         let stable = self.files[&head].content();
         let end = usize::try_from(self.machine.head().position.get()).unwrap();
@@ -331,11 +330,11 @@ impl World {
         self.machine.rolled(self.generations, header.key());
     }
 
-    /// The sync in flight ends.
+    /// Completes the sync in flight with `outcome`.
     pub(super) fn finish_sync(&mut self, outcome: Outcome) {
         let Some(taken) = self.sync.take() else { return };
         let head = self.machine.head().segment;
-        let file = self.files.get_mut(&head).expect("the head is there");
+        let file = self.files.get_mut(&head).expect("the active segment has a file");
         if outcome == Outcome::Failed {
             file.fail_sync(taken);
             self.machine.poison(BROKEN);
@@ -379,7 +378,7 @@ impl World {
         }
     }
 
-    /// What readers get is what was appended, whole batches, up to the high watermark.
+    /// Checks that a read returns the appended data, in whole batches, up to the high watermark.
     pub(super) fn read(&mut self, argument: u16) {
         let marks = self.machine.watermarks();
         if marks.low >= marks.high {
@@ -405,7 +404,7 @@ impl World {
         self.seen = self.seen.max(marks.high);
     }
 
-    /// Walks the file of a plan as the shell does, a few bytes at a time.
+    /// Reads the plan's file in the same way as the shell, a few bytes at a time.
     fn read_file(&self, plan: &FilePlan) -> (Vec<Slice>, Offset, Offset) {
         assert!(plan.from < plan.limit, "{plan:?}: nothing of it is on disk");
         let file = &self.files[&plan.segment];
@@ -443,7 +442,7 @@ impl World {
         assert_eq!(self.log.last().map_or(Offset::ZERO, |batch| batch.end), marks.end);
     }
 
-    /// The faults stop: everything pending is answered and reaches the disk.
+    /// Stops injecting faults, and checks that every pending append completes and reaches the disk.
     pub(super) fn settle(&mut self) {
         if matches!(self.machine.phase(), Phase::Poisoned(_)) {
             self.crash(0, 1);

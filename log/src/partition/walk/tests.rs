@@ -1,4 +1,4 @@
-//! Walks over segments that hold what the disk was told to write, and over others.
+//! Tests walks over intact segments and over segments with stale or misplaced data.
 
 mod pieces;
 
@@ -10,8 +10,8 @@ use crate::testing::{SegmentBytes, unsealed};
 const GROUPS: u64 = 6;
 const RECORDS: u64 = 3;
 
-/// A segment of groups of one batch each, all of one length, with the lives (incarnations) that wrote
-/// them. Create times are the numbers of the groups.
+/// Builds a segment of equally long write groups with one batch each. `lives` lists the incarnation that wrote each
+/// group. A group's create time is its number.
 fn segment(generation: u64, lives: [u32; 6]) -> SegmentBytes {
     let mut segment = SegmentBytes::new(generation, Offset::ZERO, Vec::new());
     for (group, life) in (0..GROUPS).zip(lives) {
@@ -23,7 +23,7 @@ fn segment(generation: u64, lives: [u32; 6]) -> SegmentBytes {
     segment
 }
 
-/// What is known of such a segment by the life that it ends with.
+/// Returns the walk context that the segment's last incarnation would have.
 fn known(segment: &SegmentBytes, lives: [u32; 6]) -> Known {
     let opened = lives.iter().position(|life| *life == lives[5]).unwrap();
     let opening = Opening {
@@ -34,7 +34,7 @@ fn known(segment: &SegmentBytes, lives: [u32; 6]) -> Known {
     Known { key: segment.header.key(), opening, holes: Vec::new() }
 }
 
-/// Puts what lies at one group of `from` at the place of another in `to`.
+/// Copies the write group `source` of `from` over the write group `target` of `to`.
 fn misplace(from: &SegmentBytes, source: usize, to: &mut SegmentBytes, target: usize) {
     let at = |group: usize| usize::try_from(from.groups[group].0.get()).unwrap();
     let len = at(1) - at(0);
@@ -47,14 +47,14 @@ fn start(segment: &SegmentBytes, group: usize) -> Start {
     Start { position, offset }
 }
 
-/// What is looked for, and from where.
+/// The target and the starting point of a walk.
 struct Search {
     start: Start,
     target: Target,
     from: u64,
 }
 
-/// Walks from the start of a search, reading `len` bytes at a time.
+/// Runs a search, reading `len` bytes at a time.
 fn walk(
     segment: &SegmentBytes,
     known: &Known,
@@ -76,7 +76,7 @@ fn walk(
     }
 }
 
-/// All offsets that a walk to `from` gives, or where it met damage.
+/// Returns the offsets that a walk to `from` yields, or the position and offset of the corruption that it finds.
 fn offsets(segment: &SegmentBytes, known: &Known, from: u64) -> Result<Range<u64>, (u64, u64)> {
     let target = Target::Offset(1 << 20);
     let search = Search { start: start(segment, 0), target, from };
@@ -164,14 +164,15 @@ fn batches_that_a_walk_starts_with_are_told_by_their_offset() {
 
 #[test]
 fn what_the_place_held_in_an_earlier_life_is_damage() {
-    // A write of this life was lost; the life before had written a group of this length there.
+    // A write of the current incarnation was lost, and the previous incarnation had written a group of the same length
+    // there.
     let lives = [1, 1, 2, 2, 2, 2];
     let mut other = segment(5, lives);
     let known = known(&other, lives);
     misplace(&segment(5, ONE_LIFE), 3, &mut other, 3);
     assert_eq!(offsets(&other, &known, 0), Ok(0..9));
     assert_eq!(offsets(&other, &known, 9), Err((start(&other, 3).position.get(), 9)));
-    // Of a life that is over the marks tell as much: none of an older follows.
+    // Within a past incarnation, the marks reveal a lost write too: a mark never follows one with a newer incarnation.
     let lives = [1, 2, 2, 2, 3, 3];
     let mut other = segment(5, lives);
     let known = self::known(&other, lives);
@@ -189,7 +190,7 @@ fn what_the_file_held_for_another_log_is_damage() {
 
 #[test]
 fn a_batch_behind_the_end_of_its_group_is_damage() {
-    // The mark in front is of a group that ends where an older one went on.
+    // The preceding mark belongs to a write group that is shorter than the older group that it overwrote.
     let mut other = segment(5, ONE_LIFE);
     let known = known(&other, ONE_LIFE);
     let mut shorter = segment(5, ONE_LIFE);

@@ -1,4 +1,4 @@
-//! The swap: one new segment takes the place of its neighbours.
+//! The segment swap, which replaces adjacent segments with one new segment.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -17,8 +17,9 @@ use crate::segment_file;
 use crate::segment_writer::{NewSegment, Written};
 
 impl Shell {
-    /// What takes the place of neighbours with these offsets. Its marks are of the life that readers expect there: of this one if
-    /// it began in one of them or before, else of the one before.
+    /// Returns the parameters of the segment that replaces the segments in this offset range. Its commit marks carry
+    /// the incarnation that readers expect: the current one if it started in or before the range, and otherwise the
+    /// previous one.
     pub(in super::super) fn replacement(
         &self,
         files: &Files,
@@ -34,12 +35,13 @@ impl Shell {
         NewSegment { log, partition, epoch, base, incarnation, segment_bytes }
     }
 
-    /// Puts what was written in the place of the group, or of records that are lost if the group is empty. False if one of that went meanwhile, or is in the object store now: then
-    /// the new file is thrown away.
+    /// Replaces the segments in `group` with the written segment. If `group` is empty, the new segment replaces lost
+    /// records. Returns `false` and deletes the new file if one of the segments has since been deleted or uploaded to
+    /// the object store.
     ///
     /// # Errors
-    /// If the file system fails. The partition serves what its files hold; what is unfinished the next run finishes, or
-    /// a recovery.
+    /// Fails if the file system fails. The partition keeps serving the content of its files, and the next run or
+    /// recovery completes the swap.
     pub(in super::super) async fn swap(
         &self,
         files: &Files,
@@ -47,7 +49,7 @@ impl Shell {
         written: Written,
     ) -> Result<bool, IoError> {
         let staged = files.dir.join(SWAP_NAME);
-        // Nobody takes segments from the front meanwhile.
+        // The lock keeps retention from deleting segments during the swap.
         let turn = files.removing.take().await;
         if !group.iter().all(|closed| self.has(closed)) {
             segment_file::remove_if_there(&staged).await?;
@@ -55,10 +57,11 @@ impl Shell {
         }
         let Written { closed, index } = written;
         let (first, end) = (closed.base, closed.end);
-        assert!(group.is_empty() || bounds(group) == (first..end), "a swap that loses offsets");
+        assert!(group.is_empty() || bounds(group) == (first..end), "the new segment must cover exactly the offsets that it replaces");
         let swap = Swap { first, end, generation: closed.generation };
         let is_named = files.manifest.update(|manifest| {
-            // The manifest would say that the object is what the new segment is. From here on no upload gets into it.
+            // An uploaded segment must not be swapped, or the manifest would list the old object as a copy of the new
+            // segment. Once the swap is recorded, the manifest accepts no upload of these offsets.
             let is_stored = has_stored(manifest, first..end);
             manifest.swap = (!is_stored).then_some(swap);
             !is_stored
@@ -67,17 +70,19 @@ impl Shell {
             segment_file::remove_if_there(&staged).await?;
             return Ok(false);
         }
-        // The index of the old segment is none of the new one. Err: what it says of itself tells that, too.
+        // The old key index does not apply to the new segment. A failure to delete it is harmless, because its tag does
+        // not match the new segment.
         segment_file::remove_if_there(&files.dir.join(keys_name(first))).await.ok();
         file::rename(&staged, &files.dir.join(segment_name(first))).await?;
-        // Between the two nobody else runs: who opens the file finds what the machine says.
+        // No other task runs between the rename and this call, so a reader that opens the file finds the segment that
+        // the state machine lists.
         self.take_swapped(files, group, closed);
         file::sync_dir(&files.dir).await?;
         let bytes = index.encode(closed.generation);
         if let Err(error) =
             file::write_small_atomic(&files.dir.join(index_name(first)), bytes).await
         {
-            tracing::warn!(%error, "index not written, made again when it is needed");
+            tracing::warn!(%error, "cannot write the segment index; it will be rebuilt when needed");
         }
         for gone in group.iter().skip(1) {
             self.remove(files, gone).await?;
@@ -87,11 +92,12 @@ impl Shell {
         Ok(true)
     }
 
-    /// From here on the new segment is what readers are sent to.
+    /// Directs all further reads to the new segment.
     fn take_swapped(&self, files: &Files, group: &[Closed], closed: Closed) {
         let opening = files.opening.get();
         if closed.base <= opening.segment && opening.segment < closed.end {
-            // This life began in one of them; now it begins with the new one, whose marks are all of it.
+            // The current incarnation started in a replaced segment. It now starts at the start of the new segment,
+            // because all marks there carry it.
             let position = FilePosition::STREAM_START;
             files.opening.set(Opening { segment: closed.base, position, ..opening });
         }
@@ -107,20 +113,21 @@ impl Shell {
             }
         }
         if let Some(keys) = self.keys.borrow().as_ref() {
-            // Now, and not when the first who looks a key up has to scan the segment.
+            // Rebuild the key index now, so that the first lookup does not have to scan the segment.
             self.index_again(keys, closed.base);
         }
         self.compaction.borrow_mut().stats.replaced_segments += group.len() as u64;
     }
 
-    /// Finishes a swap that broke off, and removes what no swap names any more. For whoever has the turn to compact.
+    /// Completes an interrupted swap, and deletes the temporary segment file if one is left. The caller must hold the
+    /// `compacting` lock.
     pub(in super::super) async fn settle_swap(&self, files: &Files) -> Result<(), IoError> {
         self.finish_swap(files).await?;
         segment_file::remove_if_there(&files.dir.join(SWAP_NAME)).await
     }
 
-    /// Has a swap that broke off finished, if nobody compacts. Compaction may have been switched off since, and nothing is
-    /// uploaded while the manifest names a swap.
+    /// Completes an interrupted swap in the background, unless compaction is running. This is needed because compaction
+    /// may have been disabled since, and nothing is uploaded while the manifest records a swap.
     pub(in super::super) fn start_settling(self: &Rc<Self>) {
         let Some(files) = &self.files else { return };
         if files.manifest.get().swap.is_none() {
@@ -132,14 +139,14 @@ impl Shell {
             if let Some(files) = &shell.files
                 && let Err(error) = shell.settle_swap(files).await
             {
-                tracing::warn!(%error, "a swap that broke off is not finished yet");
+                tracing::warn!(%error, "cannot complete an interrupted segment swap yet");
             }
             drop(turn);
         });
     }
 
-    /// Lets the manifest forget the swap, once nothing that was replaced is there or can come back, and the checkpoint knows
-    /// what came of it. Also of one that broke off: whatever it had not done is done.
+    /// Removes the swap from the manifest, after the replaced segments are durably deleted and a recovery checkpoint
+    /// records the result. For an interrupted swap, it performs the remaining steps.
     async fn finish_swap(&self, files: &Files) -> Result<(), IoError> {
         let Some(swap) = files.manifest.get().swap else { return Ok(()) };
         let is_made = |closed: &Closed| closed.generation == swap.generation;
@@ -151,7 +158,8 @@ impl Shell {
                     segment_file::remove_if_there(&files.dir.join(&entry.name)).await?;
                 }
             }
-            // Before the manifest forgets why they went: what is not synced on both ends may come back.
+            // Sync both directories before the swap is removed from the manifest. Otherwise a replaced segment could
+            // reappear after a power failure.
             file::sync_dir(&files.recycle).await?;
             file::sync_dir(&files.dir).await?;
         }
@@ -165,12 +173,12 @@ impl Shell {
     }
 }
 
-/// Whether something of these offsets is in the object store.
+/// Returns whether any of these offsets is in the object store.
 fn has_stored(manifest: &Manifest, offsets: Range<Offset>) -> bool {
     manifest.remote.iter().any(|remote| remote.base < offsets.end && offsets.start < remote.end)
 }
 
-/// Where neighbours begin and end.
+/// Returns the offset range that a group of adjacent segments covers.
 pub(super) fn bounds(group: &[Closed]) -> Range<Offset> {
     let bounds = group.first().zip(group.last());
     bounds.map_or(Offset::ZERO..Offset::ZERO, |(first, last)| first.base..last.end)

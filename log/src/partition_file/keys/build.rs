@@ -1,7 +1,8 @@
-//! The task behind an index of keys, and its files.
+//! The background task that builds the key index, and the index files that it writes.
 //!
-//! A file is made in pieces, under a name that the next opening removes, and gets its own name once all
-//! of it is on stable storage. In memory are the table, one partition of the file and one piece.
+//! An index file is written in chunks under a temporary name, and is renamed once all of it is on stable storage. A
+//! leftover temporary file is deleted when the log partition is next opened. Only the table, one hash partition of the
+//! file and one chunk are in memory at a time.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -23,26 +24,26 @@ use crate::partition_file::{Files, Partition, Shell};
 use crate::segment::keys_name;
 use crate::segment_file::remove_if_there;
 
-/// Bytes of a file that are written at once.
+/// The size of the chunks in which an index file is written, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// An index file that is open.
+/// An open key index file.
 pub(super) struct KeyFile {
     file: DirectFile,
     directory: Directory,
 }
 
-/// What the task does next.
+/// The next step of the indexing task.
 enum Work {
-    /// Read what became visible.
+    /// Index the newly visible records.
     ReadOn,
-    /// See that a closed segment has a file.
+    /// Ensure that a closed segment has an index file.
     Check(Closed),
 }
 
-/// Why a segment gets no file.
+/// The reason why a segment's index file could not be built.
 enum Failure {
-    /// Its records cannot all be read, or the partition is closing.
+    /// Some of the segment's records cannot be read, or the partition is closing.
     Read(ReadError),
     Build(BuildError),
     Io(IoError),
@@ -76,7 +77,7 @@ impl From<IoError> for Failure {
     }
 }
 
-/// Follows the log until the partition closes or the index is switched off.
+/// Indexes the log until the partition closes or the key index is disabled.
 pub(super) async fn run(partition: Partition, keys: Rc<Keys>) {
     let shell = &partition.shell;
     loop {
@@ -87,8 +88,8 @@ pub(super) async fn run(partition: Partition, keys: Rc<Keys>) {
         match next_work(shell, &keys) {
             Some(Work::ReadOn) => {
                 if let Err(error) = partition.read_on(&keys).await {
-                    // Whoever looks a key up tries again, and is told if that fails.
-                    tracing::warn!(%error, "keys not indexed");
+                    // The next lookup retries the read, and returns the error if it fails again.
+                    tracing::warn!(%error, "cannot update the key index");
                     changed.await;
                 }
             }
@@ -99,22 +100,22 @@ pub(super) async fn run(partition: Partition, keys: Rc<Keys>) {
     }
 }
 
-/// Whether the task has to go on.
+/// Returns whether the indexing task should keep running.
 fn is_wanted(shell: &Shell, keys: &Rc<Keys>) -> bool {
     let phase = shell.machine.borrow().phase();
     let current = shell.keys.borrow().as_ref().is_some_and(|current| Rc::ptr_eq(current, keys));
     current && !matches!(phase, Phase::Closing | Phase::Closed)
 }
 
-/// Reading first: what is behind costs every lookup. Then the tables that wait for their files, then the
-/// segments from before.
+/// Chooses the next step. New records come first, because indexing lag slows down every lookup. Next come the tables
+/// that wait to be written to files, and then older segments.
 fn next_work(shell: &Shell, keys: &Keys) -> Option<Work> {
     let machine = shell.machine.borrow();
     if machine.readable_bytes(keys.end()) >= KEY_INDEX_LAG_BYTES {
         return Some(Work::ReadOn);
     }
     if matches!(machine.phase(), Phase::Poisoned(_)) {
-        return None; // Its disk takes no files.
+        return None; // The disk has failed, so no index file can be written.
     }
     let open = keys.open_table().borrow().segment();
     let (first, end) = keys.checked.get();
@@ -127,7 +128,7 @@ fn next_work(shell: &Shell, keys: &Keys) -> Option<Work> {
 }
 
 impl Partition {
-    /// Sees that a closed segment has a file, and makes it if not.
+    /// Builds the index file of a closed segment, unless a usable one exists.
     async fn check(&self, keys: &Rc<Keys>, closed: &Closed) {
         let without = keys.without.borrow().contains(&closed.base);
         if !without && self.open_key_file(keys, closed).await.is_none() {
@@ -137,7 +138,7 @@ impl Partition {
                 Err(_) if !self.shell.has(closed) => {}
                 Err(error) => {
                     let (log, partition) = (self.shell.log, self.shell.partition);
-                    tracing::warn!(%log, %partition, segment = %closed.base, %error, "keys not indexed");
+                    tracing::warn!(%log, %partition, segment = %closed.base, %error, "cannot update the key index");
                     keys.count(|stats| stats.failed += 1);
                     keys.without.borrow_mut().insert(closed.base);
                 }
@@ -146,10 +147,10 @@ impl Partition {
         if !self.shell.has(closed)
             && let Some(files) = &self.shell.files
         {
-            // It went meanwhile, before its file of keys was there to go with it.
+            // The segment was deleted before its index file existed, so the index file was not deleted with it.
             remove_if_there(&files.dir.join(keys_name(closed.base))).await.ok();
         }
-        // A table that is not to become a file goes all the same: the segment is scanned.
+        // Drop the table even if it could not be written to a file. Lookups then scan the segment.
         let mut tables = keys.tables.borrow_mut();
         let open = tables.back().map(Rc::clone);
         tables.retain(|table| {
@@ -160,7 +161,8 @@ impl Partition {
         keys.note_checked(closed.base);
     }
 
-    /// Makes the file of a closed segment: from its table if that knows every key, else by reading it.
+    /// Builds the index file of a closed segment from its table if the table has every key, and otherwise by reading
+    /// the segment.
     async fn build(&self, keys: &Rc<Keys>, closed: &Closed) -> Result<(), Failure> {
         let Some(files) = &self.shell.files else { return Ok(()) };
         let held = keys.table_of(closed.base).filter(|table| table.borrow().is_whole());
@@ -180,13 +182,13 @@ impl Partition {
             Err(failure) => Err(failure),
         };
         if made.is_err() {
-            // The first error is the one to tell; the next opening removes what is left.
+            // Report the original error. A leftover file is deleted when the partition is next opened.
             remove_if_there(&staged).await.ok();
         }
         made
     }
 
-    /// Writes all partitions in passes over the segment.
+    /// Writes all hash partitions of the index file, reading the segment in as many passes as needed.
     async fn write_by_reading(
         &self,
         keys: &Rc<Keys>,
@@ -206,7 +208,8 @@ impl Partition {
         }
     }
 
-    /// The keys of a closed segment whose shards are `first` and as many of those after it as fit.
+    /// Reads the keys of a closed segment that belong to hash shard `first`, and to as many following shards as fit in
+    /// the table.
     async fn read_keys(
         &self,
         keys: &Rc<Keys>,
@@ -227,7 +230,7 @@ impl Partition {
                 }
             };
             next = match self.walk(next, visit).await {
-                // What was removed from the front is nobody's key any more.
+                // Records below the low watermark have been deleted and need no index entries.
                 Err(ReadError::OutOfRange { low, .. }) if next < low => low,
                 read => read?,
             };
@@ -238,7 +241,7 @@ impl Partition {
         Ok(table)
     }
 
-    /// Writes the partitions that the shards of a table make.
+    /// Writes the hash partitions that correspond to the shards of a table.
     async fn write_table<T>(
         &self,
         keys: &Rc<Keys>,
@@ -271,7 +274,7 @@ impl Partition {
         Ok(())
     }
 
-    /// What the file of a closed segment knows of a key; nothing if there is no sound file.
+    /// Looks up a key in the index file of a closed segment. Returns `Unknown` if the segment has no valid index file.
     pub(super) async fn find_in_file(&self, keys: &Keys, closed: &Closed, key: &[u8]) -> Found {
         let Some(opened) = self.open_key_file(keys, closed).await else {
             self.shell.index_again(keys, closed.base);
@@ -281,10 +284,10 @@ impl Partition {
             Ok(Some(offset)) => Found::At(Offset::new(offset)),
             Ok(None) => Found::Absent,
             Err(error) => {
-                tracing::warn!(segment = %closed.base, %error, "index of keys not used, made again");
+                tracing::warn!(segment = %closed.base, %error, "the key index file is unusable and will be rebuilt");
                 keys.files.borrow_mut().retain(|(base, _)| *base != closed.base);
                 if let Some(files) = &self.shell.files {
-                    // It is made again, now or after the next opening, once it is not there.
+                    // Deleting the file ensures that it is rebuilt, either now or after the partition is next opened.
                     remove_if_there(&files.dir.join(keys_name(closed.base))).await.ok();
                 }
                 self.shell.index_again(keys, closed.base);
@@ -293,8 +296,8 @@ impl Partition {
         }
     }
 
-    /// The file of a closed segment, from those that are open or newly opened; `None` if there is none
-    /// that can be used.
+    /// Returns the index file of a closed segment, opening it if necessary. Returns `None` if the segment has no usable
+    /// index file.
     async fn open_key_file(&self, keys: &Keys, closed: &Closed) -> Option<Rc<KeyFile>> {
         let open = {
             let mut files = keys.files.borrow_mut();
@@ -319,14 +322,14 @@ impl Partition {
                 Some(opened)
             }
             Err(error) => {
-                tracing::warn!(segment = %closed.base, %error, "index of keys not used, made again");
+                tracing::warn!(segment = %closed.base, %error, "the key index file is unusable and will be rebuilt");
                 None
             }
         }
     }
 }
 
-/// What the file of a segment is recognised by.
+/// Returns the tag that ties an index file to its segment.
 fn tag(closed: &Closed) -> [u8; 32] {
     let mut tag = [0; 32];
     put(&mut tag, 0, closed.generation.to_le_bytes());
@@ -336,7 +339,7 @@ fn tag(closed: &Closed) -> [u8; 32] {
     tag
 }
 
-/// Why a file is not used.
+/// The reason why an index file is unusable.
 enum Unusable {
     Format(FormatError),
     Io(IoError),
@@ -378,7 +381,7 @@ impl KeyFile {
         Ok(Self { file, directory })
     }
 
-    /// What it has for the key, or for another with the same hash.
+    /// Returns the offset that is stored for the key, or for another key with the same hash.
     async fn find(&self, key: &[u8]) -> Result<Option<u64>, Unusable> {
         let place = self.directory.place(key);
         let len = usize::try_from(place.bytes.end - place.bytes.start);
@@ -388,7 +391,7 @@ impl KeyFile {
     }
 }
 
-/// A file in the making.
+/// An index file that is being written.
 struct Pages {
     writer: Writer,
     bits: u8,
@@ -397,12 +400,12 @@ struct Pages {
 }
 
 impl Pages {
-    /// Begins the file of which `first` is the first pass.
+    /// Starts an index file. `first` is the table from the first pass.
     fn begin(keys: &Keys, closed: &Closed, first: &KeyTable, staged: PathBuf) -> Self {
-        // As many keys as this in every pass.
+        // Estimate the total by assuming that every pass has as many keys as the first.
         let all = (first.len() * SHARDS).div_ceil(first.covered().len().max(1));
         let whole = first.covered().len() == SHARDS;
-        // A partition is of one pass: passes end between shards.
+        // Each hash partition must come from a single pass, and passes end at shard boundaries.
         let bits_min = if whole { 0 } else { SHARDS.ilog2().try_into().unwrap_or(0) };
         let bits = partition_bits(all as u64).max(bits_min);
         let (mode, seed, tag) = (Mode::Fingerprint, keys.seed, tag(closed));
@@ -418,7 +421,7 @@ impl Pages {
         self.writer.partition(&entries, &mut self.bytes)
     }
 
-    /// Writes what has gathered, if that is enough.
+    /// Writes the buffered bytes once they fill a chunk.
     async fn write_pieces(&mut self) -> Result<(), IoError> {
         if self.bytes.len() < PIECE_BYTES {
             return Ok(());
@@ -428,7 +431,7 @@ impl Pages {
         file::append(&self.staged, bytes, Sync::No).await
     }
 
-    /// Writes the rest; then the file has its name, and is on stable storage.
+    /// Writes the remaining bytes, syncs the file and durably renames it to `path`.
     async fn finish(mut self, files: &Files, path: PathBuf) -> Result<(), IoError> {
         self.writer.finish(&mut self.bytes);
         file::append(&self.staged, self.bytes, Sync::Data).await?;

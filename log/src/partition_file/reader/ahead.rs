@@ -1,16 +1,19 @@
-//! Reading ahead: while a reader far behind gets one block, its next one comes from the disk.
+//! Read-ahead: while a lagging reader receives one block, its next block is read from the disk.
 //!
-//! Sketch of a block of 8 MiB, seen with trace points on a disk that reads 2.1 GB/s: 4.0 ms disk, 0.8 ms checksums, 1.8 ms
-//! copy into the socket. A client asks for the next block as soon as it sees the head of an answer, but the core hears
-//! that only after the copy. So the disk would stand for 2.6 of 6.6 ms. Here the next read begins when the disk has ended the one
-//! before, and the disk always has something to do. No byte is copied for it, and there is one task more for each block.
+//! Trace points on a disk that reads 2.1 GB/s show these times for a block of 8 MiB: 4.0 ms for the disk, 0.8 ms for
+//! checksums, and 1.8 ms for the copy into the socket. A client requests the next block as soon as it sees the response
+//! header, but the core receives that request only after the copy. Without read-ahead, the disk would be idle for 2.6
+//! of every 6.6 ms. With it, the next read starts as soon as the previous one completes. This costs one extra task per
+//! block and no copy.
 //!
-//! - Only a reader that goes on where a read of a file has ended gets this, and one block at a time: the one after it is
-//!   begun when a fetch has taken this one. A reader that jumps about costs the disk nothing more.
-//! - A block is what an ordinary read has the disk bring, so it holds only what readers may see. It is handed out once, to the first
-//!   fetch of its offset, which verifies it; a failure is not handed out, the fetch then reads for itself and tells its own.
-//! - Its bytes are taken out of the core's budget of fetched bytes, of which all blocks together get a share, and given
-//!   back when it is taken, when a fetch finds no room, or when no fetch has taken it for [`AHEAD_IDLE`].
+//! - Read-ahead applies only to a reader that continues where a file read ended, and to one block at a time: the next
+//!   block is started when a fetch takes the current one. Random reads cause no extra disk I/O.
+//! - A block holds the same bytes as an ordinary read, so it contains only visible records. It is handed to the first
+//!   fetch of its offset, which verifies it. If the read-ahead failed, the fetch reads the data itself and reports its
+//!   own error.
+//! - Blocks count against the core's memory budget for fetches, and together may use only a share of it. A block's
+//!   memory is released when a fetch takes the block, when a fetch finds the budget exhausted, or when the block is
+//!   unused for [`AHEAD_IDLE`].
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -26,18 +29,18 @@ use crate::limits::{AHEAD_IDLE, AHEAD_SHARE, FETCH_READ_BYTES_MAX, SEQUENTIAL_RE
 use crate::partition::walk::Target;
 use crate::partition::{Located, Phase, Read, View};
 
-/// The blocks of a core that were read, or are being read, before they were asked for.
+/// The blocks that a core has read ahead, or is reading ahead.
 #[derive(Debug)]
 pub struct ReadAhead {
-    /// The core's budget of fetched bytes.
+    /// The core's memory budget for fetches.
     fetched: Budget,
-    /// In the order in which they were begun.
+    /// The blocks, in the order in which their reads started.
     blocks: RefCell<Vec<Block>>,
-    /// Where reads of files ended, most recent last: at most [`SEQUENTIAL_READERS_MAX`].
+    /// The offsets at which file reads ended, most recent last. It has at most [`SEQUENTIAL_READERS_MAX`] entries.
     ends: RefCell<VecDeque<Place>>,
 }
 
-/// A place in a partition.
+/// An offset in a specific partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Place {
     log: LogId,
@@ -45,25 +48,25 @@ struct Place {
     offset: Offset,
 }
 
-/// A block that no fetch has taken.
+/// A read-ahead block that no fetch has taken yet.
 #[derive(Debug)]
 struct Block {
     at: Place,
     bytes_max: usize,
     hold: Hold,
     begun: Monotonic,
-    /// What the disk brought, if it did.
+    /// Receives the loaded bytes if the read succeeds.
     loaded: OnceReceiver<Loaded>,
 }
 
 impl ReadAhead {
-    /// No blocks, whose bytes will count against `fetched`. From a budget of nothing they get nothing.
+    /// Creates an empty read-ahead cache whose blocks count against `fetched`. A budget of zero disables read-ahead.
     #[must_use]
     pub fn new(fetched: Budget) -> Self {
         Self { fetched, blocks: RefCell::default(), ends: RefCell::default() }
     }
 
-    /// Gives one block back, the oldest: there is no room for a fetch. Whether there was one.
+    /// Releases the oldest block to free memory for a fetch. Returns whether there was a block.
     pub fn give_back(&self) -> bool {
         let mut blocks = self.blocks.borrow_mut();
         let is_any = !blocks.is_empty();
@@ -71,7 +74,7 @@ impl ReadAhead {
         is_any
     }
 
-    /// Gives back what was not taken in time. Whether there was any.
+    /// Releases the blocks that no fetch took in time. Returns whether there were any.
     pub fn expire(&self, now: Monotonic) -> bool {
         let mut blocks = self.blocks.borrow_mut();
         let before = blocks.len();
@@ -85,7 +88,7 @@ impl ReadAhead {
         Some(blocks.remove(found))
     }
 
-    /// Room for a block at `at`, if it is not there already.
+    /// Reserves memory for a block at `at`. Returns `None` if the budget is too low or the block already exists.
     fn room(&self, at: Place, bytes_max: usize) -> Option<Hold> {
         let blocks = self.blocks.borrow();
         let held: u64 = blocks.iter().map(|block| block.hold.bytes()).sum();
@@ -96,7 +99,7 @@ impl ReadAhead {
         fits.then(|| self.fetched.try_take(bytes)).flatten()
     }
 
-    /// Whether a read of a file has ended at `at`. It is forgotten: the reader has gone on.
+    /// Returns whether a file read ended at `at`, and removes that entry because the reader has now continued.
     fn was_left(&self, at: Place) -> bool {
         let mut ends = self.ends.borrow_mut();
         let found = ends.iter().position(|end| *end == at);
@@ -112,7 +115,7 @@ impl ReadAhead {
     }
 }
 
-/// A fetch of a reader that may have read up to there before, and may go on behind it.
+/// One fetch by a reader that may be reading sequentially.
 pub(in crate::partition_file) struct Reader<'a> {
     partition: &'a Partition,
     at: Place,
@@ -132,20 +135,22 @@ impl<'a> Reader<'a> {
         Self { partition, at, bytes_max, goes_on, block, is_ahead: false }
     }
 
-    /// What was read ahead for it, or is being read. Once.
+    /// Takes the block that was read ahead for this fetch, waiting for its read if necessary. Later calls return
+    /// `None`.
     pub(super) async fn take_block(&mut self) -> Option<Loaded> {
         self.is_ahead = false;
         let Block { hold, loaded, .. } = self.block.take()?;
-        drop(hold); // The fetch has room of its own.
+        drop(hold); // The fetch has its own memory reservation.
         let loaded = loaded.await.ok();
-        // Of a segment that was replaced meanwhile, the places in it mean nothing, nor does damage.
+        // If the segment has since been replaced, the block's positions and any corruption in it no longer apply.
         let loaded =
             loaded.filter(|loaded| self.partition.shell.machine.borrow().has(&loaded.plan));
         self.is_ahead = loaded.is_some();
         loaded
     }
 
-    /// Begins to read what comes behind `end`, if it will go on and there are such records, and room. Whether it did.
+    /// Starts reading ahead at `end` if the reader is sequential, more records are visible, and memory is available.
+    /// Returns whether a read was started.
     pub(super) fn begin_next(&self, end: Offset) -> bool {
         let shell = &self.partition.shell;
         let at = Place { offset: end, ..self.at };
@@ -160,7 +165,7 @@ impl<'a> Reader<'a> {
         let Some(hold) = shell.ahead.room(at, self.bytes_max) else { return false };
         let (sender, loaded) = oneshot();
         let (partition, bytes_max) = (self.partition.clone(), self.bytes_max);
-        // It ends with its read, also if the block is given back meanwhile.
+        // The task ends when its read completes, even if the block is released before then.
         spawn(async move {
             if let Some(loaded) = partition.load_behind(end, bytes_max).await {
                 drop(sender.send(loaded));
@@ -172,7 +177,7 @@ impl<'a> Reader<'a> {
         true
     }
 
-    /// Notes where the read ended.
+    /// Records where the read ended, so that a sequential reader can be recognised.
     pub(super) fn left(&self, read: Read) -> Read {
         if read.is_from_file {
             self.partition.shell.ahead.leave(Place { offset: read.next_offset, ..self.at });
@@ -182,7 +187,8 @@ impl<'a> Reader<'a> {
 }
 
 impl Partition {
-    /// `None` if it fails, or the records are in memory: that is faster read when it is asked for, and then as much as there is.
+    /// Loads the block that starts at `from`. Returns `None` if the read fails or the records are in memory. In-memory
+    /// records are better read on request, which is faster and returns all records available by then.
     async fn load_behind(&self, from: Offset, bytes_max: usize) -> Option<Loaded> {
         let located =
             self.shell.machine.borrow_mut().locate(from, View::Committed, bytes_max).ok()?;
@@ -204,7 +210,7 @@ mod tests {
         Place { log, partition, offset: Offset::new(offset) }
     }
 
-    /// Begins a block that is never read.
+    /// Adds a block whose read never completes.
     fn begun(ahead: &ReadAhead, offset: u64, bytes_max: usize) -> bool {
         let Some(hold) = ahead.room(place(offset), bytes_max) else { return false };
         let (at, begun, loaded) = (place(offset), Monotonic::ZERO, oneshot().1);
@@ -225,7 +231,7 @@ mod tests {
         assert!(!begun(&ahead, 2, 5 * MIB), "more than half of what is free");
         drop(slow_readers);
         assert!(begun(&ahead, 2, 5 * MIB));
-        assert!(!begun(&ahead, 2, MIB), "it is there already");
+        assert!(!begun(&ahead, 2, MIB), "the block already exists");
         assert!(!begun(&ReadAhead::new(Budget::new(0)), 0, 1));
     }
 

@@ -1,4 +1,4 @@
-//! The segments that readers have open: the one being written, closed ones in the directory, others in the object store.
+//! The segments that are open for reading: the active segment, local closed segments, and segments in the object store.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -21,29 +21,29 @@ use crate::segment::{FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader, index_na
 use crate::segment_file::SegmentFile;
 use crate::tier::RemoteFile;
 
-/// Places where readers stopped, at which they probably go on.
+/// The maximum number of remembered positions at which readers stopped and will probably continue.
 const CURSORS_MAX: usize = 16;
 
-/// A segment that readers have open.
+/// A segment that is open for reading.
 #[derive(Debug)]
 pub(in crate::partition_file) struct OpenSegment {
     pub(super) handle: Handle,
-    /// Empty for the segment being written: its index is the machine's.
+    /// The segment's index. It is empty for the active segment, whose index the state machine holds.
     index: Index,
 }
 
 #[derive(Debug)]
 pub(super) enum Handle {
-    /// Opened for readers.
+    /// A file that was opened for readers.
     Own(Box<DirectFile>),
-    /// The writer's.
+    /// The file that the writer opened.
     Writers(Rc<SegmentFile>),
-    /// In the object store.
+    /// A segment in the object store.
     Remote(RemoteFile),
 }
 
 impl OpenSegment {
-    /// With its index, by which blocks of the object are cut from now on.
+    /// Creates an open segment. For a segment in the object store, `index` determines the block boundaries from now on.
     fn new(handle: Handle, index: Index) -> Self {
         match &handle {
             Handle::Remote(remote) => remote.cut_by(&index),
@@ -59,8 +59,8 @@ impl OpenSegment {
 }
 
 impl Handle {
-    /// Up to `most` bytes at `position`, in pieces that lie one behind the other. The first of them has at least `least`, unless the
-    /// file ends there.
+    /// Reads up to `most` bytes at `position`, as contiguous pieces. The first piece has at least `least` bytes, unless
+    /// the file ends earlier.
     pub(super) async fn read(
         &self,
         position: FilePosition,
@@ -75,7 +75,7 @@ impl Handle {
         Ok(vec![file.read(position.get(), least.max(most)).await?])
     }
 
-    /// Its key, if it is in the object store.
+    /// Returns the object key, if the segment is in the object store.
     pub(super) fn key(&self) -> Option<&str> {
         match self {
             Self::Remote(remote) => Some(remote.key()),
@@ -83,8 +83,8 @@ impl Handle {
         }
     }
 
-    /// What it brought is not what belongs there. True if reading again may bring something else: once past the memory for
-    /// blocks, of what is in the object store.
+    /// Returns whether a read that produced invalid data should be retried. A segment in the object store is retried
+    /// once, after its cached blocks are dropped.
     pub(super) fn may_be_better(&self, is_again: &mut bool) -> bool {
         match self {
             Self::Remote(remote) if !std::mem::replace(is_again, true) => {
@@ -97,23 +97,24 @@ impl Handle {
     }
 }
 
-/// What readers share: open segments, most recent last, and where they stopped.
+/// The state that a partition's readers share: the open segments, most recently used last, and the positions at which
+/// reads ended.
 #[derive(Debug, Default)]
 pub(in crate::partition_file) struct Readers {
     open: RefCell<VecDeque<(Offset, Rc<OpenSegment>)>>,
-    /// Closed segments that readers use now.
+    /// The base offsets of the closed segments that are being read now.
     reading: RefCell<Vec<Offset>>,
     cursors: RefCell<Vec<Cursor>>,
 }
 
-/// Where a reader stopped.
+/// The position at which a read ended.
 #[derive(Clone, Copy, Debug)]
 struct Cursor {
     segment: Offset,
     start: Start,
 }
 
-/// A reader uses this segment: its file is not recycled meanwhile.
+/// A guard that prevents a segment's file from being recycled while a reader uses it.
 pub(in crate::partition_file) struct Reading<'a> {
     readers: &'a Readers,
     segment: Offset,
@@ -138,18 +139,18 @@ impl Readers {
         Some(segment)
     }
 
-    /// Notes that a reader uses a segment, until the returned value is dropped.
+    /// Marks a segment as being read until the returned guard is dropped.
     pub(in crate::partition_file) fn reading(&self, segment: Offset) -> Reading<'_> {
         self.reading.borrow_mut().push(segment);
         Reading { readers: self, segment }
     }
 
-    /// Whether a reader uses the segment.
+    /// Returns whether a reader is using the segment.
     pub(in crate::partition_file) fn is_reading(&self, segment: Offset) -> bool {
         self.reading.borrow().contains(&segment)
     }
 
-    /// Closes a segment that is gone, or was replaced. Whether it was open.
+    /// Closes a segment that was deleted or replaced. Returns whether it was open.
     pub(in crate::partition_file) fn forget(&self, base: Offset) -> bool {
         let mut open = self.open.borrow_mut();
         let before = open.len();
@@ -158,7 +159,7 @@ impl Readers {
         open.len() < before
     }
 
-    /// Keeps a segment open that the writer has rolled out of.
+    /// Keeps the previously active segment open for readers after a roll.
     pub(in crate::partition_file) fn take_over(
         &self,
         base: Offset,
@@ -170,7 +171,7 @@ impl Readers {
         segment
     }
 
-    /// Keeps a segment open; the one that was not used for longest goes.
+    /// Keeps a segment open. At the limit, the least recently used segment is closed.
     fn keep(&self, base: Offset, segment: Rc<OpenSegment>) {
         let mut open = self.open.borrow_mut();
         open.retain(|(found, _)| *found != base);
@@ -180,7 +181,7 @@ impl Readers {
         open.push_back((base, segment));
     }
 
-    /// Where the batch at the plan's offset starts, if a reader stopped there.
+    /// Returns the position of the batch at the plan's offset, if an earlier read ended there.
     pub(super) fn cursor(&self, plan: &FilePlan) -> Option<Start> {
         let cursors = self.cursors.borrow();
         let is_there =
@@ -188,7 +189,7 @@ impl Readers {
         cursors.iter().find(is_there).map(|cursor| cursor.start)
     }
 
-    /// Notes where a reader stopped.
+    /// Records the position at which a read ended.
     pub(super) fn remember(&self, segment: Offset, start: Start) {
         let mut cursors = self.cursors.borrow_mut();
         if cursors.len() >= CURSORS_MAX {
@@ -199,7 +200,7 @@ impl Readers {
 }
 
 impl Shell {
-    /// The segment of a plan.
+    /// Opens the plan's segment for reading.
     pub(super) async fn open(
         &self,
         files: &Files,
@@ -212,7 +213,7 @@ impl Shell {
         Ok(Rc::new(OpenSegment::new(handle, Index::new(plan.segment))))
     }
 
-    /// A closed segment, from those that are open or newly opened.
+    /// Returns a closed segment, opening it for reading if necessary.
     async fn open_closed(
         &self,
         files: &Files,
@@ -226,7 +227,7 @@ impl Shell {
         } else {
             match self.open_segment_file(files, closed).await? {
                 Some(file) => Handle::Own(Box::new(file)),
-                None => return Err(damaged(closed.base..closed.end)), // The caller looks the offset up again.
+                None => return Err(damaged(closed.base..closed.end)), // The segment was replaced, so the caller locates the offset again.
             }
         };
         let index = self.index_of(files, &handle, closed).await?;
@@ -237,11 +238,11 @@ impl Shell {
         Ok(segment)
     }
 
-    /// Opens the file of a closed segment. `None` if compaction has replaced the segment meanwhile.
+    /// Opens the file of a closed segment. Returns `None` if compaction has replaced the segment in the meantime.
     ///
     /// # Errors
-    /// [`ReadError::Damaged`] if it is an older copy or the file of another segment. The machine does not note the damage, so that
-    /// readers get the right file as soon as it is back.
+    /// Returns [`ReadError::Damaged`] if the file is an older copy or belongs to another segment. The state machine
+    /// does not record this as corruption, so reads succeed as soon as the correct file is restored.
     pub(in crate::partition_file) async fn open_segment_file(
         &self,
         files: &Files,
@@ -252,16 +253,17 @@ impl Shell {
         if is_of_generation(&file, closed).await? {
             return Ok(Some(file));
         }
-        // Compaction renames the new file before it tells the machine: wait until it is done.
+        // Compaction renames the new file before it updates the state machine, so wait until it has finished.
         drop(files.removing.take().await);
         if !self.has(closed) {
             return Ok(None);
         }
-        tracing::error!(path = %path.display(), "this file is not the segment that was written here, but an older or a foreign one: put the right file back");
+        tracing::error!(path = %path.display(), "this segment file is an older copy or belongs to another segment: restore the correct file");
         Err(damaged(closed.base..closed.end))
     }
 
-    /// The index of a closed segment: its file, its object if it is in the store, or made from the segment.
+    /// Loads the index of a closed segment from its local file or from the object store, or else rebuilds it from the
+    /// segment.
     async fn index_of(
         &self,
         files: &Files,
@@ -283,12 +285,12 @@ impl Shell {
         };
         let path = files.dir.join(index_name(closed.base));
         if let Err(error) = file::write_small_atomic(path, index.encode(closed.generation)).await {
-            tracing::warn!(%error, "index not written, made again when it is needed");
+            tracing::warn!(%error, "cannot write the segment index; it will be rebuilt when needed");
         }
         Ok(index)
     }
 
-    /// Makes the index of a closed segment from the segment, and notes what of it is damaged.
+    /// Rebuilds the index of a closed segment by scanning the segment, and records any corruption that the scan finds.
     async fn make_index(&self, handle: &Handle, closed: &Closed) -> Result<Index, ReadError> {
         let (mut index, mut damages) = self.scan_handle(handle, closed).await?;
         if let (Handle::Remote(remote), false) = (handle, damages.is_empty()) {
@@ -302,7 +304,7 @@ impl Shell {
         Ok(index)
     }
 
-    /// Reads all of a closed segment from where it is.
+    /// Scans a whole closed segment, from the disk or the object store.
     async fn scan_handle(
         &self,
         handle: &Handle,
@@ -319,12 +321,12 @@ impl Shell {
         self.scan_closed(closed, None, fetch).await
     }
 
-    /// What stamps the marks of a closed segment.
+    /// Returns the key that stamps the commit marks of a closed segment.
     pub(super) const fn key(&self, closed: &Closed) -> StampKey {
         StampKey::new(closed.generation, self.log, self.partition)
     }
 
-    /// What a scan of a closed segment has to know.
+    /// Returns the input for a scan of a closed segment.
     pub(in crate::partition_file) fn subject(&self, closed: &Closed) -> Subject {
         Subject {
             segment: closed.base,
@@ -340,7 +342,8 @@ impl Shell {
     }
 }
 
-/// Whether the file is the segment that is meant, and not one that took its place. A header that is damaged says nothing.
+/// Returns whether the file has the generation of the expected segment. A corrupt header is inconclusive and counts as
+/// a match.
 async fn is_of_generation(
     file: &DirectFile,
     closed: &Closed,
@@ -350,7 +353,7 @@ async fn is_of_generation(
     Ok(header.is_none_or(|header| header.generation == closed.generation))
 }
 
-/// Whether an index reaches the end of its segment; damaged batches at the end are in none.
+/// Returns whether an index reaches the end of its segment. Corrupt batches at the end of a segment are never indexed.
 fn covers(index: &Index, closed: &Closed) -> bool {
     let missing = closed.end_position.since(index.end_position());
     missing <= crate::limits::INDEX_INTERVAL_BYTES || index.end_offset() == closed.end

@@ -1,7 +1,8 @@
-//! Comparing: checksums of final records, which replicas exchange in place of the records.
+//! Checksums of committed records, which replicas exchange to compare their logs without sending the records.
 //!
-//! One checksum stands for all batches of a range, as they are stored. If it differs, the records of the range are compared one by
-//! one: compaction may have removed other ones there, and what both replicas have must be the same.
+//! One checksum covers all batches of a range in their stored form. If it differs, the records of the range are
+//! compared individually, because compaction may have removed different records on each replica. The records that both
+//! replicas have must be identical.
 
 use std::ops::Range;
 
@@ -17,22 +18,22 @@ use crate::partition::ReadError;
 use crate::recovery::Damage;
 use crate::segment::FilePosition;
 
-/// Bytes of a record's checksum, with its offset.
+/// The encoded size of a record's offset and checksum, in bytes.
 const RECORD_BYTES: usize = 12;
 
-/// What is compared of the final records of some offsets.
+/// The checksums of the committed records in an offset range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checksums {
-    /// Offset after the last record.
+    /// The offset after the last record that the checksums cover.
     pub next: Offset,
-    /// Of all batches.
+    /// The checksum of all batches.
     pub digest: u32,
-    /// Of each record, in order of offset; empty unless asked for.
+    /// The offset and checksum of each record, in offset order. It is empty unless per-record checksums were requested.
     pub records: Vec<(Offset, u32)>,
 }
 
 impl Checksums {
-    /// The offsets of records that both have and that are not the same.
+    /// Returns the offsets of the records that both replicas have, but with different checksums.
     #[must_use]
     pub fn differing(&self, other: &Self) -> Vec<Offset> {
         let differs = |(offset, crc): &&(Offset, u32)| {
@@ -42,7 +43,7 @@ impl Checksums {
         self.records.iter().filter(differs).map(|(offset, _)| *offset).collect()
     }
 
-    /// What travels between replicas, beside `next`.
+    /// Encodes the checksums for another replica. `next` is sent separately.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.digest.to_le_bytes().to_vec();
@@ -53,7 +54,7 @@ impl Checksums {
         bytes
     }
 
-    /// Reads what [`Self::encode`] has written; `None` if it is something else.
+    /// Decodes the output of [`Self::encode`]. Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn decode(next: Offset, bytes: &[u8]) -> Option<Self> {
         let (digest, records) = bytes.split_first_chunk::<4>()?;
@@ -65,11 +66,11 @@ impl Checksums {
 }
 
 impl Partition {
-    /// Reads final records and returns their checksums, at `pace` and so many at a time that the answer comes within a minute or so. Of
-    /// records that are in the object store only it returns none.
+    /// Reads committed records, throttled by `pace`, and returns their checksums. One call covers a limited amount, so
+    /// that it completes within about a minute. Returns no checksums for records that exist only in the object store.
     ///
     /// # Errors
-    /// If records cannot be read.
+    /// Fails if records cannot be read.
     pub fn checksums<'a>(
         &'a self,
         offsets: Range<Offset>,
@@ -89,11 +90,11 @@ impl Partition {
                     break;
                 }
                 for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()) {
-                    let Ok(batch) = batch else { return Ok(found) }; // it was verified
+                    let Ok(batch) = batch else { return Ok(found) }; // This cannot fail, because the read verified the batch.
                     let (base, next) =
                         (batch.header().owner.base_offset, batch.header().next_offset());
                     if base >= offsets.end {
-                        found.next = offsets.end; // compaction has removed what came before
+                        found.next = offsets.end; // Compaction has removed the rest of the range.
                     }
                     if next > offsets.end || found.records.len() >= COMPARED_RECORDS_MAX {
                         return Ok(found);
@@ -110,10 +111,10 @@ impl Partition {
         })
     }
 
-    /// Takes the batch with this record for damaged: it is not the one that other replicas have.
+    /// Marks the batch that contains `offset` as corrupt, because it differs from the copies on other replicas.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// Fails if the batch cannot be read.
     pub async fn distrust(&self, offset: Offset) -> Result<(), ReadError> {
         let read = self.read(offset, 1).await?;
         let segment = self.shell.machine.borrow().segment_of(read.first_offset);
@@ -126,7 +127,8 @@ impl Partition {
         Ok(())
     }
 
-    /// The offset of the first record that is compared: those before are in the object store, once for all replicas.
+    /// Returns the first offset that replicas compare. Earlier records are in the object store, where all replicas
+    /// share one copy.
     #[must_use]
     pub fn comparable_from(&self) -> Offset {
         let files = self.shell.files.as_ref();
@@ -134,7 +136,8 @@ impl Partition {
         self.watermarks().low.max(local)
     }
 
-    /// The offset after the last record of a closed segment that is final: what is compared, and can be healed.
+    /// Returns the offset after the last committed record in a closed segment. Records below it can be compared and
+    /// repaired.
     #[must_use]
     pub fn comparable_until(&self) -> Offset {
         let machine = self.shell.machine.borrow();
@@ -142,10 +145,10 @@ impl Partition {
     }
 }
 
-/// Adds the checksums of the records of a batch, or of all of it if its body is none that can be opened.
+/// Adds the checksum of each record in a batch, or one checksum for the whole batch if its body cannot be decoded.
 fn add_records(records: &mut Vec<(Offset, u32)>, decoder: &mut Decoder, batch: &Batch<'_>) {
     if batch.header().flags.contains(Flags::CONTROL) {
-        return; // Of aborted records each replica keeps something else.
+        return; // Replicas store different placeholders for aborted records, so these cannot be compared.
     }
     let owner = batch.header().owner;
     let mut seed = crc32c::crc32c(&owner.epoch.get().to_le_bytes());

@@ -1,10 +1,10 @@
-//! Healing: what is damaged here is read from another replica, and its segment is written again.
+//! Repair: fetches corrupt records from another replica and rewrites their segment.
 //!
-//! The files of replicas differ, but their final records have the same offsets and the same bytes. So batches of another replica take
-//! the place of damaged ones, and the new segment takes that of the old one, as after compaction.
+//! The files of replicas differ, but their committed records have the same offsets and bytes. Batches from another
+//! replica can therefore replace the corrupt ones. The new segment is swapped in as it is after compaction.
 //!
-//! What compaction has gone through stays as it is. The other replica may have been compacted at another time, and a record that
-//! went here, with the tombstone that had superseded it, would come back.
+//! Compacted ranges are not repaired. The other replica may have been compacted at a different time, so a repair could
+//! bring back a record that was removed here together with its tombstone.
 
 use std::ops::Range;
 use std::pin::Pin;
@@ -23,25 +23,27 @@ use crate::recovery::Damage;
 use crate::segment_writer::{SegmentWriteError, SegmentWriter, Written};
 use crate::transactions::{Transactions, release};
 
-/// Reads final batches of another replica, from the one on that contains an offset. `None` if no other replica gives them now.
+/// A callback that reads committed batches from another replica, starting with the batch that contains the given
+/// offset. It returns `None` if no other replica can provide them now.
 pub type ReadElsewhere = dyn Fn(Offset) -> Pin<Box<dyn Future<Output = Option<Vec<u8>>>>>;
 
-/// What is to be written again.
+/// A segment to rewrite.
 struct Hurt {
-    /// The segment; `None` if its file is lost, and with it what was known of it.
+    /// The segment, or `None` if its file and its metadata are lost.
     closed: Option<Closed>,
     offsets: Range<Offset>,
-    /// The first damaged record of it that is known.
+    /// The offset of the first record that is known to be corrupt.
     first: Offset,
 }
 
 impl Partition {
-    /// Writes closed segments with damaged records again, with those of another replica. `also`: what was found damaged beside what
-    /// the partition knows. Returns how many records came from there. What cannot be healed now stays damaged. Not to be dropped
-    /// midway: then the partition has to be opened again.
+    /// Rewrites the closed segments that have corrupt records, using the records of another replica. `also` lists
+    /// corruption that the partition has not recorded. Returns the number of records fetched from other replicas.
+    /// Records that cannot be repaired now stay corrupt. Do not drop the future before it completes, or the partition
+    /// must be reopened.
     ///
     /// # Errors
-    /// If a segment cannot be written; what readers see is right in any case.
+    /// Fails if a segment cannot be written. Readers see correct data even then.
     pub fn heal_from<'a>(
         &'a self,
         others: &'a ReadElsewhere,
@@ -53,7 +55,7 @@ impl Partition {
             let Some(files) = &shell.files else { return Ok(0) };
             let Some(_pass) = shell.background.enter() else { return Ok(0) };
             if shell.machine.borrow_mut().roll_if_damaged() {
-                shell.work.notify_all(); // it is healed the next time
+                shell.work.notify_all(); // The next call repairs the segment, once it is closed.
             }
             let _turn = files.compacting.take().await;
             shell.settle_swap(files).await?;
@@ -68,7 +70,8 @@ impl Partition {
 }
 
 impl Shell {
-    /// What can be healed: final records behind `clean` that are in no object store.
+    /// Returns the segments that can be repaired. Their corrupt records are committed, at or after `clean`, and not
+    /// served from the object store.
     fn hurt(&self, clean: Offset, also: &[Damage]) -> Vec<Hurt> {
         let (machine, files) = (self.machine.borrow(), self.files.as_ref());
         let is_local =
@@ -88,7 +91,7 @@ impl Shell {
         found
     }
 
-    /// Writes a segment again. Returns how many records came from another replica.
+    /// Rewrites one segment. Returns the number of records fetched from another replica.
     async fn heal_segment(
         &self,
         files: &Files,
@@ -102,11 +105,11 @@ impl Shell {
         if BatchHeader::parse(&batches).is_ok_and(|header| is_compacted(&header))
             || batches.is_empty()
         {
-            return Ok(0); // before anything is read and written for nothing
+            return Ok(0); // The repair cannot succeed, so stop before reading or writing the segment.
         }
         let needed = hurt.closed.map_or(0, |closed| closed.end_position.get());
         if file::free_space(&files.dir).await? < needed + PREALLOCATE_STEP_MAX {
-            tracing::warn!(%log, %partition, %segment, "no space to heal a segment: free some");
+            tracing::warn!(%log, %partition, %segment, "not enough disk space to repair a segment: free some space");
             return Ok(0);
         }
         let Some((written, records)) = self.write_again(files, hurt, others, pace).await? else {
@@ -119,11 +122,12 @@ impl Shell {
         }
         self.machine.borrow_mut().forget_damages(&sound);
         self.remember_damages(files).await;
-        tracing::warn!(%log, %partition, %segment, records, "damaged records were replaced by those of another replica");
+        tracing::warn!(%log, %partition, %segment, records, "replaced corrupt records with copies from another replica");
         Ok(records)
     }
 
-    /// Writes what is sound of a segment, and what another replica has of the rest, which it counts. `None` if that is missing.
+    /// Writes a new segment from the intact local records and another replica's copies of the rest. Returns the segment
+    /// and the number of copied records, or `None` if some records are unavailable.
     async fn write_again(
         &self,
         files: &Files,
@@ -135,7 +139,8 @@ impl Shell {
         let new = self.replacement(files, &hurt.offsets);
         let mut writer = SegmentWriter::create(&files.dir.join(SWAP_NAME), &new).await?;
         let mut records = 0;
-        // A segment is written to its end, however long it is; only lost ones become several of the usual length.
+        // An existing segment is rewritten as one segment of any length. Only a range of lost segments is split at the
+        // configured segment size.
         let bytes_max = if hurt.closed.is_some() { u64::MAX } else { new.segment_bytes };
         while writer.end() < hurt.offsets.end && writer.bytes() < bytes_max {
             pace.take(READ_BYTES_MAX as u64).await;
@@ -159,10 +164,10 @@ impl Shell {
         Ok(Some((writer.finish(&files.dir).await?, records)))
     }
 
-    /// Writes a closed segment again without the records of aborted transactions.
+    /// Rewrites a closed segment without the records of aborted transactions.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Fails if the segment cannot be written.
     pub(in super::super) async fn free_of_aborted(
         &self,
         files: &Files,
@@ -182,23 +187,25 @@ impl Shell {
         Ok(())
     }
 
-    /// The records at an offset, if this replica has them.
+    /// Reads the records at `from`, if this replica has an intact copy.
     async fn read_sound(&self, files: &Files, hurt: &Hurt, from: Offset) -> Option<Read> {
         let closed = hurt.closed?;
         let (segment, limit) = (closed.base, closed.end);
         let plan = FilePlan { segment, closed: Some(closed), from, limit };
-        // Err: then another replica may have them.
+        // A read error is ignored, because another replica may have the records.
         self.read_file(files, &plan, Target::Offset(READ_BYTES_MAX), None).await.ok()
     }
 }
 
-/// Whether compaction has taken records from the batch, or before it. What stands for aborted records was never appended.
+/// Returns whether compaction has removed records from the batch or just before it. A placeholder for aborted records
+/// does not count, because it was never appended.
 fn is_compacted(header: &BatchHeader) -> bool {
     let is_filler = header.flags == Flags::CONTROL && header.owner.append_time == Timestamp::ZERO;
     !is_filler && (header.gap_before > 0 || header.removed > 0)
 }
 
-/// Writes the batches that come next, up to `end`. Those of another replica must be as they were appended.
+/// Writes the batches that continue the new segment, up to `end`. Batches from another replica are accepted only if
+/// they have not been compacted.
 async fn push_all(
     writer: &mut SegmentWriter,
     batches: &[u8],

@@ -1,4 +1,4 @@
-//! A partition that takes another configuration while it runs.
+//! Tests of changing a partition's settings while it is open.
 
 use pyralog_runtime::sim::DiskFaults;
 use pyralog_runtime::spawn;

@@ -1,4 +1,5 @@
-//! Compaction against a plain log in memory: what must stay, what may go, through crashes at every step.
+//! Tests compaction against an in-memory model, with crashes at every step. The model determines which records must
+//! stay and which may be removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +15,10 @@ use crate::ids::SessionId;
 use crate::manifest::SWAP_NAME;
 use crate::pace::Pace;
 
-/// What one record was: its key, and the byte that its value is made of.
+/// A record in the model: its key, and the byte that fills its value.
 pub(super) type Kept = (Option<u8>, Option<u8>);
 
-/// What a batch is made of, and whether it is one of a session.
+/// The content of a batch, and whether it belongs to a producer session.
 #[derive(Clone, Debug)]
 struct Sent {
     records: Vec<Kept>,
@@ -25,18 +26,18 @@ struct Sent {
     in_session: bool,
 }
 
-/// Everything that was ever appended, and what is needed to go on.
+/// Every record that was ever appended, and the state needed for further appends.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     log: BTreeMap<u64, Kept>,
-    /// The batches of the session: what was sent, and where it went.
+    /// The bytes and the base offset of each batch of the producer session.
     session: Vec<(Vec<u8>, Offset)>,
     next_sequence: u64,
-    /// Tombstones may be gone.
+    /// Whether compaction may have removed tombstones.
     cleared: bool,
 }
 
-/// Bytes of a value, so that four batches or so fill a segment.
+/// The size of a value in bytes, chosen so that about four batches fill a segment.
 const VALUE_BYTES: usize = 60_000;
 
 fn bytes_of(sent: &Sent, session: Option<Session>) -> Vec<u8> {
@@ -68,8 +69,8 @@ impl Model {
         }
     }
 
-    /// What readers see is right: every offset is accounted for, what is there is what was appended, and nothing is missing
-    /// that must not be.
+    /// Checks the visible records: every offset is covered, each record equals the appended one, and no required record
+    /// is missing.
     pub(super) async fn check(&self, partition: &Partition) -> BTreeMap<u64, Kept> {
         let marks = partition.watermarks();
         let (mut found, mut next) = (BTreeMap::new(), marks.low);
@@ -104,7 +105,7 @@ impl Model {
             let newest = self.log.iter().rfind(of_key).unwrap();
             let visible = found.iter().rfind(of_key);
             match (newest.1.1, visible) {
-                // An older tombstone may have had to stay.
+                // Compaction may have had to keep an older tombstone.
                 (None, visible) if self.cleared => {
                     assert!(visible.is_none_or(|(_, kept)| kept.1.is_none()), "{key} came back");
                 }
@@ -118,7 +119,7 @@ impl Model {
         );
     }
 
-    /// A read from any offset goes on with the next record that is there.
+    /// Checks that a read from any offset returns the next existing record.
     async fn check_reads(&self, partition: &Partition, found: &BTreeMap<u64, Kept>) {
         for from in partition.watermarks().low.get()..partition.watermarks().high.get() {
             let expected = found.range(from..).next().map(|(at, _)| *at);
@@ -138,7 +139,7 @@ impl Model {
         }
     }
 
-    /// The last batches of the session are known as repeats.
+    /// Checks that the last batches of the producer session are recognised as duplicates.
     async fn check_repeats(&self, bench: &Bench, partition: &Partition) {
         for (bytes, base) in self.session.iter().rev().take(4) {
             let again = bench.append(partition, bytes, Durability::Synced).await.unwrap();
@@ -152,24 +153,24 @@ fn place(bench: &Bench) -> Bench {
     bench.place("here", |config| config.tail_bytes = 0)
 }
 
-/// As fast as it goes.
+/// Returns a pace that does not throttle.
 pub(super) const fn unpaced() -> Pace {
     Pace::new(1 << 50)
 }
 
-/// Whatever there is, at once; the memory holds so many keys.
+/// Returns a policy that compacts everything immediately, with memory for `keys` keys.
 pub(super) fn policy(keys: usize, tombstones: Duration) -> Policy {
     let memory_bytes = keys * 32;
     Policy { lag: Duration::ZERO, tombstones, dirty_percent: 0, memory_bytes }
 }
 
-/// One step of a life.
+/// One step of a generated test.
 #[derive(Clone, Debug)]
 enum Step {
     Append(Sent),
-    /// With memory for so many keys; whether tombstones go at once.
+    /// Compacts with memory for this many keys. The flag makes tombstones expire immediately.
     Compact(u8, bool),
-    /// The process ends and begins again: in order or not, and with or without what is advisory.
+    /// Restarts the process, cleanly or not. With `forgetful`, the advisory files are lost.
     Restart {
         clean: bool,
         forgetful: bool,
@@ -198,7 +199,7 @@ impl Arbitrary for Sent {
     }
 }
 
-/// Runs the steps on one disk, life after life, and checks after each compaction and each start.
+/// Runs the steps on one disk across restarts, and checks the log after each compaction and each start.
 fn run_steps(seed: u64, steps: &[Step]) {
     let host = Host::new(seed);
     let model = Rc::new(RefCell::new(Model::default()));
@@ -228,7 +229,7 @@ async fn live(bench: &Bench, steps: &[Step], model: &mut Model) {
                 model.cleared |= clears;
                 let day = Duration::from_hours(24);
                 let tombstones = if *clears { Duration::ZERO } else { day };
-                // So that what is due now was appended before.
+                // Sleep so that all appended records are older than the expiry time.
                 time::sleep(Duration::from_millis(1)).await;
                 partition.compact(&policy((*keys).into(), tombstones), &unpaced()).await.unwrap();
                 let found = model.check(&partition).await;
@@ -258,7 +259,8 @@ fn whatever_is_compacted_and_however_often_readers_see_the_newest_of_each_key() 
     QuickCheck::new().rng(seeded(70)).tests(25).quickcheck(property as fn(u64, Vec<Step>));
 }
 
-/// A history in which every rule counts: keys that come again, tombstones, no keys, a session.
+/// Returns batches that exercise every compaction rule: repeated keys, tombstones, records without keys, and a producer
+/// session.
 fn history() -> Vec<Sent> {
     let batch = |at: u8| {
         let record = |i: u8| {
@@ -277,7 +279,7 @@ async fn filled(bench: &Bench) -> (Partition, Model) {
     (partition, model)
 }
 
-/// Appends the history, of which tombstones may go.
+/// Appends the batches of `history` and returns a model in which tombstones may be removed.
 pub(super) async fn fill(bench: &Bench, partition: &Partition) -> Model {
     let mut model = Model { cleared: true, ..Model::default() };
     for sent in history() {
@@ -290,7 +292,7 @@ pub(super) async fn fill(bench: &Bench, partition: &Partition) -> Model {
 #[test]
 fn the_node_may_die_at_any_call_of_a_compaction() {
     for crash in [Crash::Power, Crash::Process] {
-        // The loss of unsynced writes is what shows most of the mistakes.
+        // Power failures are tested more densely, because losing unsynced writes reveals most bugs.
         let step = if crash == Crash::Power { 5 } else { 23 };
         for calls in (0..).step_by(step) {
             let host = Host::new(calls);
@@ -326,7 +328,7 @@ fn the_node_may_die_at_any_call_of_a_compaction() {
     }
 }
 
-/// After a death the log is right, can be compacted, and nothing is left over.
+/// Checks that after a crash the log is correct, can be compacted, and has no leftover files.
 async fn check_after_death(bench: &Bench, model: &Model) {
     let (partition, report) = bench.open().await;
     assert_eq!(report.damaged, vec![]);
@@ -391,7 +393,7 @@ fn nothing_is_read_when_nothing_is_new() {
 fn what_is_in_memory_for_readers_goes_with_what_was_removed() {
     let host = Host::new(5);
     assert!(host.live(|bench, _| async move {
-        // Everything is in memory, for who reads from where that begins and for who comes to it.
+        // The whole log fits in the tail. This covers both readers that start in the tail and readers that reach it.
         let bench = bench.place("here", |config| config.tail_bytes = 64 << 20);
         let (partition, model) = filled(&bench).await;
         partition.compact(&policy(100, Duration::ZERO), &unpaced()).await.unwrap();
@@ -421,7 +423,7 @@ fn a_place_in_a_file_that_was_replaced_is_none_in_the_new_one() {
             let second = partition.fetch(first.next_offset, 1).await.unwrap();
             partition.compact(&policy(1000, Duration::ZERO), &unpaced()).await.unwrap();
             let third = partition.fetch(second.next_offset, 1).await.unwrap();
-            assert!(!third.is_ahead, "what was read ahead was of the old file");
+            assert!(!third.is_ahead, "the read-ahead block came from the replaced file and must not be used");
             partition.read(third.next_offset, 1).await.unwrap();
             partition.close().await;
         }

@@ -1,5 +1,5 @@
-//! Partitions written by the shell, killed, cut off, torn, rotten; then recovered and compared with
-//! what was appended.
+//! Crash tests: a partition is written, then killed, cut off from power, torn or corrupted. The recovered log is
+//! compared with the appended records.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -12,24 +12,24 @@ use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, index_name, segment_na
 
 const CASES: usize = 150;
 
-/// What befalls the files between the kill and the restart.
+/// The fault that is injected into the files between the kill and the restart.
 #[derive(Clone, Copy, Debug)]
 enum Blow {
-    /// Nothing more: the process was killed.
+    /// The process is killed, and the files are unchanged.
     Kill,
-    /// Any sectors behind the synced point are lost, or are what they were long ago.
+    /// Random sectors after the synced position are lost or revert to old content.
     PowerCut(u64),
-    /// The advisory files are gone, or full of junk.
+    /// The advisory files are deleted or filled with garbage.
     Advisory(u8),
-    /// One or both copies of a header are destroyed, with a checkpoint at hand.
+    /// One or both copies of a segment header are destroyed, while a checkpoint exists.
     Header(u8),
-    /// A byte of some segment is another.
+    /// One byte of a segment is changed.
     Flip(u64, u8),
-    /// A range of some segment is zero.
+    /// A byte range of a segment is zeroed.
     Zero(u64, u16),
-    /// The newest segment ends early.
+    /// The newest segment is truncated.
     Truncate(u64),
-    /// A write to some segment went to an earlier place.
+    /// A write to a segment lands at an earlier position.
     Misdirect(u64, u64, u8),
 }
 
@@ -50,13 +50,13 @@ impl Arbitrary for Blow {
 }
 
 impl Blow {
-    /// Whether it can harm what was synced. If not, there must be no damage.
+    /// Returns whether the fault can corrupt synced data. If not, recovery must report no corruption.
     const fn harms(self) -> bool {
         matches!(self, Self::Flip(..) | Self::Zero(..) | Self::Truncate(_) | Self::Misdirect(..))
     }
 }
 
-/// A case: the level of the log, the appends (body length, level), the blow.
+/// A test case: the log's durability, the body length and durability of each append, and the fault.
 #[derive(Clone, Debug)]
 struct Case {
     level: Durability,
@@ -75,10 +75,10 @@ impl Arbitrary for Case {
     }
 }
 
-/// The log as it should be: base offset, end, bytes.
+/// The expected log: the base offset, end offset and bytes of each batch.
 type Log = Vec<(u64, u64, Vec<u8>)>;
 
-/// What a reader gets of a whole partition: the batches it should, and damaged ranges between them.
+/// Reads the whole partition, checks each batch against `log`, and returns the corrupt ranges.
 async fn read_through(partition: &Partition, log: &Log) -> Vec<Range<u64>> {
     let marks = partition.watermarks();
     let (mut next, mut damaged) = (marks.low, Vec::new());
@@ -106,7 +106,7 @@ async fn read_through(partition: &Partition, log: &Log) -> Vec<Range<u64>> {
     damaged
 }
 
-/// Appends the batches of the case, some awaited and some left in flight.
+/// Appends the batches of the case. Some appends are awaited, and others are left in flight.
 async fn fill(bench: &Bench, case: &Case) -> (Partition, Log) {
     let (mut partition, _) = bench.open().await;
     let (mut log, mut offset) = (Log::new(), 0);
@@ -130,7 +130,7 @@ async fn fill(bench: &Bench, case: &Case) -> (Partition, Log) {
     (partition, log)
 }
 
-/// Changes files as the blow says. `synced`: where the synced part of the newest segment ends.
+/// Injects the fault into the files. `synced` is the position at which the synced part of the newest segment ends.
 fn strike(dir: &Path, newest: Offset, synced: u64, blow: Blow) {
     let newest = dir.join(segment_name(newest));
     let mut segments: Vec<PathBuf> = std::fs::read_dir(dir)
@@ -145,7 +145,7 @@ fn strike(dir: &Path, newest: Offset, synced: u64, blow: Blow) {
         std::fs::write(path, bytes).unwrap();
     };
     let header = SEGMENT_HEADER_BYTES;
-    // Damage in what was never written is no damage.
+    // Choose a position in the written part of the file, because changes elsewhere are not corruption.
     let place = |bytes: &[u8], place: u64| {
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(header).max(header) + 1;
         header + usize::try_from(place).unwrap() % (used - header + 1)
@@ -190,7 +190,7 @@ fn strike(dir: &Path, newest: Offset, synced: u64, blow: Blow) {
     }
 }
 
-/// Any sectors behind the synced point are lost or are what they were long ago.
+/// Makes random sectors after the synced position lose their content or revert to old content.
 fn lose_sectors(bytes: &mut [u8], synced: u64, seed: u64) {
     let mut state = seed | 1;
     let first = usize::try_from(synced).unwrap().div_ceil(512);
@@ -206,7 +206,7 @@ fn lose_sectors(bytes: &mut [u8], synced: u64, seed: u64) {
     }
 }
 
-/// Removes the checkpoint and the indexes, or fills them with junk, or flips a bit in them.
+/// Deletes the checkpoint and the indexes, fills them with garbage, or flips a bit in them.
 fn spoil_advisory(dir: &Path, how: u8) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -252,7 +252,7 @@ async fn run(bench: &Bench, case: &Case) {
     if !case.blow.harms() {
         assert_eq!((&damaged, &report.damaged), (&vec![], &vec![]));
     }
-    // Damage found by reading is in closed segments that were not scanned, or it is in the report.
+    // Corruption that a read finds must be in the recovery report, or in a part that recovery did not scan.
     let reported = |range: &Range<u64>| {
         report.damaged.iter().any(|damage| {
             damage.offsets.start.get() <= range.start && range.end <= damage.offsets.end.get()
@@ -260,11 +260,11 @@ async fn run(bench: &Bench, case: &Case) {
     };
     let unscanned = |range: &Range<u64>| range.start < newest.get() || range.start < synced.get();
     assert!(damaged.iter().all(|range| reported(range) || unscanned(range)), "{damaged:?}");
-    // It goes on, and what is appended now is there after the next kill, and so is the rest.
+    // The log accepts new appends, and both old and new records survive the next kill.
     let mut longer: Log = log.into_iter().filter(|batch| batch.1 <= end.get()).collect();
     let bytes = unsealed(999, 300, 2, None);
     let appended = copy.append(&second, &bytes, Durability::Synced).await.unwrap();
-    assert_eq!(appended.base_offset, end, "offsets are not dealt twice");
+    assert_eq!(appended.base_offset, end, "offsets are not issued twice");
     longer.push((end.get(), end.get() + 2, bytes));
     let third = copy.crashed(true).await;
     let (again, report) = third.open().await;
@@ -287,7 +287,7 @@ fn no_crash_and_no_damage_loses_a_promised_record_silently() {
             let place = bench.place(&format!("case-{number}"), |config| {
                 config.durability = case.level;
             });
-            // A failing case is printed: there is no shrinking over real files.
+            // A failing case is printed, because cases with real files are not shrunk.
             let shown = Shown(&case);
             Box::pin(run(&place, &case)).await;
             std::mem::forget(shown);
@@ -296,7 +296,7 @@ fn no_crash_and_no_damage_loses_a_promised_record_silently() {
     });
 }
 
-/// Prints the case if the test ends before it does.
+/// A guard that prints the test case if the test panics while running it.
 struct Shown<'a>(&'a Case);
 
 impl Drop for Shown<'_> {
@@ -329,11 +329,12 @@ fn damage_below_the_checkpoint_is_met_by_readers_and_reported_with_its_range() {
 #[test]
 fn a_group_in_the_place_of_an_earlier_one_is_reported_and_not_skipped_to() {
     on_core(async |bench: Bench| {
-        // Every batch is in the index, or only the first: then it cannot say where it goes on.
+        // The index has either every batch or only the first. With only the first, a reader cannot find where intact
+        // data resumes.
         for (body, damage) in [(90_000, 2..3), (5000, 2..9)] {
             let bench = bench.place(&body.to_string(), |_| {});
             let log = closed_with(&bench, 9, body).await;
-            // The groups are equally long, behind the mark that opened the segment.
+            // All write groups after the segment's opening mark have the same length.
             let group = 64 + log[0].2.len();
             let at = move |number: usize| 4096 + number * group;
             spoil(&bench, &[&segment_name(Offset::ZERO)], move |bytes| {
@@ -352,7 +353,7 @@ fn a_group_in_the_place_of_an_earlier_one_is_reported_and_not_skipped_to() {
     });
 }
 
-/// Writes over files of a partition, or removes them.
+/// Applies `change` to the named files of a partition.
 async fn spoil(bench: &Bench, names: &[&str], change: impl Fn(&mut Vec<u8>) + Send + 'static) {
     let paths: Vec<PathBuf> = names.iter().map(|name| bench.dir().join(name)).collect();
     pyralog_runtime::spawn_blocking(move || {
@@ -370,7 +371,7 @@ async fn spoil(bench: &Bench, names: &[&str], change: impl Fn(&mut Vec<u8>) + Se
     .unwrap();
 }
 
-/// A partition that was closed with so many synced batches of one record of so many bytes.
+/// Creates and closes a partition with `batches` synced batches, each with one record of `bytes` bytes.
 async fn closed_with(bench: &Bench, batches: u64, bytes: usize) -> Log {
     let (partition, _) = bench.open().await;
     let mut log = Log::new();
@@ -403,20 +404,20 @@ fn a_segment_whose_header_is_lost_is_quarantined_and_its_offsets_are_not_dealt_a
         assert_eq!(
             (report.damaged.len(), report.damaged_new),
             (1, 0),
-            "remembered, not found anew"
+            "the corruption is already listed and not reported as new"
         );
         partition.close().await;
     });
 }
 
-/// Puts another header into the one segment of a partition, as if writes of its own were lost.
+/// Replaces the header of the partition's only segment, as if the writes of its real header had been lost.
 async fn set_header(bench: &Bench, header: SegmentHeader) {
     let block = header.encode();
     let name = segment_name(Offset::ZERO);
     spoil(bench, &[&name], move |bytes| bytes[..4096].copy_from_slice(&block)).await;
 }
 
-/// The header of the one segment of a partition.
+/// Reads the header of the partition's only segment.
 async fn header_of(bench: &Bench) -> SegmentHeader {
     let path = bench.dir().join(segment_name(Offset::ZERO));
     let file = file::DirectFile::open(path).await.unwrap();
@@ -513,7 +514,7 @@ fn promised_records_that_are_gone_are_reported_and_the_log_goes_on_in_a_new_segm
         let mut log = closed_with(&bench, 10, 5000).await;
         let (name, index) = (segment_name(Offset::ZERO), format!("{:020}.idx", 0));
         spoil(&bench, &[&index], Vec::clear).await;
-        // Four groups are left: each of these takes 64 + 128 + 5000 bytes, padded to 64.
+        // Four write groups remain. Each has 64 + 128 + 5000 bytes, padded to a multiple of 64.
         spoil(&bench, &[&name], |bytes| bytes[4096 + 64 + 4 * 5248..].fill(0)).await;
         let (partition, report) = bench.open().await;
         assert_eq!((report.end.get(), report.segments), (10, 2), "{report:?}");
@@ -560,7 +561,7 @@ fn damage_found_while_an_index_is_made_again_is_reported_and_not_skipped() {
             let len = log[0].2.len();
             spoil(&bench, &[&index_name(Offset::ZERO)], Vec::clear).await;
             spoil(&bench, &[&segment_name(Offset::ZERO)], move |bytes| {
-                // Behind the mark that opened the segment; its group, and half of the batch.
+                // Skip the segment's opening mark, then corrupt the start of the write group and half of its batch.
                 let at = 4096 + usize::try_from(batch).unwrap() * (64 + len) + 64;
                 bytes[at..at + 50_000].fill(0xee);
             })

@@ -1,4 +1,4 @@
-//! What is stopped, dropped or breaks off in the middle holds up nobody and overtakes nothing.
+//! Tests that an operation that is stopped, dropped or interrupted neither blocks nor overwrites later operations.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -35,7 +35,7 @@ fn a_run_of_compaction_that_is_stopped_ends_at_its_next_read() {
         assert_eq!((after.read_bytes, after.passes), (before.read_bytes, before.passes));
         assert!(!file::exists(bench.dir().join(SWAP_NAME)).await.unwrap());
         model.check(&partition).await;
-        // Who wants it again has it.
+        // Compaction can run again after it was stopped.
         partition.compact(&policy(1000, Duration::ZERO), &unpaced()).await.unwrap();
         assert!(partition.compaction_stats().passes > after.passes);
         model.check(&partition).await;
@@ -76,13 +76,13 @@ fn a_swap_that_broke_off_holds_up_no_upload_if_nobody_compacts_any_more() {
     }));
 }
 
-/// The manifest on disk.
+/// Reads the manifest from disk.
 async fn on_disk(bench: &Bench) -> Manifest {
     let bytes = file::read_small(bench.dir().join(MANIFEST_NAME), 1 << 20).await.unwrap();
     Manifest::decode(&bytes).unwrap().manifest
 }
 
-/// Drops a change that has begun to write.
+/// Polls a manifest update until it has started to write, then drops it.
 async fn begin(change: impl Future<Output = Result<(), IoError>>) {
     let mut change = pin!(change);
     for _ in 0..2 {
@@ -105,7 +105,7 @@ fn a_change_of_the_manifest_that_is_dropped_overtakes_no_later_one() {
             let raise = |low: u64| keeper.update(move |manifest| manifest.low = Offset::new(low));
             begin(raise(1)).await;
             raise(2).await.unwrap();
-            // Time enough for whatever still writes.
+            // Wait long enough for any remaining write to finish.
             time::sleep(Duration::from_secs(10)).await;
             assert_eq!(on_disk(&bench).await.low, Offset::new(2), "seed {seed}");
         }));

@@ -1,4 +1,4 @@
-//! A full disk: what frees space works there, and appends go on in the space that it frees.
+//! Tests on a full disk: operations that free space still work, and appends resume in the freed space.
 
 use pyralog_runtime::IoErrorKind;
 use pyralog_runtime::file::{DirectFile, REOPEN};
@@ -13,10 +13,10 @@ use crate::pace::Pace;
 use crate::partition::Fault;
 use crate::remote::memory::MemoryStore;
 
-/// More than any of these tests appends.
+/// More records than any of these tests can append.
 const MANY: u64 = 1000;
 
-/// A host on which anything may find no space, and nothing else fails.
+/// Returns a simulated host on which any call may find the disk full, and no other fault occurs.
 fn host() -> Host {
     let host = Host::new(4);
     host.sim.set_disk_faults(host.node, DiskFaults::default());
@@ -28,7 +28,7 @@ fn place(bench: &Bench) -> Bench {
     bench.place("here", |config| config.tail_bytes = 0)
 }
 
-/// The partition takes appends again, as soon as it looks.
+/// Checks that the partition accepts appends again after its retry backoff.
 async fn goes_on(bench: &Bench, partition: &Partition) {
     time::sleep(2 * crate::limits::NO_SPACE_RETRY_AFTER).await;
     let end = partition.watermarks().end;
@@ -81,7 +81,7 @@ fn a_full_disk_lets_go_of_what_is_in_the_store() {
             sim.set_disk_capacity(node, Some(sim.used_space(node)));
             let tiering = crate::partition::Tiering { local_bytes: 1, ..bench.config().tiering };
             partition.shell.machine.borrow_mut().change(Changes { tiering, ..bench.changes() });
-            // The first may find no space to note an upload.
+            // The first round may lack the space to record an upload.
             for _ in 0..3 {
                 partition.tier(&Pace::new(1 << 40)).await.ok();
             }
@@ -92,8 +92,8 @@ fn a_full_disk_lets_go_of_what_is_in_the_store() {
     }));
 }
 
-/// A checkpoint that was written while a batch was under way knows its session to have sent it. If there was no space for it, its
-/// offset is another batch's by the time of the next start.
+/// A checkpoint written while a batch is in flight records that batch in its producer session. If the batch is then
+/// rejected for lack of space, another batch has its offset by the next start.
 #[test]
 fn a_batch_that_was_refused_is_no_repeat_after_a_loss_of_power() {
     let host = host();
@@ -128,8 +128,8 @@ fn a_batch_that_was_refused_is_no_repeat_after_a_loss_of_power() {
     }));
 }
 
-/// With a reserve, or with indexes that can be made again, whoever closes or dies on a full disk opens again there, reads, and
-/// truncates.
+/// After a clean close or a crash on a full disk, a partition can be opened, read and truncated. It gets the space from
+/// the reserve or by deleting rebuildable indexes.
 #[test]
 fn a_partition_on_a_full_disk_opens_again_and_can_be_freed() {
     for (has_reserve, dies) in [(true, false), (true, true), (false, false), (false, true)] {
@@ -177,8 +177,8 @@ fn a_partition_on_a_full_disk_opens_again_and_can_be_freed() {
     }
 }
 
-/// A partition that rests has no descriptors. If there is none when it wakes, nothing was written: its appends are refused, and
-/// go on when there is.
+/// An idle partition closes its file descriptors. If none is available when it needs one again, nothing is written:
+/// appends are rejected until a descriptor is free.
 #[test]
 fn a_partition_without_a_descriptor_refuses_appends_and_goes_on() {
     let host = host();
@@ -214,7 +214,7 @@ fn a_partition_without_a_descriptor_refuses_appends_and_goes_on() {
     }));
 }
 
-/// Of more partitions than there are descriptors, all are written, read, and there after a loss of power.
+/// With more partitions than file descriptors, all partitions can be written and read, and survive a power failure.
 #[test]
 fn more_partitions_than_descriptors_lose_nothing() {
     const PARTITIONS: u64 = 20;
@@ -241,7 +241,7 @@ fn more_partitions_than_descriptors_lose_nothing() {
                 for round in 1..=ROUNDS {
                     for (bench, partition) in benches.iter().zip(&partitions) {
                         append_until(bench, partition, durability, round).await;
-                        // What is not synced keeps its descriptors.
+                        // Sync, because a file with unsynced data keeps its descriptors open.
                         partition.flush(Durability::Synced).await.unwrap();
                     }
                 }
@@ -280,7 +280,7 @@ fn a_partition_is_made_where_no_space_can_be_reserved() {
     }));
 }
 
-/// New partitions are refused on a full disk, and the old ones open again.
+/// On a full disk, new partitions are rejected and existing partitions can still be opened.
 #[test]
 fn new_partitions_do_not_take_the_reserve() {
     let host = host();
@@ -294,7 +294,7 @@ fn new_partitions_do_not_take_the_reserve() {
             sim.set_disk_capacity(node, Some(sim.used_space(node)));
             append_until(&bench, &partition, Durability::Synced, MANY).await;
             assert!(partition.stats().no_space);
-            // What appends have left.
+            // Take away the space that the appends left unused.
             sim.set_disk_capacity(node, Some(sim.used_space(node)));
             let reserve = file::list_dir(bench.config_recycle()).await.unwrap();
             assert_eq!(reserve[0].len, crate::limits::RESERVE_BYTES);
@@ -320,7 +320,7 @@ fn new_partitions_do_not_take_the_reserve() {
     }));
 }
 
-/// Recycled files take at most an eighth of the free space: other programs get what a deletion frees.
+/// Recycled files use at most an eighth of the free space, so other programs get the space that a deletion frees.
 #[test]
 fn deleting_gives_space_back_to_the_disk() {
     let host = host();

@@ -1,4 +1,4 @@
-//! A core, a directory and a sink for tests of partitions.
+//! The harness for partition tests, which provides a core, a directory and a completion sink.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use crate::batch::Items;
 use crate::budget::Budget;
 use crate::partition::Appended;
 
-/// Answers, by ticket, to whoever waits.
+/// A completion sink that delivers each append result to the task that waits for its ticket.
 #[derive(Default)]
 pub(super) struct Sink {
     waiting: RefCell<HashMap<Ticket, OnceSender<Result<Appended, AppendError>>>>,
@@ -39,7 +39,7 @@ impl Completions for Sink {
     }
 }
 
-/// A place for a partition. Copies of it after a crash are places of their own.
+/// The directory and configuration of a test partition. Each copy that simulates a crash gets its own directory.
 #[derive(Clone)]
 pub(super) struct Bench {
     root: PathBuf,
@@ -48,7 +48,7 @@ pub(super) struct Bench {
     copies: Rc<Cell<u64>>,
 }
 
-/// Runs a test on a core of its own.
+/// Runs a test on its own core.
 pub(super) fn on_core<F>(test: impl FnOnce(Bench) -> F + Clone + Send + 'static)
 where
     F: Future<Output = ()> + 'static,
@@ -82,7 +82,7 @@ impl Bench {
         &self.config
     }
 
-    /// What its configuration says of what can be altered.
+    /// Returns the settings of the configuration that can be changed at run time.
     pub(super) fn changes(&self) -> Changes {
         let PartitionConfig { durability, segment_bytes, life, tiering, .. } = self.config;
         let memory = settings_of(&self.config).memory;
@@ -92,14 +92,14 @@ impl Bench {
     pub(super) fn with(&self, change: impl FnOnce(&mut PartitionConfig)) -> Self {
         let mut other = self.clone();
         change(&mut other.config);
-        // Each variant of the configuration has a directory of its own, unless only ids differ.
+        // Each variant of the configuration gets its own directory, unless only the ids differ.
         if other.config.log == self.config.log {
             other.move_to(other.config.durability.code().into());
         }
         other
     }
 
-    /// Changes the configuration of the same place.
+    /// Changes the configuration and keeps the directory.
     pub(super) fn set(&mut self, change: impl FnOnce(&mut PartitionConfig)) {
         change(&mut self.config);
     }
@@ -111,7 +111,7 @@ impl Bench {
         other
     }
 
-    /// A place of its own for a case of many.
+    /// Returns a fixture with its own directory, for one of several cases in a test.
     pub(super) fn place(&self, name: &str, change: impl FnOnce(&mut PartitionConfig)) -> Self {
         let mut other = self.clone();
         other.root = self.root.join(name);
@@ -120,12 +120,12 @@ impl Bench {
         other
     }
 
-    /// Memory is short from now on, or no more: the tail is given up behind every write.
+    /// Turns simulated memory pressure on or off. While it is on, the tail is shrunk after every write.
     pub(super) fn short(&self, is_short: bool) {
         self.sink.is_short.set(is_short);
     }
 
-    /// Removes all of the place.
+    /// Deletes all files of the fixture.
     pub(super) async fn remove(&self) {
         pyralog_runtime::file::remove_dir_all(&self.root).await.unwrap();
     }
@@ -147,7 +147,7 @@ impl Bench {
         self.root.join("recycle")
     }
 
-    /// Where its configuration says that files wait to be used again.
+    /// Returns the recycle directory from the configuration.
     pub(super) fn config_recycle(&self) -> PathBuf {
         match &self.config.storage {
             Storage::Durable { recycle, .. } => recycle.clone(),
@@ -159,7 +159,7 @@ impl Bench {
         Partition::open(self.config.clone(), self.sink.clone()).await
     }
 
-    /// Opens it with an object store.
+    /// Opens the partition with an object store.
     pub(super) async fn open_in(&self, tier: &Tier) -> (Partition, RecoveryReport) {
         let tier = Some(tier.clone());
         Partition::open_in(self.config.clone(), self.sink.clone(), tier).await.unwrap()
@@ -169,7 +169,7 @@ impl Bench {
         self.try_open().await.unwrap()
     }
 
-    /// What a kill would leave: a copy of the directory as it is now, as a place of its own.
+    /// Simulates a kill: returns a fixture with a copy of the directory in its current state.
     pub(super) async fn crashed(&self, copied: bool) -> Self {
         let mut other = self.clone();
         if !copied {
@@ -194,7 +194,7 @@ impl Bench {
         }
     }
 
-    /// Appends; a pending answer comes through the receiver.
+    /// Submits an append. The receiver gets the result if the append is pending.
     pub(super) fn submit(
         &self,
         partition: &Partition,
@@ -209,7 +209,7 @@ impl Bench {
         (partition.append(batches, level, ticket), receiver)
     }
 
-    /// Every batch from the low to the high watermark, as it was before it was sealed.
+    /// Reads every batch between the low and high watermarks, and returns each as it was before sealing.
     pub(super) async fn read_all(&self, partition: &Partition) -> Vec<Vec<u8>> {
         let marks = partition.watermarks();
         let (mut next, mut batches) = (marks.low, Vec::new());
@@ -224,7 +224,7 @@ impl Bench {
     }
 }
 
-/// The batches of a read, verified, consecutive from `next`, and unsealed again.
+/// Checks that the batches of a read are valid and contiguous from `next`, and returns them unsealed.
 pub(super) fn unsealed_batches(read: &crate::partition::Read, mut next: Offset) -> Vec<Vec<u8>> {
     let mut batches = Vec::new();
     for slice in &read.slices {
@@ -241,7 +241,7 @@ pub(super) fn unsealed_batches(read: &crate::partition::Read, mut next: Offset) 
     batches
 }
 
-/// Copies a directory with what is in it.
+/// Copies a directory recursively.
 pub(super) async fn copy_dir(from: PathBuf, to: PathBuf) {
     pyralog_runtime::spawn_blocking(move || copy_tree(&from, &to)).await.unwrap();
 }
@@ -254,7 +254,7 @@ fn copy_tree(from: &Path, to: &Path) {
         if entry.file_type().unwrap().is_dir() {
             copy_tree(&entry.path(), &target);
         } else {
-            // Err: a file that comes and goes, such as the one a device is probed with.
+            // The copy may fail for a short-lived file, such as the one that is used to probe a device.
             let copied = std::fs::copy(entry.path(), target);
             assert!(copied.is_ok() || !entry.path().exists(), "{copied:?}");
         }

@@ -1,4 +1,4 @@
-//! What rots on the disk is read from the object store, if that has it.
+//! Tests that a segment that is corrupt on disk is read from the object store, if it has a copy there.
 
 use super::harness::{Bench, on_core};
 use super::simulated::append_until;
@@ -9,12 +9,12 @@ use crate::remote::Operation;
 use crate::remote::memory::{Fate, MemoryStore};
 use crate::segment::segment_name;
 
-/// What befalls the file of the first segment.
+/// The fault that is injected into the file of the first segment.
 #[derive(Clone, Copy, Debug)]
 enum Blow {
-    /// A byte of the first batch is another.
+    /// One byte of the first batch is changed.
     Flip,
-    /// It goes.
+    /// The file is deleted.
     Lose,
 }
 
@@ -30,7 +30,7 @@ async fn strike(path: PathBuf, blow: Blow) {
     struck.await.unwrap();
 }
 
-/// A partition that has its closed segments here and in the store, and no tail.
+/// Returns a partition without a tail whose closed segments are both on disk and in the object store.
 async fn stored(bench: &Bench, store: &MemoryStore) -> Partition {
     let (partition, _) = bench.open_in(&tier_of(store)).await;
     append_until(bench, &partition, Durability::Synced, RECORDS).await;
@@ -51,7 +51,7 @@ fn a_local_file_that_rots_gives_way_to_the_object_of_the_store() {
             let partition = stored(&bench, &store).await;
             let path = bench.dir().join(segment_name(Offset::ZERO));
             strike(path.clone(), blow).await;
-            // Whoever has it open still can read one that lost its name.
+            // Close the readers' handle, because a deleted file stays readable while it is open.
             partition.shell.files.as_ref().unwrap().readers.forget(Offset::ZERO);
             if scrubs {
                 let found = partition.scrub(&Pace::new(1 << 40)).await.unwrap();
@@ -85,7 +85,7 @@ fn damage_that_was_read_ahead_is_none_once_the_store_has_taken_the_place_of_the_
         });
         struck.await.unwrap();
         partition.fetch(Offset::ZERO, 1).await.unwrap();
-        // This has the third batch read ahead; then another reader meets the damage, and has it healed.
+        // This fetch reads the third batch ahead. Another reader then finds the corruption and triggers the repair.
         partition.fetch(Offset::new(1), 1).await.unwrap();
         partition.read(Offset::new(2), 1).await.unwrap();
         assert_eq!(partition.tier_use().remote_only, 1);
@@ -104,16 +104,16 @@ fn a_local_file_that_rots_stays_while_the_store_does_not_have_it() {
         let partition = stored(&bench, &store).await;
         let path = bench.dir().join(segment_name(Offset::ZERO));
         strike(path.clone(), Blow::Flip).await;
-        // Somebody has emptied the bucket.
+        // Simulate a bucket that was emptied externally.
         store.set_faults(|_, operation, _| match operation {
             Operation::Length => Fate::Lies,
             _ => Fate::Done,
         });
         let read = partition.read(Offset::ZERO, 1).await;
         let Err(ReadError::Damaged { offsets }) = read else { panic!("{read:?}") };
-        assert!(file::exists(&path).await.unwrap(), "what is sound of it is nowhere else");
+        assert!(file::exists(&path).await.unwrap(), "the file is the only copy of its intact records");
         assert!(partition.read(offsets.end, 1).await.is_ok());
-        // What was noted meanwhile is healed by the next round, and known to no later life.
+        // The next tiering round repairs the recorded corruption, so it is not reported after a restart either.
         store.heal();
         partition.tier(&Pace::new(1 << 40)).await.unwrap();
         assert_eq!(partition.damaged_ranges(), vec![]);

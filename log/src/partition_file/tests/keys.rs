@@ -1,4 +1,4 @@
-//! The index of keys against a model, after crashes, and over files that are wrong.
+//! Tests the key index against a model, after crashes, and with invalid files.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -21,7 +21,8 @@ use crate::segment::keys_name;
 /// The latest offset of each key.
 type Model = HashMap<Vec<u8>, Offset>;
 
-/// A batch of records with these keys, each with a value of some bytes; none is a tombstone.
+/// Builds a batch of records with these keys, each with a value of `value_bytes` bytes. A size of zero produces
+/// tombstones.
 pub(super) fn keyed(keys: &[Vec<u8>], value_bytes: usize, codec: Codec) -> Vec<u8> {
     let mut builder = RowsBuilder::new(BuilderConfig { codec, ..BuilderConfig::default() });
     let value = vec![7; value_bytes];
@@ -37,7 +38,7 @@ pub(super) fn key(number: u64) -> Vec<u8> {
     format!("key {number}").into_bytes()
 }
 
-/// A place for a partition with an index of keys.
+/// Returns a fixture for a partition with a key index.
 fn indexed(bench: &Bench, name: &str) -> Bench {
     bench.place(name, |config| {
         config.key_index = true;
@@ -45,7 +46,7 @@ fn indexed(bench: &Bench, name: &str) -> Bench {
     })
 }
 
-/// Appends a batch with these keys and notes where they are.
+/// Appends a batch with these keys and records their offsets in the model.
 async fn append(bench: &Bench, partition: &Partition, keys: &[Vec<u8>], model: &mut Model) {
     append_with(bench, partition, keys, (40_000, Codec::None), model).await;
 }
@@ -71,7 +72,7 @@ async fn append_with(
     }
 }
 
-/// What the partition says of a key: the record's own key is looked at, too.
+/// Looks up the latest offset of a key, and checks that the returned record has that key.
 pub(super) async fn latest(partition: &Partition, key: &[u8]) -> Result<Option<Offset>, ReadError> {
     let Some(Latest { offset, read }) = partition.latest_by_key(key).await? else {
         return Ok(None);
@@ -87,7 +88,7 @@ pub(super) async fn latest(partition: &Partition, key: &[u8]) -> Result<Option<O
     panic!("the record is not in what was read")
 }
 
-/// Every key of the model has its latest offset, and others have none.
+/// Checks that each key of the model resolves to its latest offset, and that other keys are not found.
 async fn check(partition: &Partition, model: &Model) {
     for (key, offset) in model {
         assert_eq!(latest(partition, key).await.unwrap(), Some(*offset), "{key:?}");
@@ -98,7 +99,7 @@ async fn check(partition: &Partition, model: &Model) {
     }
 }
 
-/// Waits until every closed segment has its file.
+/// Waits until every closed segment has a key index file.
 async fn indexes_are_there(bench: &Bench, partition: &Partition) {
     let closed = partition.shell.machine.borrow().closed().to_vec();
     for closed in closed {
@@ -168,7 +169,7 @@ fn what_compaction_has_written_is_indexed_before_anybody_asks() {
     });
 }
 
-/// A lookup that was begun before the key was written again, and ends after compaction has taken the old record away.
+/// Runs a lookup that starts before the key is written again, and ends after compaction has removed the old record.
 async fn look_up_while_it_is_compacted(bench: Bench, polls: u64) {
     let bench = indexed(&bench, "raced");
     let (partition, _) = bench.open().await;
@@ -268,7 +269,7 @@ fn more_keys_than_memory_may_hold_are_indexed_in_passes() {
         let name = keys_name(Offset::ZERO);
         let bytes = file::read_small(bench.dir().join(name), SMALL_FILE_BYTES_MAX).await.unwrap();
         assert_eq!(Map::open(&bytes).unwrap().directory().keys(), first.get());
-        // The segment that is written is scanned for keys beyond the table.
+        // The active segment is scanned for keys that did not fit in its table.
         assert!(after.scans > before && after.mismatches == 0, "{after:?}");
         partition.close().await;
     });
@@ -309,7 +310,7 @@ fn a_log_in_memory_knows_the_latest_records_of_what_it_holds() {
     });
 }
 
-/// A partition of some segments that is closed, and what it should say.
+/// Creates and closes a partition with several segments, and returns the expected lookup results.
 async fn filled(bench: &Bench) -> Model {
     let (partition, _) = bench.open().await;
     let mut model = Model::new();
@@ -372,7 +373,7 @@ fn an_index_that_points_to_another_key_is_not_believed() {
         let path = bench.dir().join(keys_name(Offset::ZERO));
         let bytes = file::read_small(&path, SMALL_FILE_BYTES_MAX).await.unwrap();
         let map = Map::open(&bytes).unwrap();
-        // As if every key had the hash of another: all checksums are right.
+        // Simulate a hash collision for every key, while keeping all checksums valid.
         let mut entries: Vec<_> = map.entries().map(Result::unwrap).collect();
         entries.sort_unstable();
         let values: Vec<u64> = entries.iter().map(|(_, value)| *value).collect();
@@ -422,7 +423,7 @@ fn whoever_asks_for_a_key_behind_damage_is_told_of_it() {
                 let mut bytes = std::fs::read(&segment).unwrap();
                 bytes[usize::try_from(middle).unwrap()] ^= 1;
                 std::fs::write(&segment, bytes).unwrap();
-                // With an index, it knows what was there.
+                // Delete the key index file, because it would still list the keys of the corrupt records.
                 segment_file::remove_if_there(&bench.dir().join(keys_name(base))).await.unwrap();
             }
             let (partition, _) = bench.open().await;
@@ -452,7 +453,7 @@ fn whoever_asks_for_a_key_behind_damage_is_told_of_it() {
     });
 }
 
-/// The table of a segment with damage becomes no file.
+/// Checks that no index file is written for a segment with corrupt records.
 async fn a_closed_segment_goes_on_being_damaged(bench: &Bench, partition: &Partition) {
     for at in 0..40 {
         append(bench, partition, &[key(1000 + at)], &mut Model::new()).await;
@@ -465,7 +466,7 @@ async fn a_closed_segment_goes_on_being_damaged(bench: &Bench, partition: &Parti
     assert_eq!(partition.key_index_stats().failed, 1);
 }
 
-/// What a model test does.
+/// One step of the model test.
 #[derive(Clone, Debug)]
 enum Step {
     /// Appends records with these keys.
@@ -473,7 +474,7 @@ enum Step {
     Look(u8),
     Close,
     Kill,
-    /// Removes an index file.
+    /// Deletes an index file.
     Lose(u8),
 }
 
@@ -493,7 +494,7 @@ impl Arbitrary for Step {
     }
 }
 
-/// A level, most keys held, and what is done.
+/// A test case: the durability level, the limit on keys in memory, and the steps.
 #[derive(Clone, Debug)]
 struct Case(Durability, u8, Vec<Step>);
 
@@ -521,7 +522,7 @@ async fn run_case(bench: Bench, Case(level, keys_max, steps): Case, number: usiz
             }
             Step::Look(number) => {
                 let key = key(u64::from(number % 64));
-                // What was acknowledged is seen: it has the level of the log.
+                // Acknowledged records are visible, because they were appended with the log's durability level.
                 let found = latest(&partition, &key).await.unwrap();
                 assert_eq!(found, model.get(&key).copied(), "{}", number % 64);
             }
@@ -566,7 +567,7 @@ fn lookups_agree_with_a_model_over_appends_rolls_kills_and_lost_files() {
     });
 }
 
-/// Prints a case if it fails.
+/// A guard that prints the test case if it fails.
 struct Shown(String);
 
 impl Drop for Shown {
@@ -580,7 +581,7 @@ fn the_power_may_fail_at_any_call_while_an_index_is_made() {
     let place = |bench: Bench| indexed(&bench, "power");
     for calls in 0.. {
         let host = Host::new(calls);
-        // A life without an index leaves closed segments.
+        // A run without a key index leaves closed segments that have no index files.
         assert!(host.live(|bench, _| async move {
             let bench = bench.place("power", |config| config.tail_bytes = 0);
             let (partition, _) = bench.open().await;

@@ -1,4 +1,4 @@
-//! What was read, in the hands of another thread.
+//! Tests of lending read buffers to another thread.
 
 use pyralog_runtime::buffer::{in_use_bytes, lend};
 use pyralog_runtime::channel::{Dropped, oneshot};
@@ -6,7 +6,7 @@ use pyralog_runtime::channel::{Dropped, oneshot};
 use super::*;
 use crate::batch::{ArrowRows, Batch, BuilderConfig, Decoder, Record, RowsBuilder};
 
-/// A batch of a hundred values, as a producer makes it.
+/// Builds a batch of 100 values, as a producer would.
 fn rows() -> Vec<u8> {
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     for number in 0..100 {

@@ -1,10 +1,10 @@
-//! Batches that name their offsets, as mirrors of other logs send them.
+//! Tests of batches with explicit offsets, as sent by mirrors of other logs.
 
 use super::harness::{Bench, on_core};
 use super::*;
 use crate::batch::{Codec, Placer, Record};
 
-/// Records at these offsets, for a log that ends at `end`.
+/// Builds batches with records at these offsets, for a log that ends at `end`.
 fn placed(end: u64, offsets: &[u64], until: u64) -> Vec<u8> {
     let (mut placer, mut batches) = (Placer::new(end.into()), Vec::new());
     for offset in offsets {
@@ -39,7 +39,7 @@ fn batches_that_name_their_offsets_get_them_once_and_in_order() {
             assert_eq!(refused, Err(AppendError::OutOfTurn { expected }));
         }
         let next = bench.append(&partition, &unsealed(1, 10, 1, None), Durability::Synced).await;
-        assert_eq!(next.unwrap().base_offset, expected, "others go on behind them");
+        assert_eq!(next.unwrap().base_offset, expected, "ordinary appends continue after the mirrored batches");
         partition.close().await;
     });
 }

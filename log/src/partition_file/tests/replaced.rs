@@ -1,4 +1,5 @@
-//! Files of closed segments that were replaced by older copies or by other segments, before or while the partition is open.
+//! Tests of closed segment files that are replaced by older copies or by other segments, while the partition is closed
+//! or open.
 
 use std::ops::Range;
 
@@ -13,7 +14,7 @@ use crate::recovery::Extent;
 use crate::recovery_file::QUARANTINE_NAME;
 use crate::segment::{parse_segment_name, segment_name};
 
-/// A partition whose segments were compacted, closed, with copies of its directory from before and after that.
+/// A compacted, closed partition, with copies of its directory from before and after compaction.
 struct Compacted {
     bench: Bench,
     old: PathBuf,
@@ -25,7 +26,7 @@ impl Compacted {
         let bench = bench.place("here", |config| config.tail_bytes = 0);
         let (partition, _) = bench.open().await;
         let (old, new) = (bench.dir().with_extension("old"), bench.dir().with_extension("new"));
-        // The second run merges what the first has left of segments.
+        // The second compaction run merges the segments that the first run left.
         for _ in 0..2 {
             fill(&bench, &partition).await;
             copy_dir(bench.dir().to_owned(), old.clone()).await;
@@ -36,7 +37,7 @@ impl Compacted {
         Self { bench, old, new }
     }
 
-    /// Puts a copy of a file in the place of a segment's, as `mv` does.
+    /// Replaces a segment file with a copy of `from` by renaming it, as `mv` does.
     async fn put(&self, from: PathBuf, base: Offset) {
         let place = self.bench.dir().join(segment_name(base));
         let putting = move || {
@@ -56,7 +57,7 @@ fn bases(dir: &Path) -> Vec<Offset> {
     bases
 }
 
-/// Reads everything as a consumer does that skips what is damaged. Returns the bytes, and what it skipped.
+/// Reads the whole log like a consumer that skips corrupt records. Returns the bytes and the skipped ranges.
 async fn read_through(partition: &Partition) -> (Vec<u8>, Vec<Range<Offset>>) {
     let marks = partition.watermarks();
     let (mut next, mut bytes, mut skipped) = (marks.low, Vec::new(), Vec::new());
@@ -90,7 +91,7 @@ fn a_file_that_is_not_the_segment_is_damage_until_the_right_one_is_back() {
         let other = *bases(&here.new).last().unwrap();
         assert!(other > first);
         for wrong in [here.old.join(&name), here.new.join(segment_name(other))] {
-            // No reader has the right file open yet.
+            // No reader has the correct file open yet.
             let (partition, _) = here.bench.open().await;
             here.put(wrong, first).await;
             let (_, damaged) = read_through(&partition).await;
@@ -117,7 +118,7 @@ fn an_older_file_that_is_put_back_while_the_server_is_off_brings_no_record_back(
         let (_, damaged) = read_through(&partition).await;
         assert_eq!(damaged.first().map(|range| range.start), Some(first));
         partition.close().await;
-        // A recovery that reads everything lists the same.
+        // A recovery that scans everything reports the same ranges.
         let careful = bench.place("here", |config| config.extent = Extent::Everything);
         let (partition, report) = careful.open().await;
         let listed: Vec<_> = report.damaged.iter().map(|damage| damage.offsets.clone()).collect();
@@ -159,7 +160,7 @@ fn a_copy_of_a_segment_that_rested_is_read_like_the_segment() {
             let (partition, _) = bench.open().await;
             append_until(&bench, &partition, Durability::Synced, 120).await;
             let expected = read_through(&partition).await;
-            // Others get the descriptors.
+            // Other files take the descriptors, which forces the segment files to be closed.
             sim.set_open_files_limit(node, Some(2));
             let mut others = Vec::new();
             for number in 0..3 {

@@ -1,5 +1,5 @@
-//! A partition that follows leaders, against their logs as plain bytes: whatever breaks off where, it has their records at their
-//! offsets, and what was cut is gone for good.
+//! Tests a follower against its leaders' logs, which are modelled as plain bytes. After an interruption at any point,
+//! the follower must have the leader's records at the same offsets, and truncated records must never reappear.
 
 use super::harness::{Bench, on_core};
 use super::simulated::{Host, at_level};
@@ -15,7 +15,7 @@ use pyralog_runtime::sim::Crash;
 /// The log of a leader. Each batch has one record.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leader {
-    /// It has removed the records before.
+    /// The leader's low watermark.
     pub(super) low: u64,
     pub(super) epochs: Vec<EpochStart>,
     pub(super) batches: Vec<Vec<u8>>,
@@ -35,7 +35,7 @@ impl Leader {
         History { epochs: self.epochs.clone(), low, end, stored: Offset::ZERO }
     }
 
-    /// The leader of the next epoch, which has the records below `start`, and appends some.
+    /// Returns the leader of the next epoch, which keeps the records below `start` and appends `appends` new ones.
     pub(super) fn next(&self, start: u64, appends: u64) -> Self {
         let epoch = self.epoch().next().unwrap();
         let mut next = self.clone();
@@ -46,7 +46,7 @@ impl Leader {
         next
     }
 
-    /// Three groups of three records fill a segment.
+    /// Appends `count` records, sized so that three write groups of three records fill a segment.
     pub(super) fn append(&mut self, count: u64) {
         for _ in 0..count {
             self.push(90_000);
@@ -67,7 +67,7 @@ impl Leader {
         self.batches[start..end].concat()
     }
 
-    /// Sends records, several in a group, until the follower has all below `until` on stable storage.
+    /// Sends records, several per write group, until the follower has synced all records below `until`.
     pub(super) async fn send(&self, partition: &Partition, until: u64) {
         while partition.watermarks().end.get() < until {
             let end = partition.watermarks().end.get();
@@ -78,7 +78,7 @@ impl Leader {
     }
 }
 
-/// Every batch that a replica has, as stored.
+/// Returns all batches of a replica in their stored form.
 pub(super) async fn held(partition: &Partition) -> Vec<u8> {
     let (mut next, end) = (partition.watermarks().low, partition.watermarks().end);
     let mut bytes = Vec::new();
@@ -93,7 +93,7 @@ pub(super) async fn held(partition: &Partition) -> Vec<u8> {
     bytes
 }
 
-/// Whether the replica has nothing but records of this leader.
+/// Returns whether the replica has only records of this leader.
 async fn is_of(partition: &Partition, leader: &Leader) -> bool {
     let Watermarks { low, end, .. } = partition.watermarks();
     end.get() <= leader.end() && held(partition).await == leader.bytes(low.get()..end.get())
@@ -106,8 +106,9 @@ pub(super) async fn forget_checkpoint(bench: &Bench) {
 #[test]
 fn a_cut_may_be_broken_off_at_any_call() {
     let old = Leader::default().next(0, 15);
-    // Within a group; between two groups; where the last segment begins; within a group of the segment before; all of it, for its
-    // leader has none of it any more.
+    // The truncation points are: inside a write group; between two groups; at the start of the last segment; and inside
+    // a group of the previous segment. The last two cases drop everything, because the leader has deleted those
+    // records.
     for (at, low) in [(14, 0), (12, 0), (9, 0), (4, 0), (15, 17), (12, 20)] {
         let new = Leader { low, ..old.next(at, 11) };
         let at = at.max(low);
@@ -165,7 +166,8 @@ fn a_cut_may_be_broken_off_at_any_call() {
     }
 }
 
-/// Has the manifest of a partition that is not open name a cut, as if it had broken off at once.
+/// Records a pending truncation in the manifest of a closed partition, as if the truncation had been interrupted at its
+/// start.
 async fn name_cut(bench: &Bench, at: u64, incarnation: Incarnation) {
     let path = bench.dir().join(MANIFEST_NAME);
     let bytes = file::read_small(&path, SMALL_FILE_BYTES_MAX).await.unwrap();
@@ -191,9 +193,10 @@ fn a_cut_near_the_end_of_a_long_segment_reads_little_of_it() {
     });
 }
 
-/// Without the checkpoint only the manifest knows how many lives wrote behind the cut. The next one would take the mark of the
-/// last of them for its own: here it writes up to the very place where that lies, at the start of a block. (A log at
-/// `memory` writes no zeros ahead, which could hide it.)
+/// Without the checkpoint, only the manifest records how many incarnations wrote after the truncation point. Otherwise
+/// the next incarnation would mistake a stale mark of the last one for its own. In this test, it writes exactly up to
+/// that mark, which is at the start of a block. The log has `memory` durability, so no zeros are written ahead that
+/// could hide the mark.
 #[test]
 fn marks_behind_a_cut_are_older_than_those_that_come_up_to_them() {
     let (host, mut old) = (Host::new(1), Leader::default().next(0, 3));
@@ -216,7 +219,7 @@ fn marks_behind_a_cut_are_older_than_those_that_come_up_to_them() {
         }));
     }
     let mut new = old.next(2, 1);
-    new.push(93_696 - 64); // Its life opened with one more mark.
+    new.push(93_696 - 64); // The new incarnation starts with one extra mark of 64 bytes.
     assert!(host.live(|bench, _| {
         let (bench, new) = (at_level(Durability::Memory)(bench), new.clone());
         async move {
@@ -236,12 +239,12 @@ fn marks_behind_a_cut_are_older_than_those_that_come_up_to_them() {
     }));
 }
 
-/// What must be true of a follower after each of its lives.
+/// The expected state of a follower after each run of its process.
 struct Model {
     random: Rng,
-    /// The leaders whose log it may have: two, if it died while it changed from one to the other.
+    /// The leaders whose log the follower may have. There are two if it crashed while switching between them.
     leaders: Vec<Leader>,
-    /// Below it all was synced and not cut since.
+    /// The offset below which all records were synced and have not been truncated since.
     synced: u64,
     committed: u64,
 }
@@ -251,7 +254,7 @@ impl Model {
         self.leaders.last_mut().unwrap()
     }
 
-    /// The next leader, which has all that is final, or the same again.
+    /// Returns either a new leader that has all committed records, or the current leader.
     fn next_leader(&mut self) -> Leader {
         let leader = self.leader().clone();
         if self.random.below(3) == 0 {
@@ -262,7 +265,7 @@ impl Model {
     }
 }
 
-/// Has the partition follow another leader, or the same again.
+/// Makes the partition follow a new leader, or the current leader again.
 async fn change(partition: &Partition, model: &RefCell<Model>) -> Partition {
     let next = model.borrow_mut().next_leader();
     let common = partition.history().common_end(&next.history());
@@ -277,7 +280,7 @@ async fn change(partition: &Partition, model: &RefCell<Model>) -> Partition {
     partition
 }
 
-/// A life of a follower, in order or not.
+/// Runs one incarnation of a follower, which may or may not end cleanly.
 async fn live(bench: Bench, model: Rc<RefCell<Model>>) {
     if model.borrow_mut().random.below(3) == 0 {
         forget_checkpoint(&bench).await;

@@ -1,4 +1,4 @@
-//! What a replica may do as a leader, as a follower, and while it is neither.
+//! Tests which operations a replica allows as a leader, as a follower, and while it is idle.
 
 use super::harness::{Bench, on_core};
 use super::replica::{Leader, forget_checkpoint, held};
@@ -36,7 +36,7 @@ fn a_leader_answers_what_is_final_and_leads_an_epoch_once() {
             assert_eq!(answer, AppendNow::Pending);
             partition.flush(Durability::Synced).await.unwrap();
             let end = partition.watermarks().end;
-            assert!(partition.committed() < end, "nobody else has it");
+            assert!(partition.committed() < end, "no other replica has the record");
             partition.commit(epoch, end).unwrap();
             assert_eq!(answered.await.unwrap().unwrap().next_offset, end);
             assert_eq!(partition.watermarks().high, end);
@@ -118,7 +118,7 @@ fn a_follower_takes_what_comes_next_from_its_leader_alone() {
         let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
         let take = |offsets| take(&partition, offsets);
         assert_eq!(take(0..3).unwrap().get(), 3);
-        assert_eq!(take(0..3).unwrap().get(), 3, "the same again is no error");
+        assert_eq!(take(0..3).unwrap().get(), 3, "resending the same batches is not an error");
         for offsets in [2..5, 4..6] {
             let refused = take(offsets);
             assert!(
@@ -231,10 +231,10 @@ fn a_partition_with_replicas_waits_for_its_role_from_the_start() {
             let (partition, _) = with_replicas.open().await;
             let refused = bench.append(&partition, &batch, Durability::Synced).await;
             assert_eq!(refused, Err(AppendError::NotLeader));
-            assert_eq!(partition.committed().get(), records, "what it had alone is final");
+            assert_eq!(partition.committed().get(), records, "records from before replication count as committed");
             partition.seal(Epoch::ZERO).await.unwrap();
             let is_told = file::exists(with_replicas.dir().join(MANIFEST_NAME)).await.unwrap();
-            assert!(!is_told, "nothing was agreed that its configuration does not say");
+            assert!(!is_told, "no manifest is needed while the configuration implies the replica's state");
             partition.close().await;
             if records == 0 {
                 let mut alone = with_replicas.clone();
@@ -333,7 +333,7 @@ fn a_follower_may_have_records_that_its_leader_has_compacted_away() {
         let (mut leader, (partition, _)) = (Leader::default().next(0, 8), bench.open().await);
         let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
         leader.send(&partition, 5).await;
-        // Of offsets 2 to 6 nothing is left.
+        // Compaction on the leader has removed offsets 2 to 6.
         let last = leader.batches[7].clone();
         let owner = BatchHeader::parse(&last).unwrap().owner;
         let mut behind_gap = last.clone();

@@ -1,4 +1,4 @@
-//! A recovery that reads everything finds what has rotted below the checkpoint, and forgets nothing.
+//! Tests that a recovery with a full scan finds corruption below the checkpoint, and loses no state.
 
 use super::*;
 use crate::recovery::Extent;
@@ -7,7 +7,7 @@ use crate::segment::segment_name;
 const BATCH_BYTES: usize = 60_000;
 const BATCHES: u64 = 40;
 
-/// A closed partition of three segments; the batches of a session are its first five.
+/// Creates and closes a partition of three segments. Its first five batches belong to a producer session.
 async fn closed(bench: &Bench) {
     let (partition, _) = bench.open().await;
     for at in 0..BATCHES {
@@ -32,7 +32,7 @@ fn a_recovery_of_everything_finds_what_the_checkpoint_vouches_for_and_is_rotten(
     on_core(async |bench: Bench| {
         let bench = bench.with(|_| {});
         closed(&bench).await;
-        // In the body of the first batch, behind header block, mark and batch header.
+        // Flip a byte in the body of the first batch, after the header block, the mark and the batch header.
         flip(bench.dir().join(segment_name(Offset::ZERO)), 4096 + 64 + 128 + 1000).await;
         let (partition, report) = bench.open().await;
         assert!(report.clean && report.damaged.is_empty(), "a start trusts the checkpoint");

@@ -1,11 +1,12 @@
-//! Partitions made from kept batches: whole, behind what retention took, with holes, and with what compaction left.
+//! Tests of restoring a partition from saved batches: a complete log, a log shortened by retention, a log with gaps,
+//! and a compacted log.
 
 use super::harness::unsealed_batches;
 use super::*;
 use crate::batch::{BatchHeader, Items, Owner, seal_behind_gap};
 use crate::restore::{PartitionRestore, RestoreError, RestoredPartition};
 
-/// Sealed batches of two records each, from offset zero.
+/// Returns `count` sealed batches of two records each, starting at offset zero.
 async fn kept(bench: &Bench, count: u64) -> Vec<Vec<u8>> {
     let (partition, _) = bench.open().await;
     for at in 0..count {
@@ -25,7 +26,7 @@ async fn kept(bench: &Bench, count: u64) -> Vec<Vec<u8>> {
     all
 }
 
-/// A place for the same partition, made of these batches.
+/// Restores the partition from these batches into a new directory.
 async fn restored(
     bench: &Bench,
     batches: &[Vec<u8>],
@@ -127,7 +128,7 @@ fn what_is_missing_is_told_as_damaged_and_read_around() {
 fn a_gap_that_reaches_back_over_what_is_there_is_made_shorter() {
     on_core(async |bench: Bench| {
         let mut batches = kept(&bench, 10).await;
-        // Compaction removed the batches at 4, 6 and 8; those at 4 and 6 were copied before.
+        // Compaction removed the batches at offsets 4, 6 and 8, but the batches at 4 and 6 had already been copied.
         let owner: Owner = BatchHeader::parse(&batches[5]).unwrap().owner;
         seal_behind_gap(&mut batches[5], owner, 6);
         batches.remove(4);

@@ -1,4 +1,4 @@
-//! Taking records from the front: what goes, what stays, and a power cut at every step of it.
+//! Tests which records retention and truncation delete and keep, with a power failure at every step.
 
 use std::path::Path;
 
@@ -12,10 +12,10 @@ use crate::manifest::{Manifest, SWAP_NAME, Swap};
 use crate::partition::TruncateError;
 use crate::segment::segment_name;
 
-/// Records of 700 bytes and more each: some fifty fill a segment.
+/// The number of records in a test log. Record sizes grow by 700 bytes each, and about fifty records fill a segment.
 const RECORDS: u64 = 120;
 
-/// The segments in the directory.
+/// Returns the base offsets of the segment files in `dir`.
 async fn bases(dir: &Path) -> Vec<u64> {
     let entries = file::list_dir(dir).await.unwrap();
     let names = entries.iter().filter_map(|entry| parse_segment_name(&entry.name));
@@ -24,14 +24,14 @@ async fn bases(dir: &Path) -> Vec<u64> {
     bases
 }
 
-/// A partition with all records.
+/// Opens a partition and appends `RECORDS` records.
 async fn filled(bench: &Bench) -> Partition {
     let (partition, _) = bench.open().await;
     append_until(bench, &partition, Durability::Synced, RECORDS).await;
     partition
 }
 
-/// Every record from the low watermark on is there, and none before it.
+/// Checks that all records from the low watermark onwards are readable, and that no earlier record is.
 async fn check_from(bench: &Bench, partition: &Partition, low: u64) {
     let marks = partition.watermarks();
     assert_eq!((marks.low.get(), marks.high.get()), (low, RECORDS));
@@ -189,7 +189,7 @@ fn truncation_of_a_log_in_memory_may_end_inside_a_group() {
     });
 }
 
-/// Truncates a partition that is there, some way into its third segment.
+/// Truncates an existing partition to an offset inside its third segment.
 async fn truncate(bench: Bench, done: Rc<Cell<bool>>) {
     let (partition, _) = bench.open().await;
     let third = bases(bench.dir()).await[2];
@@ -234,11 +234,11 @@ fn the_power_may_fail_at_any_call_of_a_truncation() {
     }
 }
 
-/// A swap of the first three segments for one, up to the moment when the manifest names it.
+/// Prepares a swap that replaces the first three segments with one, and stops once the manifest records it.
 async fn begin_swap(bench: Bench, _broken: Broken) {
     filled(&bench).await.close().await;
     let all = bases(bench.dir()).await;
-    // The same records in longer segments: its first one is the replacement.
+    // Write the same records to a partition with larger segments. Its first segment is the replacement.
     let other = bench.place("long", |config| config.segment_bytes = 8 << 20);
     let (partition, _) = other.open().await;
     append_until(&other, &partition, Durability::Synced, all[3]).await;
@@ -315,11 +315,11 @@ fn a_segment_that_is_in_the_object_store_is_not_missing() {
         };
         let path = bench.dir().join(MANIFEST_NAME);
         file::write_small_atomic(path, manifest.encode()).await.unwrap();
-        // The first is to go, the second is lost, the third is there.
+        // The first file is due for deletion, the second is lost, and the third is intact.
         file::remove_file(bench.dir().join(segment_name(Offset::new(all[1])))).await.unwrap();
         let (partition, report) = bench.open().await;
         assert_eq!((report.low.get(), &report.damaged), (0, &vec![]));
-        assert_eq!(bases(bench.dir()).await, all[2..], "what is remote only went");
+        assert_eq!(bases(bench.dir()).await, all[2..], "the files of remote-only segments were deleted");
         let local: Vec<bool> = {
             let files = partition.shell.files.as_ref().unwrap();
             files.manifest.get().remote.iter().map(|remote| remote.is_local).collect()

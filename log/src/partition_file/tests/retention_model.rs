@@ -1,5 +1,5 @@
-//! Retention and truncation against a plain log in memory: whatever happens in whatever order, what can be read is what
-//! the model kept, and the low watermark is where the model has it.
+//! Tests retention and truncation against an in-memory model. After any sequence of operations, the readable records
+//! and the low watermark must match the model.
 
 use pyralog_runtime::sim::{NodeId, Simulation};
 use quickcheck::{Arbitrary, Gen, QuickCheck, seeded};
@@ -11,7 +11,7 @@ use crate::partition::{Closed, TruncateError};
 use crate::retention::Life;
 use crate::segment::segment_name;
 
-/// A batch as it was sent, and when.
+/// A batch as it was sent, with its append time.
 #[derive(Clone, Debug)]
 struct Sent {
     base: u64,
@@ -20,7 +20,7 @@ struct Sent {
     append_us: i64,
 }
 
-/// A segment that is no longer written. Its length is a fact of the layout, which the model is told once.
+/// A closed segment. Its length depends on the file layout, so the model reads it from the partition once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Segment {
     base: u64,
@@ -28,42 +28,43 @@ struct Segment {
     bytes: u64,
 }
 
-/// What a log is: batches, where it begins, and which segments they lie in.
+/// The model of a log: its batches, its low watermark and its segments.
 #[derive(Clone, Debug, Default)]
 struct Model {
     batches: Vec<Sent>,
     low: u64,
     closed: Vec<Segment>,
-    /// Base offset of the segment that is written.
+    /// The base offset of the active segment.
     head: u64,
-    /// The newest append time. The log may know of an earlier one only, but of this at least.
+    /// The newest append time. The log may remember only an earlier time, but at least `known_us`.
     append_us: i64,
     known_us: i64,
     life: Life,
 }
 
-/// How long something may be kept in the model: few values, so that ages and clocks meet.
+/// A retention limit in the model. It has few possible values, so that ages often coincide with clock steps.
 #[derive(Clone, Copy, Debug)]
 struct Bound(Option<u64>);
 
-/// One step of a life.
+/// One step of a generated test.
 #[derive(Clone, Debug)]
 enum Step {
-    /// Batches of so many bytes, of one to four records each.
+    /// Appends batches. Each pair selects the size of a batch and its number of records, from one to four.
     Append(Vec<(u8, u8)>),
-    /// The wall clock moves by seconds.
+    /// Moves the wall clock by this many seconds.
     Clock(i8),
-    /// Ages in seconds, sizes in units of [`UNIT_BYTES`].
+    /// Changes the limits. Ages are in seconds, and sizes are in units of [`UNIT_BYTES`].
     Alter { segment_age: Bound, age: Bound, bytes: Bound },
-    /// What housekeeping does: a roll if it is due, then retention.
+    /// Runs housekeeping: a roll if one is due, then retention.
     Housekeeping,
-    /// Before an offset between zero and one behind the end, often the end.
+    /// Truncates before an offset between zero and one past the end of the log, often exactly the end.
     Truncate(u8),
-    /// The process ends and begins again: in order or not, with the power or without, and without what is advisory.
+    /// Restarts the process, cleanly or not, with or without a power failure, and with or without losing the advisory
+    /// files.
     Restart { clean: bool, power: bool, forgetful: bool },
 }
 
-/// Four of the largest batches or so fill a segment.
+/// The unit of size limits, in bytes. About four of the largest batches fill a segment.
 const UNIT_BYTES: u64 = 256 << 10;
 
 impl Model {
@@ -71,13 +72,13 @@ impl Model {
         self.batches.last().map_or(0, |last| last.end)
     }
 
-    /// When the newest record of a segment was appended. All that is known of one that retention may take.
+    /// Returns the append time of a segment's newest record, which is the only time that retention uses.
     fn newest_us(&self, segment: &Segment) -> i64 {
         let inside = |batch: &&Sent| segment.base <= batch.base && batch.end <= segment.end;
         self.batches.iter().rfind(inside).map_or(i64::MIN, |batch| batch.append_us)
     }
 
-    /// Whether the segment that is written has to be closed now.
+    /// Returns whether the active segment is due to be closed.
     fn rolls(&self, now_us: i64) -> bool {
         let ages = [self.life.segment_age, self.life.retention.age];
         let first = self.batches.iter().find(|batch| batch.base >= self.head);
@@ -87,9 +88,9 @@ impl Model {
         ages.iter().flatten().any(is_older)
     }
 
-    /// Drops the oldest segment as long as one bound says that it has to go.
+    /// Drops the oldest segments while any retention limit is exceeded.
     fn retain(&mut self, head_bytes: u64, now_us: i64) {
-        self.discard(); // What was written when the log was cut behind it.
+        self.discard(); // Drop a segment that was active when the log was truncated past its end.
         while let Some(oldest) = self.closed.first() {
             let held: u64 = head_bytes + self.closed.iter().map(|kept| kept.bytes).sum::<u64>();
             let old = u64::try_from(now_us.saturating_sub(self.newest_us(oldest))).unwrap_or(0);
@@ -103,7 +104,7 @@ impl Model {
         }
     }
 
-    /// Without the checkpoint the newest record that is there says how late it was.
+    /// Models the loss of the checkpoint: the log then takes its last append time from the newest remaining record.
     fn forget(&mut self) {
         let first = self.closed.first().map_or(self.head, |oldest| oldest.base);
         let newest = self.batches.last().filter(|newest| newest.base >= first);
@@ -117,13 +118,14 @@ impl Model {
         }
     }
 
-    /// Segments without a record go.
+    /// Drops the segments that are entirely below the low watermark.
     fn discard(&mut self) {
         let low = self.low;
         self.closed.retain(|segment| segment.end > low);
     }
 
-    /// Learns which segments there are: those that it knows, and new ones behind them, none of which splits a batch.
+    /// Updates the model's segments from the partition. Known segments must be unchanged, and new ones must follow them
+    /// without splitting a batch.
     fn learn(&mut self, partition: &Partition) {
         let (closed, head) = {
             let machine = partition.shell.machine.borrow();
@@ -137,7 +139,7 @@ impl Model {
         };
         let known = self.closed.len();
         assert!(closed.len() >= known, "{closed:?}, and there were {:?}", self.closed);
-        assert_eq!(closed[..known], self.closed[..], "what is closed does not change");
+        assert_eq!(closed[..known], self.closed[..], "closed segments do not change");
         let mut next = self.head;
         for segment in &closed[known..] {
             assert_eq!(segment.base, next);
@@ -148,7 +150,7 @@ impl Model {
         (self.closed, self.head) = (closed, head);
     }
 
-    /// Everything that can be asked of the log is answered as the model would.
+    /// Checks that every query of the log returns the same result as the model.
     async fn check(&self, bench: &Bench, partition: &Partition) {
         let marks = partition.watermarks();
         let found = [marks.low, marks.high, marks.end].map(Offset::get);
@@ -177,7 +179,7 @@ impl Model {
         assert_eq!(there, names, "no file that retention took, and every other");
     }
 
-    /// The records from the low watermark on are there as they were sent, batch by batch.
+    /// Checks batch by batch that the records from the low watermark onwards are stored as they were sent.
     async fn check_records(&self, partition: &Partition) {
         let kept: Vec<&Sent> = self.batches.iter().filter(|batch| batch.end > self.low).collect();
         let mut read_batches = Vec::new();
@@ -223,7 +225,7 @@ impl Arbitrary for Step {
     }
 }
 
-/// One process: where its log is, what is known of it, and its world.
+/// One run of the process, with its fixture, its model and its simulation.
 struct Process {
     bench: Bench,
     model: Model,
@@ -336,7 +338,7 @@ impl Process {
     }
 }
 
-/// Runs the steps on one disk, life after life. Returns what the model has come to.
+/// Runs the steps on one disk across restarts, and returns the final model.
 fn run_steps(seed: u64, steps: &[Step]) -> Model {
     let host = Host::new(seed);
     let model = Rc::new(RefCell::new(Model::default()));
@@ -368,7 +370,7 @@ fn whatever_is_kept_or_cut_readers_see_what_the_model_kept() {
 
 #[test]
 fn the_steps_that_are_drawn_take_records_by_age_by_size_and_by_request() {
-    // A fixed seed: what random steps come to on average is not what eight of them come to.
+    // The seed is fixed because eight random cases may not behave like the average.
     let mut g = Gen::from_size_and_seed(80, 6);
     let (mut segments, mut cut) = (0, 0);
     for seed in 0..8 {

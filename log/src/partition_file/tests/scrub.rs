@@ -1,4 +1,4 @@
-//! Scrubbing finds what rots in closed segments, says it once, and tells readers.
+//! Tests that scrubbing finds corruption in closed segments, logs it once, and reports it to readers.
 
 use super::harness::{Bench, on_core};
 use super::*;
@@ -8,7 +8,8 @@ use crate::segment::segment_name;
 const BATCH_BYTES: usize = 60_000;
 const BATCHES: u64 = 40;
 
-/// An open partition of three segments, two records a batch; the memory of an earlier life does not serve its readers.
+/// Returns an open partition of three segments with two records per batch. It has been reopened, so no read is served
+/// from memory.
 async fn filled(bench: &Bench) -> Partition {
     let (partition, _) = bench.open().await;
     for at in 0..BATCHES {
@@ -38,7 +39,7 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_is_new_once(
         assert!(sound.damaged.is_empty() && sound.new_records == 0, "{sound:?}");
         assert_eq!(partition.stats().damaged_records, 0);
 
-        // In the body of the first batch, behind header block, mark and batch header.
+        // Flip a byte in the body of the first batch, after the header block, the mark and the batch header.
         let path = bench.dir().join(segment_name(Offset::ZERO));
         spoil(path, |path| flip(path, 4096 + 64 + 128 + 1000)).await;
         let first = partition.scrub(&pace).await.unwrap();
@@ -48,7 +49,7 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_is_new_once(
         let read = partition.read(Offset::ZERO, 1 << 20).await;
         let Err(ReadError::Damaged { offsets }) = read else { panic!("{read:?}") };
         assert_eq!(offsets, damage.offsets, "readers are told");
-        assert!(partition.read(Offset::new(2), 1).await.is_ok(), "what lies behind it is read");
+        assert!(partition.read(Offset::new(2), 1).await.is_ok(), "the records after the corruption are readable");
 
         let again = partition.scrub(&pace).await.unwrap();
         assert_eq!((&again.damaged, again.new_records), (&first.damaged, 0));
@@ -56,7 +57,7 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_is_new_once(
         partition.close().await;
         assert!(matches!(partition.scrub(&pace).await, Err(ReadError::Closed)));
 
-        // A life that begins in order reads no closed segment, and knows it all the same.
+        // A start after a clean close reads no closed segment, but still reports the corruption.
         let (partition, report) = bench.open().await;
         assert_eq!((report.clean, report.scanned_bytes, report.damaged_new), (true, 0, 0));
         assert_eq!(report.damaged, first.damaged);
@@ -82,7 +83,7 @@ fn a_segment_whose_file_is_gone_is_damaged_as_a_whole_and_the_others_are_read() 
     });
 }
 
-/// Another replica of a partition, as it is now.
+/// Returns a mock replica that serves a snapshot of the partition's current records.
 pub(super) async fn replica_of(partition: &Partition) -> Box<super::ReadElsewhere> {
     let (marks, mut batches) = (partition.watermarks(), Vec::new());
     let mut next = marks.low;
@@ -109,7 +110,7 @@ fn damaged_records_come_back_from_another_replica_and_lost_segments_too() {
         assert_eq!(partition.scrub(&pace).await.unwrap().new_records, 2);
         let nobody: Box<super::ReadElsewhere> = Box::new(|_| Box::pin(async { None }));
         assert_eq!(partition.heal_from(&*nobody, &[], &pace).await.unwrap(), 0);
-        assert_eq!(partition.stats().damaged_records, 2, "no other replica answers");
+        assert_eq!(partition.stats().damaged_records, 2, "no other replica responds");
         assert_eq!(partition.heal_from(&*others, &[], &pace).await.unwrap(), 2);
         assert_eq!(partition.damaged_ranges(), []);
         assert_eq!(bench.read_all(&partition).await, content);

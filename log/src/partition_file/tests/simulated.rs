@@ -1,5 +1,5 @@
-//! The partition on a simulated node: syncs fail, the process ends, the power fails, in several
-//! lives of one disk.
+//! Tests of a partition on a simulated node, with failing syncs, crashes and power failures across several runs on one
+//! disk.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::segment::segment_name;
 
 const ROOT: &str = "/data";
 
-/// Which syncs fail: of files and directories with this in their path.
+/// A fault switch: syncs fail for the files and directories whose path contains the stored string.
 #[derive(Clone, Default)]
 pub(super) struct Broken(Rc<Cell<Option<&'static str>>>);
 
@@ -32,7 +32,7 @@ impl Broken {
     }
 }
 
-/// A node with one core and a disk.
+/// A simulated node with one core and a disk.
 pub(super) struct Host {
     pub(super) sim: Rc<Simulation>,
     pub(super) node: NodeId,
@@ -49,7 +49,7 @@ impl Host {
         Self { sim, node, broken }
     }
 
-    /// A life of the process, which ends when `life` does, in order or not. Says whether it got there.
+    /// Runs the process until `life` completes or the node crashes. Returns whether `life` completed.
     pub(super) fn live<F>(&self, life: impl Fn(Bench, Broken) -> F) -> bool
     where
         F: Future<Output = ()> + 'static,
@@ -74,12 +74,12 @@ impl Host {
     }
 }
 
-/// The record of an offset.
+/// Returns the test record for an offset.
 pub(super) fn record(offset: u64) -> Vec<u8> {
     unsealed(offset, 300 + usize::try_from(offset).unwrap() * 700, 1, None)
 }
 
-/// Appends records at the level until one is refused or there are `until`.
+/// Appends records with durability `level` until one is rejected or the log has `until` records.
 pub(super) async fn append_until(
     bench: &Bench,
     partition: &Partition,
@@ -93,14 +93,14 @@ pub(super) async fn append_until(
     }
 }
 
-/// What must be true of a log of such records that was recovered: no damage, and it reads.
+/// Checks that a recovered log of test records has no corruption and is fully readable.
 async fn check(bench: &Bench, partition: &Partition, report: &RecoveryReport) {
     assert_eq!(report.damaged, vec![], "nothing was damaged");
     let expected: Vec<_> = (0..report.end.get()).map(record).collect();
     assert!(bench.read_all(partition).await == expected);
 }
 
-/// Three records are synced, two are not: their sync fails, or never comes. Closed in order.
+/// Appends three synced records and two whose sync fails or never happens, then closes the partition.
 async fn live_until_a_sync_fails(bench: Bench, broken: Broken) {
     let (partition, _) = bench.open().await;
     append_until(&bench, &partition, Durability::Synced, 3).await;
@@ -114,7 +114,7 @@ async fn live_until_a_sync_fails(bench: Bench, broken: Broken) {
     let content = file::read_small(path, SMALL_FILE_BYTES_MAX).await.unwrap();
     let checkpoint = Checkpoint::decode(&content).unwrap();
     assert!(!checkpoint.clean, "a poisoned partition is not closed cleanly");
-    assert!(checkpoint.start.offset.get() <= 3, "no sync has said so: {checkpoint:?}");
+    assert!(checkpoint.start.offset.get() <= 3, "the checkpoint must not cover unsynced records: {checkpoint:?}");
 }
 
 pub(super) fn at_level(level: Durability) -> impl Fn(Bench) -> Bench + Copy {
@@ -132,7 +132,7 @@ fn what_a_failed_sync_left_is_written_again_before_it_is_promised() {
             async move {
                 let (partition, report) = bench.open().await;
                 check(&bench, &partition, &report).await;
-                assert!(report.end.get() > 3, "what is readable is adopted: {report:?}");
+                assert!(report.end.get() > 3, "recovery adopts the readable records: {report:?}");
                 assert!(report.rewritten_bytes > 0, "{report:?}");
                 found.set(report.end.get());
             }
@@ -286,9 +286,9 @@ fn a_directory_whose_name_was_not_durable_is_made_so_before_anything_is_in_it() 
         assert!(host.live(|bench, broken| {
             let bench = place(bench);
             async move {
-                broken.at("here"); // The directory that it is in.
+                broken.at("here"); // Fail the sync of the parent directory.
                 assert!(matches!(bench.try_open().await, Err(OpenError::Io(_))));
-                assert!(file::exists(bench.dir()).await.unwrap(), "it is there, for now");
+                assert!(file::exists(bench.dir()).await.unwrap(), "the directory exists but is not durable yet");
             }
         }));
         assert!(host.live(|bench, _| {
@@ -376,7 +376,7 @@ fn records_in_memory_live_as_long_as_they_should_whatever_the_wall_clock_does() 
                 bench.append(&partition, &record(0), Durability::Memory).await.unwrap();
                 let came = time::now();
                 sim.jump_clock(node, jump_us);
-                partition.alter(bench.changes()).await.unwrap(); // Wakes the writer.
+                partition.alter(bench.changes()).await.unwrap(); // This wakes the writer task.
                 time::sleep(ttl / 2).await;
                 let low = partition.watermarks().low.get();
                 assert_eq!(low, offset as u64, "after half its time, and a jump of {jump_us} us");
@@ -437,7 +437,7 @@ fn a_partition_takes_no_space_and_has_no_file_open_before_its_first_record() {
             }
             time::sleep(Duration::from_secs(5)).await;
             assert_eq!(len().await > 4096, records > 0);
-            // An open file is written wherever its name has gone; another one has to be opened by its name.
+            // After a rename, an open file can still be written, but a closed file cannot be reopened by its old name.
             file::rename(&segment, bench.dir().join("elsewhere")).await.unwrap();
             let appended = bench.append(&partition, &record(records), Durability::Synced).await;
             assert_eq!(appended.is_ok(), records > 0, "{appended:?}");

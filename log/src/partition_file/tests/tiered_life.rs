@@ -1,4 +1,4 @@
-//! What retention and compaction do to a log of which segments lie in the object store.
+//! Tests of retention and compaction on a log that has segments in the object store.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ fn what_is_in_the_store_only_counts_once_for_the_size_of_a_log() {
     });
 }
 
-/// The newest record of each key that readers see: whether it has a value.
+/// Returns, for each key, whether its newest visible record has a value.
 async fn newest(partition: &Partition) -> BTreeMap<Vec<u8>, bool> {
     let marks = partition.watermarks();
     let (mut next, mut newest) = (marks.low, BTreeMap::new());
@@ -53,7 +53,8 @@ async fn newest(partition: &Partition) -> BTreeMap<Vec<u8>, bool> {
     newest
 }
 
-/// Batches of a key each, nine to a segment; key 1 has its value at `value`, and its tombstone at `tombstone`.
+/// Appends batches with one key each, nine per segment. Key 1 has its value at offset `value` and its tombstone at
+/// offset `tombstone`.
 async fn append_keys(bench: &Bench, partition: &Partition, (value, tombstone): (u64, u64)) {
     for number in 0..30 {
         let batch = match number {
@@ -63,7 +64,7 @@ async fn append_keys(bench: &Bench, partition: &Partition, (value, tombstone): (
         };
         bench.append(partition, &batch, Durability::Synced).await.unwrap();
     }
-    // So that what is due now was appended before.
+    // Sleep so that all appended records are older than the expiry time.
     time::sleep(Duration::from_millis(1)).await;
 }
 

@@ -1,4 +1,4 @@
-//! Segments in the object store: uploaded once, read like files, and never believed blindly.
+//! Tests that segments are uploaded to the object store once, are read like files, and are always verified.
 
 use super::harness::{Bench, on_core};
 use super::keys::{key, keyed, latest};
@@ -12,7 +12,7 @@ use crate::remote::{Operation, RemoteErrorKind};
 use crate::segment::{index_name, segment_name};
 use crate::tier::Tier;
 
-/// Records of 700 bytes and more each: some fifty fill a segment.
+/// The number of records in a test log. Record sizes grow by 700 bytes each, and about fifty records fill a segment.
 pub(super) const RECORDS: u64 = 120;
 const CLUSTER: u64 = 0xc1;
 const PREFIX: &str = "00000000000000c1/7/1/";
@@ -21,7 +21,7 @@ pub(super) fn tier_of(store: &MemoryStore) -> Tier {
     Tier::new(Rc::new(store.clone()), CLUSTER, 64 << 20)
 }
 
-/// A place whose closed segments go to the store, and stay in the directory, too, unless `local_bytes` are exceeded.
+/// Returns a fixture whose closed segments are uploaded to the object store. Local copies are kept up to `local_bytes`.
 pub(super) fn tiered(bench: &Bench, local_bytes: u64) -> Bench {
     bench.place("tiered", |config| {
         config.tiering.is_on = true;
@@ -30,10 +30,10 @@ pub(super) fn tiered(bench: &Bench, local_bytes: u64) -> Bench {
     })
 }
 
-/// Rounds until there is nothing more to upload.
+/// Runs tiering rounds until nothing is left to upload.
 pub(super) async fn settle(partition: &Partition) -> Result<(), TierError> {
     while partition.tier(&Pace::new(1 << 40)).await? {}
-    // What was uploaded last may go now.
+    // One more round can delete the local file of the last upload.
     partition.tier(&Pace::new(1 << 40)).await.map(drop)
 }
 
@@ -43,7 +43,7 @@ async fn filled(bench: &Bench, store: &MemoryStore) -> Partition {
     partition
 }
 
-/// Every record is there, from wherever it is.
+/// Checks that every record is readable, whether it is on disk or in the object store.
 pub(super) async fn check(bench: &Bench, partition: &Partition) {
     let marks = partition.watermarks();
     let expected: Vec<_> = (marks.low.get()..marks.high.get()).map(record).collect();
@@ -80,7 +80,7 @@ fn segments_go_to_the_store_out_of_the_directory_and_are_read_like_files() {
         );
         check(&bench, &partition).await;
 
-        // Without the indexes and the checkpoint, and after a kill, the manifest is enough.
+        // The manifest alone is sufficient after a kill, even without the indexes and the checkpoint.
         let killed = bench.crashed(true).await;
         partition.close().await;
         for name in [CHECKPOINT_NAME.to_owned(), index_name(Offset::ZERO)] {
@@ -107,7 +107,7 @@ fn a_segment_stays_local_until_local_retention_lets_it_go_and_nothing_is_uploade
         assert_eq!(local_segments(&bench).await, before);
         assert_eq!(store.stats().finished, 2 * (before.len() as u64 - 1));
         check(&bench, &partition).await;
-        assert_eq!(store.stats().gets, 0, "what is local is read locally");
+        assert_eq!(store.stats().gets, 0, "local segments are read from disk");
 
         let tiering = crate::partition::Tiering { local_bytes: 2 << 20, ..bench.config().tiering };
         partition.alter(Changes { tiering, ..bench.changes() }).await.unwrap();
@@ -134,7 +134,7 @@ fn the_latest_record_of_a_key_is_found_in_the_store() {
         assert!(partition.tier_use().remote_only >= 3, "{:?}", partition.tier_use());
         let killed = bench.crashed(true).await;
         partition.close().await;
-        // Once with the indexes of keys at hand, and once with all of them made again from the store.
+        // Run once with the key index files present, and once with all of them rebuilt from the object store.
         for without in [false, true] {
             if without {
                 for entry in file::list_dir(killed.dir()).await.unwrap() {
@@ -185,7 +185,7 @@ fn a_point_read_fetches_far_less_than_a_twentieth_of_a_segment() {
 
 #[test]
 fn whoever_goes_on_finds_the_next_blocks_on_their_way() {
-    // In the time of a simulated world, which goes on only while somebody waits for the store.
+    // The test uses simulated time, which advances only while a task waits for the object store.
     let host = Host::new(21);
     assert!(host.live(|bench, _| async move {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
@@ -223,7 +223,7 @@ fn readers_get_what_lies_in_memory_and_nothing_is_fetched_twice_or_copied() {
         let bench = bench.place("large", |config| config.segment_bytes = 24 << 20);
         let tier = tier_of(&store);
         let (partition, _) = bench.open_in(&tier).await;
-        // Of all lengths up to more than a block.
+        // The batch lengths range from small to more than one cache block.
         let len = |offset: u64| 64 << (offset % 15);
         let mut last = 0;
         while partition.tier_use().waiting == 0 {
@@ -302,7 +302,7 @@ fn the_store_is_busy_with_what_comes_next_before_a_reader_has_what_it_asked_for(
         let mut next = Offset::ZERO;
         for _ in 0..4 {
             next = partition.read(next, 4 << 20).await.unwrap().next_offset;
-            // Nothing else has run on the core since then.
+            // No other task has run on the core since the read, so the read itself must have started all its requests.
             let begun = store.stats().calls;
             time::sleep(Duration::from_millis(1)).await;
             assert_eq!(store.stats().calls, begun, "at {next}");
@@ -356,7 +356,7 @@ fn an_upload_that_fails_is_tried_again_and_holds_up_nobody_for_longer_than_a_cal
             assert_eq!(partition.tier_use().segments, 0);
             let calls = store.stats().calls;
             assert!(!partition.tier(&Pace::new(1 << 40)).await.unwrap(), "a pause");
-            assert_eq!(store.stats().calls, calls, "nothing is asked in the pause");
+            assert_eq!(store.stats().calls, calls, "no request is sent during the backoff");
             store.heal();
             partition.close().await;
             let (partition, _) = bench.open_in(&tier_of(&store)).await;
@@ -517,7 +517,7 @@ fn what_a_log_had_in_the_store_goes_though_it_is_tiered_no_more_when_the_server_
         partition.alter(Changes { tiering, ..bench.changes() }).await.unwrap();
         settle(&partition).await.unwrap();
         partition.alter(bench.changes()).await.unwrap();
-        // The manifest names no object any more, and the server ends before they are deleted.
+        // The manifest no longer lists any object, and the server stops before the objects are deleted.
         partition.truncate_before(partition.removable_until()).await.unwrap();
         partition.close().await;
         let left = store.keys();

@@ -1,5 +1,5 @@
-//! Deaths at every call to the disk and to the store while segments move: nothing is lost, and what is left behind in the
-//! store is found.
+//! Crashes the node at every call to the disk and to the object store during tiering. No record may be lost, and the
+//! sweep must find all orphaned objects.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use super::tiering::{RECORDS, check, settle, tier_of, tiered};
 use super::*;
 use crate::remote::memory::{Fate, MemoryStore};
 
-/// A life that appends, moves what it can, truncates, and is not closed.
+/// Appends records, uploads as many segments as possible and truncates the log, without closing the partition.
 async fn live(bench: Bench, store: MemoryStore) {
     let bench = tiered(&bench, 1);
     let (partition, _) = bench.open_in(&tier_of(&store)).await;
@@ -27,7 +27,8 @@ async fn live(bench: Bench, store: MemoryStore) {
     settle(&partition).await.ok();
 }
 
-/// The next life: every record that there should be is there, and after some rounds the store has what the manifest names.
+/// Restarts and checks that every expected record is readable, and that after a few rounds the object store matches the
+/// manifest.
 async fn look(bench: Bench, store: MemoryStore) {
     store.heal();
     let bench = tiered(&bench, 1);
@@ -42,7 +43,7 @@ async fn look(bench: Bench, store: MemoryStore) {
     partition.close().await;
 }
 
-/// Lives once, dying as `arm` says, then looks.
+/// Runs the workload with the crash that `arm` configures, then restarts and checks the result.
 fn die(arm: impl Fn(&Host, &MemoryStore), crash: Crash) -> (u64, bool) {
     let (host, store) = (Host::new(7), MemoryStore::new());
     arm(&host, &store);
@@ -87,7 +88,7 @@ fn whoever_dies_at_any_call_to_the_store_loses_nothing() {
 #[test]
 fn whoever_dies_at_any_call_to_the_disk_loses_nothing() {
     let mut died = 0;
-    // The appends before take most of the calls.
+    // Most of the calls belong to the appends that precede tiering.
     for at in (1..).step_by(7) {
         let arm = |host: &Host, _: &MemoryStore| {
             let crash = if at % 2 == 0 { Crash::Process } else { Crash::Power };

@@ -1,4 +1,4 @@
-//! The object store beside what else happens to segments: retention, truncation, compaction, restarts.
+//! Tests of races between tiering and retention, truncation, compaction and restarts.
 
 use super::harness::{Bench, on_core};
 use super::keys::{key, keyed};
@@ -14,7 +14,7 @@ use crate::remote::Operation;
 use crate::remote::memory::{Fate, MemoryStore};
 use crate::segment::segment_name;
 
-/// A partition of some segments, all but the last in the store only.
+/// Returns a partition with several segments, of which all but the last are only in the object store.
 async fn emptied(bench: &Bench, store: &MemoryStore) -> Partition {
     let (partition, _) = bench.open_in(&tier_of(store)).await;
     append_until(bench, &partition, Durability::Synced, RECORDS).await;
@@ -56,7 +56,7 @@ fn a_file_that_comes_back_below_what_is_only_in_the_store_goes_again() {
         settle(&partition).await.unwrap();
         partition.truncate_before(first.end).await.unwrap();
         partition.close().await;
-        // As a directory may show it after a loss of power: nobody syncs that a file went.
+        // A deleted file may reappear after a power failure, because the deletion is not synced.
         let name = segment_name(first.base);
         file::rename(before.dir().join(&name), bench.dir().join(&name)).await.unwrap();
 
@@ -68,7 +68,7 @@ fn a_file_that_comes_back_below_what_is_only_in_the_store_goes_again() {
     });
 }
 
-/// The batches that readers see, as they see them.
+/// Returns the bytes of all visible batches.
 async fn all(partition: &Partition) -> Vec<u8> {
     let (marks, mut bytes) = (partition.watermarks(), Vec::new());
     let mut next = marks.low;
@@ -93,7 +93,7 @@ fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
         partition.alter(Changes { tiering, ..bench.changes() }).await.unwrap();
         let files = partition.shell.files.as_ref().unwrap();
 
-        // Compaction has chosen its segments and written what stays, and waits for its turn to swap.
+        // Compaction selects its segments and writes the new one, then waits for this lock before it swaps.
         let turn = files.removing.take().await;
         let compacting = partition.clone();
         let compacting = pyralog_runtime::spawn(async move {
@@ -109,7 +109,7 @@ fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
         while !file::exists(bench.dir().join(SWAP_NAME)).await.unwrap() {
             pyralog_runtime::yield_now().await;
         }
-        // Meanwhile the first of them is uploaded; its file is about to go.
+        // Meanwhile, the first of those segments is uploaded, and its local file is about to be deleted.
         let asked = Rc::new(Cell::new(0));
         let count = Rc::clone(&asked);
         store.set_faults(move |_, operation, _| {
@@ -125,7 +125,7 @@ fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
         }
         drop(turn);
         compacting.await.unwrap().unwrap();
-        // What is in the store is not compacted: the swap was given up.
+        // Segments in the object store are not compacted, so the swap was abandoned.
         assert_eq!(partition.compaction_stats().replaced_segments, 0);
         tiering.await.unwrap().unwrap();
         let manifest = files.manifest.get().clone();

@@ -1,4 +1,5 @@
-//! Replicas of a tiered partition share the objects of its leaders: whichever leads next has all records, and none is left over.
+//! Tests that the replicas of a tiered partition share their leaders' objects: every new leader has all records, and no
+//! object is orphaned.
 
 use std::path::PathBuf;
 
@@ -20,7 +21,8 @@ fn bytes_of(read: &Read) -> Vec<u8> {
     read.slices.iter().flat_map(|slice| slice.to_vec()).collect()
 }
 
-/// Replicas, each with segments of its own length, and what they have agreed on. They are named by the order in which they came.
+/// A set of replicas with different segment sizes, and their agreed object list. Replicas are numbered in the order
+/// in which they joined.
 #[derive(Default)]
 struct Replicas {
     store: MemoryStore,
@@ -46,7 +48,7 @@ impl Replicas {
         self.all[at].1.clone()
     }
 
-    /// Begins the next epoch.
+    /// Starts the next epoch with `leader` as its leader.
     async fn lead(&mut self, leader: usize) {
         self.epoch += 1;
         self.tell(&[leader]);
@@ -60,7 +62,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// Has the leader append until there are so many records, and these followers take what they lack. Then all is final.
+    /// Appends to the leader until it has `until` records, replicates them to `followers`, and commits them.
     async fn append(&self, leader: usize, until: u64, followers: &[usize]) {
         let (epoch, (bench, leader)) = (Epoch::new(self.epoch), &self.all[leader]);
         for offset in leader.watermarks().end.get()..until {
@@ -86,7 +88,7 @@ impl Replicas {
         }
     }
 
-    /// Rounds of these replicas until nothing is left to do.
+    /// Runs tiering rounds on these replicas until no work is left.
     async fn tier(&mut self, members: &[usize]) {
         let mut is_settled = false;
         while !is_settled {
@@ -111,7 +113,7 @@ impl Replicas {
         check(bench, partition).await;
     }
 
-    /// Whether the store has what was agreed on and nothing else.
+    /// Returns whether the object store contains exactly the agreed objects.
     fn is_tidy(&self) -> bool {
         let keys = self.store.keys();
         let has = |object: &crate::manifest::RemoteSegment| {
@@ -123,7 +125,7 @@ impl Replicas {
     }
 }
 
-/// Runs a test on a simulated core, on which days pass quickly.
+/// Runs a test on a simulated core, where days of simulated time pass quickly.
 fn for_days<F>(test: impl Fn(Bench) -> F)
 where
     F: Future<Output = ()> + 'static,
@@ -154,7 +156,7 @@ fn whichever_replica_leads_next_has_the_oldest_record() {
             assert!(held.remote_only >= 2, "{held:?}");
             replicas.check(at).await;
         }
-        // It is halted before the others agree on its next object.
+        // The leader is halted before the replicas agree on its next object.
         replicas.append(halted, 130, &[next]).await;
         replicas.partition(halted).tier(&Pace::new(1 << 40)).await.unwrap();
         assert!(!replicas.is_tidy());
@@ -174,7 +176,7 @@ fn whichever_replica_leads_next_has_the_oldest_record() {
         );
         replicas.append(next, 200, &[new]).await;
 
-        // The former leader goes on as if nothing had happened, and the others sweep what it has left.
+        // The former leader resumes as if it still led, and the other replicas sweep the objects that it leaves.
         time::sleep(SWEEP_INTERVAL + ORPHAN_AGE_MIN).await;
         let agreed = Rc::clone(&replicas.agreed);
         settle(&replicas.partition(halted)).await.unwrap();
@@ -241,7 +243,7 @@ fn a_log_that_was_tiered_before_it_had_replicas_keeps_its_objects() {
         replicas.append(new, 150, &[]).await;
         replicas.check(new).await;
 
-        // A restart finds what it has by itself.
+        // After a restart, the replica finds its records without help from the others.
         partition.close().await;
         let (partition, report) = place.open_in(&tier_of(&replicas.store)).await;
         assert_eq!((report.low, report.damaged), (Offset::ZERO, vec![]));
@@ -249,7 +251,7 @@ fn a_log_that_was_tiered_before_it_had_replicas_keeps_its_objects() {
     });
 }
 
-/// What a follower gets from its leader.
+/// The data that a follower receives from its leader.
 #[derive(Clone, Default)]
 struct Sent {
     history: Option<History>,
@@ -257,7 +259,8 @@ struct Sent {
     batches: Vec<Vec<u8>>,
 }
 
-/// A replica that was away follows again, begins anew behind what is in the store, and lets go of files.
+/// Lets a replica that was offline follow again. It restarts its log after the records in the object store, and deletes
+/// its old files.
 async fn catch_up(bench: Bench, store: MemoryStore, sent: Sent) -> (Bench, Partition) {
     let bench = bench.place("follower", |config| {
         config.segment_bytes += 256 << 10;
@@ -268,7 +271,7 @@ async fn catch_up(bench: Bench, store: MemoryStore, sent: Sent) -> (Bench, Parti
     assert_eq!(report.damaged, vec![]);
     let (history, epoch) = (sent.history.unwrap(), Epoch::new(1));
     if partition.watermarks().end == Offset::ZERO {
-        // It has heard of no object yet.
+        // The follower has not been informed of any object yet.
         let early = History { stored: Offset::ZERO, ..history.clone() };
         let partition = partition.follow(epoch, &early).await.unwrap();
         partition.take(epoch, &sent.batches[..60].concat(), Durability::Synced).unwrap();
@@ -364,7 +367,8 @@ fn a_replica_that_hears_again_of_what_was_agreed_first_forgets_no_object() {
         replicas.append(leader, 100, &[]).await;
         replicas.tier(&[leader]).await;
         assert!(replicas.partition(leader).tier_use().remote_only > 0);
-        // Its node crashes, hears of everything in its order, and crashes again before it is through.
+        // The node crashes, starts to replay the agreed object lists in order, and crashes again before it has
+        // finished.
         let (bench, tier) = (&replicas.all[leader].0, tier_of(&replicas.store));
         let (partition, _) = bench.open_in(&tier).await;
         partition.take_agreed(&Rc::default());

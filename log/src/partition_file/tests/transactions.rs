@@ -1,4 +1,5 @@
-//! Transactions among other records: through restarts, losses of power and compaction, readers get what was committed.
+//! Tests transactions mixed with other records: readers get the committed records across restarts, power failures and
+//! compaction.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +14,12 @@ use crate::batch::{BuilderConfig, Decoder, Flags, Items, Outcome, Record, RowsBu
 use crate::compaction::PROGRESS_NAME;
 use crate::segment::segment_name;
 
-/// So that a dozen records fill a segment.
+/// The size of a value in bytes, chosen so that a dozen records fill a segment.
 const VALUE_BYTES: usize = 80_000;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A record with this key, in a transaction if there is a session.
+    /// Appends a record with this key. It is transactional if `session` is set.
     Append {
         session: Option<u64>,
         key: u8,
@@ -28,7 +29,7 @@ enum Step {
         outcome: Outcome,
     },
     Compact,
-    /// Segments with aborted records are written without them.
+    /// Rewrites segments to remove their aborted records.
     Free,
     Restart {
         clean: bool,
@@ -59,7 +60,8 @@ impl Arbitrary for Step {
 struct Sent {
     key: u8,
     session: Option<u64>,
-    /// Of no transaction, or of one that was committed; `None` while it is open.
+    /// Whether the record is visible, because it is not transactional or its transaction committed. `None` while the
+    /// transaction is open.
     is_read: Option<bool>,
 }
 
@@ -98,7 +100,7 @@ impl Model {
         open.for_each(|sent| sent.is_read = Some(outcome == Outcome::Committed));
     }
 
-    /// Readers get the newest record of each key that counts, and none that does not.
+    /// Checks that readers get the newest committed record of each key, and no aborted or uncommitted record.
     async fn check(&self, partition: &Partition, is_compacted: bool) {
         let open = self.log.iter().find(|(_, sent)| sent.is_read.is_none()).map(|(at, _)| *at);
         let high = open.unwrap_or(self.end);

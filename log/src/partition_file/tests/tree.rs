@@ -1,4 +1,4 @@
-//! The tree of a partition on disk: against a direct computation, through restarts, damage and lies.
+//! Tests a partition's Merkle tree on disk against a direct computation, across restarts, corruption and tampering.
 
 use super::harness::{Bench, on_core};
 use super::*;
@@ -12,7 +12,7 @@ use crate::partition_file::tree::roots::read_root;
 use crate::proof::NodeKey;
 use crate::segment::root_name;
 
-/// A place whose partition has proofs.
+/// Returns a fixture for a partition with proofs.
 pub(super) fn provable(bench: &Bench, name: &str) -> Bench {
     bench.place(name, |config| {
         let key = Some(NodeKey::from_seed(&[5; 32]));
@@ -20,7 +20,7 @@ pub(super) fn provable(bench: &Bench, name: &str) -> Bench {
     })
 }
 
-/// The root of everything that readers see, computed from what they read, and its nodes.
+/// Computes the Merkle root of the visible records below `end` by reading them, and checks the number of nodes.
 pub(super) async fn computed(partition: &Partition, end: Offset) -> Root {
     let (mut frontier, mut nodes) = (Frontier::new(), Vec::new());
     while frontier.records() < end.get() {
@@ -37,11 +37,12 @@ pub(super) async fn computed(partition: &Partition, end: Offset) -> Root {
     root
 }
 
-/// Looks at a tree of which something is expected: a minute or so, where milliseconds do.
+/// The maximum number of polls for an expected tree state. This allows about a minute, although milliseconds normally
+/// suffice.
 const LOOKS_MAX: u32 = 3_000;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Waits until a checkpoint covers `end`, or the tree stands still; panics if neither comes.
+/// Waits until a checkpoint covers `end` or the tree stops with a fault. Panics if neither happens.
 pub(super) async fn published(partition: &Partition, end: u64) -> Result<Published, TreeFault> {
     for _ in 0..LOOKS_MAX {
         let changed = partition.shell.changed.listen();
@@ -53,13 +54,13 @@ pub(super) async fn published(partition: &Partition, end: u64) -> Result<Publish
         if let Some(published) = status.published.filter(covers) {
             return Ok(published);
         }
-        // A fault wakes nobody.
+        // Poll with a timeout, because a fault does not wake waiting tasks.
         time::timeout(LOOK_EVERY, changed).await.ok();
     }
     panic!("no checkpoint of offset {end} and no alarm: {:?}", partition.tree_status())
 }
 
-/// Appends batches of several records up to an offset, some large enough to roll.
+/// Appends multi-record batches up to the offset `until`. Some are large enough to cause a roll.
 async fn append_batches(bench: &Bench, partition: &Partition, until: u64) {
     let mut offset = partition.watermarks().end.get();
     while offset < until {
@@ -71,13 +72,14 @@ async fn append_batches(bench: &Bench, partition: &Partition, until: u64) {
     }
 }
 
-/// The root beside a closed segment that a published tree holds. It is written after the tree is told.
+/// Waits for the root file of a closed segment that a published tree covers. The file is written after the checkpoint
+/// is published.
 async fn root_of(bench: &Bench, closed: &Closed) -> SegmentRoot {
     for _ in 0..LOOKS_MAX {
         if let Some(root) = read_root(bench.dir(), closed).await {
             return root;
         }
-        time::sleep(LOOK_EVERY).await; // Nobody tells of it.
+        time::sleep(LOOK_EVERY).await; // Poll, because writing a root file sends no notification.
     }
     panic!("{closed:?} has no root")
 }
@@ -192,7 +194,7 @@ fn a_log_that_does_not_grow_is_stated_again_for_who_asks() {
         assert!(second.checkpoint.time > first.checkpoint.time);
         partition.close().await;
         let (partition, _) = bench.open().await;
-        assert_eq!(published(&partition, 20).await, Ok(second), "it was kept before it was told");
+        assert_eq!(published(&partition, 20).await, Ok(second), "the checkpoint was durable before it was published");
         partition.close().await;
     });
 }
@@ -219,7 +221,7 @@ fn a_root_that_is_gone_or_wrong_is_made_again() {
         file::write_small_atomic(path, other.encode(wrong.generation)).await.unwrap();
         let (partition, _) = bench.open().await;
         assert_eq!(root_of(&bench, gone).await, first, "the next life makes it");
-        assert_eq!(read_root(bench.dir(), wrong).await, Some(other), "nobody has looked yet");
+        assert_eq!(read_root(bench.dir(), wrong).await, Some(other), "the incorrect root has not been checked yet");
         let damaged = partition.scrub(&Pace::new(1 << 40)).await.unwrap().damaged;
         assert_eq!(damaged, [], "every batch is that of the tree");
         assert_eq!(read_root(bench.dir(), wrong).await, Some(second));
@@ -250,7 +252,7 @@ fn what_was_truncated_is_still_the_beginning_of_what_is_proven() {
         let before = published(&partition, 100).await.unwrap().checkpoint;
         append_batches(&bench, &partition, 160).await;
         let end = partition.watermarks().end;
-        // Waits for the tree: no record goes that is in no checkpoint.
+        // Truncation waits for the tree, because a record is deleted only once a checkpoint covers it.
         assert_eq!(partition.truncate_before(end).await.unwrap(), end);
         let now = partition.tree_status().unwrap().published.unwrap().checkpoint;
         assert_eq!(now.end_offset, end);
@@ -265,8 +267,8 @@ fn what_was_truncated_is_still_the_beginning_of_what_is_proven() {
             assert_eq!(*old.node.hash.as_bytes(), then.root);
             assert_eq!(proof.verify(&old, &root), Ok(()));
         }
-        assert!(partition.prove(Offset::ZERO, after.tree_size).await.is_ok(), "its leaf is there");
-        // Without the records the nodes cannot be made again.
+        assert!(partition.prove(Offset::ZERO, after.tree_size).await.is_ok(), "the leaf of a deleted record still exists");
+        // The nodes cannot be rebuilt without the records.
         partition.close().await;
         change(&bench.dir().join(TREE_NAME), |bytes| bytes.truncate(4096));
         let (partition, _) = bench.open().await;
@@ -279,14 +281,14 @@ fn what_was_truncated_is_still_the_beginning_of_what_is_proven() {
     });
 }
 
-/// Changes a file of a closed partition.
+/// Modifies a file of a closed partition.
 fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = std::fs::read(path).unwrap();
     change(&mut bytes);
     std::fs::write(path, bytes).unwrap();
 }
 
-/// A closed partition with a checkpoint of everything.
+/// Creates and closes a partition whose checkpoint covers all records.
 async fn closed(bench: &Bench, until: u64) -> Published {
     let (partition, _) = bench.open().await;
     append_batches(bench, &partition, until).await;
@@ -362,7 +364,7 @@ fn what_contradicts_a_checkpoint_is_an_alarm_and_nothing_new_is_published() {
     });
 }
 
-/// Removes everything but the tree: the log begins anew.
+/// Deletes all files except those of the tree, so that the log starts empty.
 async fn drop_the_last_records(bench: &Bench) {
     for entry in file::list_dir(bench.dir()).await.unwrap() {
         if !entry.name.starts_with(TREE_NAME) {
@@ -371,7 +373,7 @@ async fn drop_the_last_records(bench: &Bench) {
     }
 }
 
-/// Puts the records of another partition in the place of this one's.
+/// Replaces this partition's records with those of another partition.
 async fn replace_segments(bench: &Bench, other: &Bench) {
     drop_the_last_records(bench).await;
     for entry in file::list_dir(other.dir()).await.unwrap() {
@@ -382,7 +384,7 @@ async fn replace_segments(bench: &Bench, other: &Bench) {
     }
 }
 
-/// Appends of four batches and some 240 KB, until the log has so many records.
+/// Appends four batches (about 240 KB) at a time until the log has `until` records.
 pub(super) async fn append_large(bench: &Bench, partition: &Partition, until: u64) {
     while partition.watermarks().end.get() < until {
         let first = partition.watermarks().end.get();

@@ -1,4 +1,5 @@
-//! The tree of a partition on a simulated node: calls fail, the process ends, the power fails, threads hash.
+//! Tests a partition's Merkle tree on a simulated node, with failing calls, crashes, power failures and hashing
+//! threads.
 
 use pyralog_runtime::away;
 use pyralog_runtime::sim::{Crash, DiskFaults};
@@ -9,7 +10,7 @@ use super::*;
 use crate::limits::{MERKLE_KEPT_BYTES, UNSYNCED_AGE_MAX};
 use crate::partition::{Published, TreeError, TreeFault, TreeStatus};
 
-/// Waits until the tree is as it should be; the harness ends a life that lasts for a minute.
+/// Waits until the tree's status satisfies `is_so`. The harness fails a run that lasts a minute.
 async fn tree_is(partition: &Partition, is_so: impl Fn(&TreeStatus) -> bool) -> TreeStatus {
     loop {
         let changed = partition.shell.changed.listen();
@@ -40,7 +41,7 @@ fn after_calls_that_fail_the_tree_goes_on_and_until_then_nothing_false_is_said()
         broken.at("/tree");
         let (partition, _) = bench.open().await;
         let unread = tree_is(&partition, is_failed).await;
-        assert!(!unread.is_open, "nobody knows what was published");
+        assert!(!unread.is_open, "the published checkpoint is not known yet");
         let early = partition.prove(Offset::ZERO, 4).await;
         assert!(matches!(early, Err(TreeError::Opening)), "{early:?}");
         broken.heal();
@@ -78,7 +79,7 @@ fn a_checkpoint_whose_name_could_not_be_synced_is_not_told_before_it_is() {
                 let is_newer =
                     |status: &TreeStatus| status.published.is_some_and(|it| it != before);
                 told.set(tree_is(&partition, is_newer).await.published);
-                // The process ends as it is.
+                // The process ends without closing the partition.
             }
         }));
         host.lose_power();
@@ -119,7 +120,7 @@ fn nothing_is_hashed_that_readers_see_and_a_power_cut_may_take() {
                     published(&partition, end).await.unwrap();
                 }
             }
-            // The process ends as it is.
+            // The process ends without closing the partition.
         }
     }));
     host.lose_power();
@@ -140,7 +141,7 @@ fn nothing_is_hashed_that_readers_see_and_a_power_cut_may_take() {
 
 #[test]
 fn what_lags_further_than_the_tail_keeps_is_read_back() {
-    // On even seeds a thread may hash.
+    // With an even seed, the simulation allows hashing on a thread.
     let host = Host::new(2);
     assert!(host.live(|bench, _| {
         let bench = provable(&bench, "here").with(|config| config.tail_bytes = 1 << 20);
@@ -165,7 +166,7 @@ fn what_lags_further_than_the_tail_keeps_is_read_back() {
             assert!(kept > MERKLE_KEPT_BYTES / 2, "{kept} bytes were still in memory");
             assert!(status.file_bytes > bytes - share - (1 << 20), "{status:?}");
             let held = partition.stats().memory_bytes;
-            assert!(held <= 2 << 20, "{held} bytes are held behind it");
+            assert!(held <= 2 << 20, "{held} bytes are still held after hashing");
             partition.close().await;
         }
     }));

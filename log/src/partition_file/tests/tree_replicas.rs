@@ -1,4 +1,5 @@
-//! Checkpoints of replicas on one core: whichever leads, they are one chain, and no client hears of one that a later leader may not know.
+//! Tests the Merkle checkpoints of replicas on one core. The checkpoints of all leaders form one chain, and no client
+//! sees a checkpoint that a later leader might not have.
 
 use super::harness::{Bench, on_core};
 use super::tree::{computed, provable};
@@ -10,7 +11,7 @@ use crate::proof::{Checkpoint, NodeKey, Stated};
 const FIRST: Epoch = Epoch::new(1);
 const SECOND: Epoch = Epoch::new(2);
 
-/// What a leader would sign about the records below `end`.
+/// Returns the checkpoint that a leader would sign for the records below `end`.
 pub(super) async fn stated(partition: &Partition, end: Offset, epoch: Epoch) -> Stated {
     let root = computed(partition, end).await;
     let checkpoint = Checkpoint {
@@ -34,7 +35,7 @@ async fn replica(bench: &Bench, name: &str) -> (Bench, Partition) {
     (bench, partition)
 }
 
-/// Appends records to a leader, some of which fill a segment.
+/// Appends records to a leader. They are large enough that a few fill a segment.
 async fn append(bench: &Bench, leader: &Partition, until: u64) {
     for number in leader.watermarks().end.get()..until {
         let batch = unsealed(number, 300_000, 1, None);
@@ -43,7 +44,7 @@ async fn append(bench: &Bench, leader: &Partition, until: u64) {
     }
 }
 
-/// Sends a follower all that it lacks, which is final then.
+/// Sends a follower all records that it is missing, and commits them.
 async fn ship(leader: &Partition, follower: &Partition, epoch: Epoch) {
     let end = leader.watermarks().end;
     while follower.watermarks().end < end {
@@ -57,7 +58,7 @@ async fn ship(leader: &Partition, follower: &Partition, epoch: Epoch) {
     }
 }
 
-/// Has the leader make a checkpoint, the follower keep it, and clients hear of it.
+/// Lets the leader create a checkpoint, stores it on the follower, and publishes it to clients.
 async fn tell(leader: &Partition, follower: &Partition, epoch: Epoch) -> Checkpoint {
     let made = leader.made_checkpoint(epoch).await;
     assert_ne!(leader.tree_status().unwrap().published.map(|it| it.stated()), Some(made));
@@ -68,7 +69,7 @@ async fn tell(leader: &Partition, follower: &Partition, epoch: Epoch) -> Checkpo
     *made.checkpoint()
 }
 
-/// The checkpoint of all that is final.
+/// Publishes checkpoints until one covers all committed records, and returns it.
 async fn tell_all(leader: &Partition, follower: &Partition, epoch: Epoch) -> Checkpoint {
     loop {
         let told = tell(leader, follower, epoch).await;
@@ -88,7 +89,7 @@ fn the_next_leader_goes_on_behind_the_newest_checkpoint_in_records_and_time() {
         append(&here, &one, 5).await;
         ship(&one, &two, FIRST).await;
         append(&here, &one, 7).await;
-        assert!(!one.tree_status().unwrap().is_open, "nobody has said what was told before");
+        assert!(!one.tree_status().unwrap().is_open, "the leader has not yet learned which checkpoint was published before");
         one.lead_checkpoints(FIRST, None).unwrap();
         let before = tell_all(&one, &two, FIRST).await;
         assert_eq!(before.end_offset.get(), 5, "what is final");
@@ -104,7 +105,7 @@ fn the_next_leader_goes_on_behind_the_newest_checkpoint_in_records_and_time() {
         let late = one.keep_checkpoint(FIRST, &stated(&one, Offset::new(5), FIRST).await).await;
         assert!(matches!(late, Err(TreeError::Replica(ReplicaError::Epoch { .. }))), "{late:?}");
 
-        // The clock of the first leader was an hour ahead.
+        // The first leader's clock was an hour ahead.
         let before =
             Checkpoint { time: Timestamp::new(before.time.get() + 3_600_000_000), ..before };
         two.lead_checkpoints(SECOND, Some(before)).unwrap();

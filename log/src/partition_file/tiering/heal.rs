@@ -1,7 +1,7 @@
-//! Local files that rot, of segments that the store has: the store's is what is read from then on.
+//! Replaces corrupt local segment files with their copies in the object store, which serve all further reads.
 //!
-//! What was uploaded was verified before it was sent, so the object is what the file was. The file goes the way it would go
-//! when local retention lets go of it; what was said to be damaged of it is so no more.
+//! A segment is verified before it is uploaded, so the object equals the intact file. The file is deleted in the same
+//! way as by local retention, and its corruption entries are cleared.
 
 use std::rc::Rc;
 
@@ -13,13 +13,14 @@ use crate::partition::Closed;
 use crate::partition_file::{Files, Shell};
 
 impl Shell {
-    /// Whether a file that is damaged, or the one of `hurt`, can give way to an object of the store.
+    /// Returns whether a corrupt segment, or the segment with base offset `hurt`, can be replaced by its copy in the
+    /// object store.
     pub(in crate::partition_file) fn can_heal(&self, files: &Files, hurt: Option<Offset>) -> bool {
         files.tier.is_some() && !self.rotten(files, hurt).is_empty()
     }
 
-    /// Lets go of the files that are damaged, and of that of `hurt`, if the store has these segments. Whether all of them went.
-    /// May be dropped: it goes on.
+    /// Deletes the local files of corrupt segments and of the segment `hurt`, if the object store has copies. Returns
+    /// whether all of them were deleted. The repair continues if the future is dropped.
     pub(in crate::partition_file) async fn heal(self: &Rc<Self>, hurt: Option<Offset>) -> bool {
         let (answer, answered) = oneshot();
         let shell = Rc::clone(self);
@@ -28,9 +29,9 @@ impl Shell {
                 Some(files) => shell.unless_closing(shell.heal_all(files, hurt)).await,
                 None => None,
             };
-            answer.send(healed.unwrap_or(false)).ok(); // Err: whoever read went away.
+            answer.send(healed.unwrap_or(false)).ok(); // Sending fails only if the caller was dropped.
         });
-        // Err: the partition closes.
+        // The channel fails only if the partition is closing.
         answered.await.unwrap_or(false)
     }
 
@@ -43,19 +44,21 @@ impl Shell {
                 Ok(has_gone) => {
                     is_healed &= has_gone;
                     tracing::error!(log = %self.log, partition = %self.partition, %segment, has_gone,
-                        "the file of a segment is damaged; the segment is read from the object store from now on");
+                        "a segment file is corrupt; the segment is read from the object store from now on");
                 }
                 Err(error) => {
                     is_healed = false;
                     tracing::error!(log = %self.log, partition = %self.partition, %segment, %error,
-                        "the file of a segment is damaged, and the store has no other now");
+                        "a segment file is corrupt, and its copy in the object store is not \
+                         available now");
                 }
             }
         }
         is_healed
     }
 
-    /// Lets go of the file of a segment that is in the store; with replicas also of those before it. Says whether it went.
+    /// Deletes the local file of an uploaded segment, and returns whether it was deleted. In a replicated partition,
+    /// the files of all earlier segments are deleted too.
     async fn give_way(
         &self,
         files: &Files,
@@ -69,7 +72,7 @@ impl Shell {
         self.let_go_of_oldest(files, tier, first..closed.end).await
     }
 
-    /// The segments in the store whose files are damaged.
+    /// Returns the uploaded segments whose local files are corrupt.
     fn rotten(&self, files: &Files, hurt: Option<Offset>) -> Vec<Closed> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let is_hurt = |base: Offset| {
@@ -80,12 +83,13 @@ impl Shell {
         stored.copied().collect()
     }
 
-    /// What was damaged of a file that went is so no more. Says what it was, because that is the only trace of it.
+    /// Clears the corruption entries of a deleted file, and returns whether there were any. They are logged, because no
+    /// other trace of them remains.
     pub(super) fn forget_damages(&self, segment: Offset) -> bool {
         let damages = self.machine.borrow_mut().take_damages(segment);
         for damage in &damages {
             tracing::error!(log = %self.log, partition = %self.partition, %damage,
-                "these records were damaged in the file that went");
+                "these records were corrupt in the deleted segment file");
         }
         !damages.is_empty()
     }

@@ -1,13 +1,16 @@
-//! The object store of a partition with replicas. They agree on what is in there; only the leader changes it.
+//! Tiering of a replicated partition. The replicas agree on the list of objects, and only the leader changes the object
+//! store.
 //!
-//! The leader uploads a segment, and asks the others to agree on its object ([`Partition::objects_to_agree`]). Once that is agreed, each
-//! replica names it in its manifest ([`Partition::take_agreed`]), and lets go of its own files when its local retention does not keep them and the
-//! store has their records. So nothing relies on an object that the next leader does not know.
+//! The leader uploads a segment and proposes its object to the other replicas ([`Partition::objects_to_agree`]). Once
+//! they agree, each replica lists the object in its manifest ([`Partition::take_agreed`]). A replica deletes its local
+//! files when they exceed local retention and the object store has their records. Nothing therefore depends on an
+//! object that is unknown to the next leader.
 //!
-//! Deleting goes the other way: the leader removes records, the replicas agree to forget their objects, and the leader deletes them.
+//! Deletion uses the reverse order: the leader removes the records, the replicas agree to drop their objects from the
+//! list, and the leader deletes the objects.
 //!
-//! A former leader that does not know of its successor does no harm: what it uploads is not agreed on, and what it deletes was forgotten before
-//! it led, or has the name of an earlier epoch and was never agreed on.
+//! A former leader that is unaware of its successor does no harm. Its uploads are never agreed on. It deletes only
+//! objects that were dropped from the list before it led, or objects of an earlier epoch that were never agreed on.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -22,19 +25,20 @@ use crate::recovery::scan::Opening;
 use crate::segment::FilePosition;
 use crate::tier::{AgreedObjects, ObjectName};
 
-/// What the leader of a partition wants its replicas to agree on.
+/// The change to the object list that a partition's leader proposes to its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectsWanted {
-    /// The epoch that it leads. In another one this does not count.
+    /// The leader's epoch. The proposal is invalid in any other epoch.
     pub epoch: Epoch,
-    /// It has removed the records before.
+    /// The leader's low watermark.
     pub low: Offset,
-    /// Objects that it has uploaded.
+    /// The objects that the leader has uploaded.
     pub objects: Vec<RemoteSegment>,
 }
 
 impl Partition {
-    /// The replicas have agreed on these objects. Takes effect soon, and after a restart only once it is told again.
+    /// Applies the object list that the replicas agreed on. It takes effect in the background, and must be passed again
+    /// after a restart.
     pub fn take_agreed(&self, agreed: &Rc<AgreedObjects>) {
         let shell = &self.shell;
         let Some(files) = &shell.files else { return };
@@ -52,16 +56,17 @@ impl Partition {
         let partition = self.clone();
         shell.start(async move {
             if let Err(error) = partition.adopt_agreed().await {
-                tracing::warn!(?partition, %error, "what is in the object store was not noted; will retry");
+                tracing::warn!(?partition, %error, "cannot record the agreed list of objects; will retry");
             }
         });
     }
 
-    /// Where a follower of this leader begins if its log has nothing in common with what the leader's has from there on: at the leader's low
-    /// watermark, or behind the records that the object store has.
+    /// Returns the offset at which this follower restarts its log if it shares no record with the leader from that
+    /// offset onwards. This is the leader's low watermark, or the end of the records in the object store.
     ///
     /// # Errors
-    /// [`ReplicaError::UnknownObjects`], or the disk.
+    /// Returns [`ReplicaError::UnknownObjects`] if this replica's object list is older than the leader's. Also fails if
+    /// the disk fails.
     pub(in crate::partition_file) async fn follower_begin(
         &self,
         leader: &History,
@@ -80,7 +85,7 @@ impl Partition {
         Ok(if from < stored { stored } else { leader.low })
     }
 
-    /// What the replicas should agree on now, if this one leads.
+    /// Returns the next change that the replicas should agree on, if this replica is the leader.
     #[must_use]
     pub fn objects_to_agree(&self) -> Option<ObjectsWanted> {
         let files = self.shell.files.as_ref()?;
@@ -106,7 +111,7 @@ impl Partition {
         is_due.then_some(ObjectsWanted { epoch, low, objects })
     }
 
-    /// Has the manifest name what the replicas have agreed on, and readers find it.
+    /// Stores the agreed object list in the manifest and makes the objects available to readers.
     pub(super) async fn adopt_agreed(&self) -> Result<(), TierError> {
         let shell = &self.shell;
         let (Some(files), Some(_pass)) = (&shell.files, shell.background.enter()) else {
@@ -117,12 +122,12 @@ impl Partition {
             return Ok(());
         };
         if files.manifest.get().remote.last().is_some_and(|known| agreed.end() < known.end) {
-            return Ok(()); // After a restart, a node hears of everything again, in its order.
+            return Ok(()); // The list is outdated: after a restart, a node replays all agreed lists in order.
         }
         let low = agreed.low.min(self.committed());
         if let Err(error) = self.truncate_before(low).await {
-            // What it still has stays named.
-            tracing::warn!(partition = ?self, %error, "records that other replicas have removed are still here");
+            // The manifest keeps listing the objects of records that could not be deleted.
+            tracing::warn!(partition = ?self, %error, "cannot delete records that other replicas have already deleted");
         }
         let turn = files.removing.take().await;
         let adopt = |manifest: &mut Manifest| {
@@ -149,7 +154,8 @@ impl Partition {
     }
 }
 
-/// Which life wrote the newest marks that a reader of the plan may meet. Objects may be of other replicas, which count lives of their own.
+/// Returns the newest incarnation whose commit marks a reader of the plan may encounter. Objects may come from other
+/// replicas, which number their incarnations independently.
 pub(in crate::partition_file) fn opening_of(files: &Files, plan: &FilePlan) -> Opening {
     let (manifest, closed) = (files.manifest.get(), plan.closed.as_ref());
     if manifest.replica.is_none() || closed.is_none_or(|closed| is_here(&manifest, closed)) {
@@ -164,26 +170,29 @@ impl Shell {
         self.machine.borrow().role() != Role::Alone
     }
 
-    /// The object on which the replicas have yet to agree. What was uploaded in an earlier epoch does not count.
+    /// Returns the uploaded object that the replicas have not agreed on yet. An upload from an earlier epoch is
+    /// ignored.
     pub(super) fn uploaded(&self, files: &Files) -> Option<RemoteSegment> {
         let epoch = self.object_epoch();
         files.tiering.uploaded.get().filter(|object| object.epoch == epoch)
     }
 
-    /// Whether it is known what the replicas have agreed on last, or there was never anything.
+    /// Returns whether this replica has the latest agreed object list, or does not need one because the log has no
+    /// objects and is not tiered.
     pub(super) fn knows_objects(&self, files: &Files) -> bool {
         let is_tiered = self.machine.borrow().settings().tiering.is_on;
         let has_none = || !is_tiered && files.manifest.get().remote.is_empty();
         files.tiering.agreed.borrow().is_some() || has_none()
     }
 
-    /// The epoch for the names of objects that this replica uploads.
+    /// Returns the epoch that this replica puts in the names of the objects that it uploads.
     pub(super) fn object_epoch(&self) -> Epoch {
         let machine = self.machine.borrow();
         if machine.role() == Role::Alone { Epoch::ZERO } else { machine.settings().epoch }
     }
 
-    /// Makes sure that this node sees the objects of the others, before it relies on them or adds some.
+    /// Verifies that this node can access the objects that other replicas uploaded, before it relies on them or adds
+    /// its own.
     pub(super) async fn find_store(&self, files: &Files, tier: &Tier) -> Result<(), TierError> {
         let newest = files.manifest.get().remote.last().copied();
         let Some(newest) = newest.filter(|_| !files.tiering.is_found.get()) else { return Ok(()) };
@@ -194,7 +203,7 @@ impl Shell {
         Ok(())
     }
 
-    /// Has readers find the records that are in the object store only.
+    /// Directs reads to the object store for the records that have no local file.
     fn read_stored(&self, files: &Files) {
         let manifest = files.manifest.get();
         let stored = manifest.remote.iter().filter(|remote| remote.base < manifest.local());
@@ -208,20 +217,20 @@ impl Shell {
         }
     }
 
-    /// As [`Self::has`], for many of many.
+    /// Works like [`Self::has`], but uses binary search because it is called for many segments.
     fn is_known(&self, closed: &Closed) -> bool {
         let machine = self.machine.borrow();
         let found = machine.closed().binary_search_by_key(&closed.base, |known| known.base);
         found.is_ok_and(|at| machine.closed()[at] == *closed)
     }
 
-    /// Where the oldest file begins that is here, besides that of the segment being written.
+    /// Returns the base offset of the oldest closed segment that has a local file.
     pub(super) fn first_file(&self, files: &Files) -> Option<Offset> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         machine.closed().iter().find(|closed| is_here(&manifest, closed)).map(|first| first.base)
     }
 
-    /// The records of the oldest files here, as far as these are of `segments`.
+    /// Returns the offset range of the oldest local files, as far as they are contiguous and listed in `segments`.
     pub(super) fn oldest_files(&self, files: &Files, segments: &[Closed]) -> Option<Range<Offset>> {
         let first = self.first_file(files)?;
         let follow = |end, closed: &Closed| if closed.base == end { closed.end } else { end };
@@ -229,7 +238,8 @@ impl Shell {
         (first < end).then_some(first..end)
     }
 
-    /// Lets go of the oldest files, those of segments with these records, if the store has all of them. Says whether they went.
+    /// Deletes the oldest local files, which hold `records`, if the object store has all those records. Returns whether
+    /// the files were deleted.
     pub(super) async fn let_go_of_oldest(
         &self,
         files: &Files,
@@ -242,7 +252,7 @@ impl Shell {
             files.manifest.get().remote.iter().filter(is_needed).copied().collect();
         let prefix = tier.prefix(self.log, self.partition);
         for remote in &needed {
-            // The bucket may have been cleaned meanwhile, and the file here is then the last copy.
+            // Check the object first: if the bucket was emptied since the upload, the local file is the last copy.
             let key = ObjectName::of(remote).segment(&prefix);
             self.verify_length(tier, &key, remote.bytes).await?;
         }

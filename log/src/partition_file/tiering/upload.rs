@@ -1,4 +1,4 @@
-//! One segment on its way to the store: read once, verified, hashed and sent.
+//! Uploads one segment to the object store. The segment is read once, and is verified and hashed as it is sent.
 
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::file::DirectFile;
@@ -16,7 +16,8 @@ use crate::remote::{Operation, Upload};
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
 use crate::tier::{ObjectName, Tier};
 
-/// A file that is read from its start to its end, and all of it sent, whatever is asked for in between.
+/// A reader that goes through a segment file from start to end and uploads every byte, whichever ranges the scan
+/// requests.
 struct Sending<'a> {
     file: &'a DirectFile,
     key: &'a str,
@@ -24,16 +25,17 @@ struct Sending<'a> {
     pace: &'a Pace,
     upload: Box<dyn Upload>,
     hasher: blake3::Hasher,
-    /// Length of the object.
+    /// The length of the object, in bytes.
     end: u64,
-    /// Bytes before it were sent.
+    /// The number of bytes uploaded so far.
     sent: u64,
-    /// The last read: its position and its bytes.
+    /// The position and the bytes of the last read.
     window: (u64, Slice),
 }
 
 impl Sending<'_> {
-    /// The `len` bytes at `position`, which never goes back before the window; fewer if the object ends there.
+    /// Returns `len` bytes at `position`, or fewer at the end of the object. `position` must not be before the current
+    /// window.
     async fn fetch(&mut self, position: u64, len: usize) -> Result<Slice, TierError> {
         let len = len.min(usize::try_from(self.end - position).unwrap_or(usize::MAX));
         let is_held = |(start, bytes): &(u64, Slice)| {
@@ -48,14 +50,14 @@ impl Sending<'_> {
             self.send().await?;
         }
         let (start, bytes) = &self.window;
-        let at = usize::try_from(position - start).expect("a place in the window");
+        let at = usize::try_from(position - start).expect("the position is inside the window");
         Ok(bytes.slice(at..bytes.len().min(at + len)))
     }
 
-    /// Sends what of the window was not sent.
+    /// Uploads the bytes of the window that have not been uploaded yet.
     async fn send(&mut self) -> Result<(), TierError> {
         let (start, bytes) = self.window.clone();
-        let new = usize::try_from(self.sent - start).expect("nothing is left out");
+        let new = usize::try_from(self.sent - start).expect("the upload skips no bytes");
         for part in bytes.get(new..).unwrap_or_default().chunks(READ_BYTES_MAX) {
             self.hasher.update(part);
             let written = self.upload.write(part.to_vec());
@@ -68,8 +70,8 @@ impl Sending<'_> {
 }
 
 impl Shell {
-    /// Uploads a closed segment and its index, and notes it in the manifest. What of it is damaged is noted, too; then it
-    /// stays here.
+    /// Uploads a closed segment and its index, and records the object in the manifest. If the segment is corrupt, the
+    /// corruption is recorded and the segment stays local.
     pub(super) async fn upload(
         &self,
         files: &Files,
@@ -105,7 +107,7 @@ impl Shell {
                 return Ok(());
             }
             Err(error) => {
-                // What cannot be cleared away now is left to the store's own rules, or to the sweep.
+                // If the abort fails, the store's lifecycle rules or the sweep remove the uploaded parts.
                 tier.ask(Operation::Abort, &key, upload.abort()).await.ok();
                 return Err(error);
             }
@@ -131,7 +133,7 @@ impl Shell {
         self.note_uploaded(files, closed, remote).await
     }
 
-    /// Reads and sends all of a segment. The inner error: what of it is damaged.
+    /// Reads and uploads a whole segment. The inner error lists its corrupt ranges.
     async fn send_segment(
         &self,
         sending: &mut Sending<'_>,
@@ -167,13 +169,13 @@ impl Shell {
         Ok(if is_whole { Ok(index) } else { Err(damages) })
     }
 
-    /// A segment with damage stays here; what is damaged is known from now on.
+    /// Records the corruption of a segment, which prevents its upload.
     fn hold_back(&self, closed: &Closed, damages: Vec<Damage>) {
         let (log, partition, segment) = (self.log, self.partition, closed.base);
-        tracing::error!(%log, %partition, %segment, ?damages, "a damaged segment does not go to the object store");
+        tracing::error!(%log, %partition, %segment, ?damages, "a corrupt segment is not uploaded to the object store");
         let mut machine = self.machine.borrow_mut();
         if !machine.closed().contains(closed) {
-            return; // It went, or was replaced, while it was read.
+            return; // The segment was deleted or replaced during the read.
         }
         let whole = || Damage {
             segment,
@@ -186,7 +188,8 @@ impl Shell {
         }
     }
 
-    /// Uploads an index. Returns its bytes; zero if it did not get there: then it is made again when it is needed.
+    /// Uploads an index and returns its size in bytes. Returns zero if the upload failed, in which case the index is
+    /// rebuilt when it is needed.
     async fn upload_index(&self, tier: &Tier, key: &str, bytes: Vec<u8>) -> u64 {
         let len = bytes.len() as u64;
         let sent = async {
@@ -197,14 +200,14 @@ impl Shell {
         match sent.await {
             Ok(()) => len,
             Err(error) => {
-                tracing::warn!(%error, "an index did not get to the object store");
+                tracing::warn!(%error, "cannot upload a segment index to the object store");
                 0
             }
         }
     }
 
-    /// The object is there: the manifest names it, unless the segment went meanwhile; then the sweep finds it. With replicas they have
-    /// to agree on it first.
+    /// Records an uploaded object in the manifest. If the segment has since been deleted, the object is left for the
+    /// sweep. In a replicated partition, the replicas must agree on the object first.
     async fn note_uploaded(
         &self,
         files: &Files,
@@ -221,7 +224,7 @@ impl Shell {
             if is_replaced || !self.has(closed) || manifest.replica.is_some() {
                 return Vec::new();
             }
-            // What a compaction has replaced.
+            // Overlapping objects belong to segments that compaction has replaced.
             let overlaps =
                 |found: &mut RemoteSegment| found.base < remote.end && remote.base < found.end;
             let replaced = manifest.remote.extract_if(.., overlaps).collect();

@@ -1,7 +1,7 @@
-//! The file with the nodes of a tree: a block of header, then 40 bytes per node, in the order of their numbers.
+//! The node file of a Merkle tree: one header block, then 40 bytes per node in order of node number.
 //!
-//! Only appended to; the last block is written again with what was in it. How many of the nodes count says the file with the
-//! checkpoint, so nothing here has to tell a torn end from a sound one.
+//! The file is append-only, except that its last block is rewritten with the same leading bytes. The state file
+//! determines how many nodes are valid, so this file needs no detection of torn writes.
 
 use std::path::Path;
 
@@ -18,27 +18,27 @@ use crate::segment::BLOCK_BYTES;
 const MAGIC: [u8; 8] = *b"PYTRE001";
 const VERSION: u32 = 1;
 
-/// The file, open. One task appends, anybody reads what was appended.
+/// An open node file. One task appends to it, and any task may read the appended nodes.
 #[derive(Debug)]
 pub(super) struct NodeFile {
     file: DirectFile,
 }
 
-/// Where appending goes on.
+/// The append position in the node file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct End {
-    /// Nodes in the file.
+    /// The number of nodes in the file.
     pub(super) nodes: u64,
-    /// The bytes of the last block that is not full.
+    /// The content of the last, partially filled block.
     carry: Vec<u8>,
 }
 
-/// Where a node lies.
+/// Returns the byte position of a node in the file.
 const fn position(number: u64) -> u64 {
     NODES_START + number * NODE_BYTES as u64
 }
 
-/// The first block.
+/// Returns the content of the header block.
 fn header(log: LogId, partition: PartitionId) -> Vec<u8> {
     let mut builder = Builder::new(MAGIC, VERSION);
     builder.u64(log.get()).u32(partition.get()).u32(0);
@@ -46,10 +46,11 @@ fn header(log: LogId, partition: PartitionId) -> Vec<u8> {
 }
 
 impl NodeFile {
-    /// Opens the file in `dir`; makes it, or its header anew, if it is not there or another's.
+    /// Opens the node file in `dir`. Creates the file if it is missing, and rewrites its header if that does not match
+    /// this partition.
     ///
     /// # Errors
-    /// If the file system fails.
+    /// Fails if the file system fails.
     pub(super) async fn open(
         dir: &Path,
         log: LogId,
@@ -73,22 +74,22 @@ impl NodeFile {
         Ok(opened)
     }
 
-    /// Where to append behind the first `nodes` nodes.
+    /// Returns the append position after the first `nodes` nodes.
     ///
     /// # Errors
-    /// If the file cannot be read.
+    /// Fails if the file cannot be read.
     pub(super) async fn end(&self, nodes: u64) -> Result<End, IoError> {
         let (end, block) = (position(nodes), BLOCK_BYTES as u64);
         let start = end - end % block;
-        let len = usize::try_from(end - start).expect("less than a block");
+        let len = usize::try_from(end - start).expect("the length is less than one block");
         let carry = self.file.read(start, len).await?.to_vec();
         Ok(End { nodes, carry })
     }
 
-    /// Appends nodes. They are in the file when it resolves; [`Self::sync`] makes them durable.
+    /// Appends nodes, and resolves when they are written. [`Self::sync`] makes them durable.
     ///
     /// # Errors
-    /// If they could not be written. Appending them again is no harm.
+    /// Fails if the nodes could not be written. It is safe to append them again.
     pub(super) async fn append(&self, end: &mut End, nodes: &[Node]) -> Result<(), IoError> {
         for some in nodes.chunks(MERKLE_WRITE_BYTES / NODE_BYTES) {
             let start = position(end.nodes) - end.carry.len() as u64;
@@ -106,23 +107,23 @@ impl NodeFile {
         Ok(())
     }
 
-    /// Puts what was appended on stable storage.
+    /// Syncs the appended nodes to stable storage.
     ///
     /// # Errors
-    /// If it may not be there.
+    /// Fails if the nodes may not be on stable storage.
     pub(super) async fn sync(&self) -> Result<(), IoError> {
         self.file.sync_data().await
     }
 
-    /// Some nodes, fewer if the file ends before.
+    /// Reads `count` nodes starting at number `first`, or fewer if the file ends earlier.
     ///
     /// # Errors
-    /// If they cannot be read.
+    /// Fails if the nodes cannot be read.
     ///
     /// # Panics
-    /// If there are more than [`MERKLE_NODES_READ_MAX`].
+    /// Panics if `count` exceeds [`MERKLE_NODES_READ_MAX`].
     pub(super) async fn read(&self, first: u64, count: usize) -> Result<Vec<Node>, IoError> {
-        assert!(count <= MERKLE_NODES_READ_MAX, "{count} nodes at once");
+        assert!(count <= MERKLE_NODES_READ_MAX, "cannot read {count} nodes at once");
         let bytes = self.file.read(position(first), count * NODE_BYTES).await?;
         Ok(bytes.as_chunks::<NODE_BYTES>().0.iter().map(Node::decode).collect())
     }

@@ -1,14 +1,14 @@
-//! Where a tree goes on when its partition is opened.
+//! Decides how a Merkle tree resumes when its partition is opened.
 //!
-//! | state file | nodes | log | what follows |
+//! | state file | nodes | log | outcome |
 //! |---|---|---|---|
-//! | none | any | from offset 0 | a young tree: everything is hashed |
-//! | none | any | begins later | [`TreeFault::NodesGone`] |
-//! | damaged, another's | any | any | [`TreeFault::State`], [`TreeFault::Foreign`] |
-//! | sound | any | ends before the checkpoint | [`TreeFault::Ahead`] |
-//! | sound | have its peaks | any | it goes on from the checkpoint |
-//! | sound | other peaks, or too few | from offset 0 | nodes are made again and must lead to the root |
-//! | sound | other peaks, or too few | begins later | [`TreeFault::NodesGone`] |
+//! | missing | any | starts at offset 0 | a new tree: all records are hashed |
+//! | missing | any | starts later | [`TreeFault::NodesGone`] |
+//! | corrupt, or of another partition | any | any | [`TreeFault::State`], [`TreeFault::Foreign`] |
+//! | valid | any | ends before the checkpoint | [`TreeFault::Ahead`] |
+//! | valid | match its peaks | any | the tree resumes from the checkpoint |
+//! | valid | differ or are missing | starts at offset 0 | nodes are rebuilt and must match the root |
+//! | valid | differ or are missing | starts later | [`TreeFault::NodesGone`] |
 
 use std::rc::Rc;
 
@@ -22,17 +22,17 @@ use crate::merkle::{Frontier, Node, STATE_BYTES_MAX, TREE_STATE_NAME, TreeState,
 use crate::partition::{Role, TreeFault};
 use crate::partition_file::{Files, Partition};
 
-/// What was found.
+/// The state of the tree's files and of the log when the partition is opened.
 struct Found {
     state: Option<TreeState>,
-    /// The nodes have the peaks of the state.
+    /// Whether the node file contains the peaks that the state file lists.
     has_peaks: bool,
-    /// First offset of the log, and the one after its last.
+    /// The first offset of the log. `end` is the offset after its last record.
     low: Offset,
     end: Offset,
 }
 
-/// Where the tree goes on.
+/// The way in which the tree resumes.
 #[derive(Debug, PartialEq, Eq)]
 enum Row {
     Young,
@@ -40,7 +40,7 @@ enum Row {
     MadeAgain,
 }
 
-/// The table above, for what could be read.
+/// Applies the decision table in the module documentation to files that could be read.
 fn decide(found: &Found) -> Result<Row, TreeFault> {
     let is_whole = found.low == Offset::ZERO;
     let Some(state) = &found.state else {
@@ -59,7 +59,7 @@ fn decide(found: &Found) -> Result<Row, TreeFault> {
     }
 }
 
-/// Reads the files and says where nodes are appended.
+/// Loads the tree from its files, and returns the append position in the node file.
 pub(super) async fn open(
     partition: &Partition,
     tree: &Tree,
@@ -79,7 +79,7 @@ pub(super) async fn open(
     let found = Found { state, has_peaks, low, end };
     let is_replica = shell.machine.borrow().role() != Role::Alone;
     let row = decide(&found).map_err(|fault| match fault {
-        // Its leader sends the records, and another replica has the nodes.
+        // A replica can recover: its leader sends the records, and another replica has the nodes.
         TreeFault::NodesGone { .. } | TreeFault::Ahead { .. } if is_replica => {
             TreeFault::Incomplete { low }
         }
@@ -89,7 +89,7 @@ pub(super) async fn open(
     let (frontier, rebuild) = match (&published, &row) {
         (Some(state), Ok(Row::MadeAgain)) => {
             let (log, number, size) = (shell.log, shell.partition, state.frontier.size());
-            tracing::error!(%log, partition = %number, size, "nodes of the tree are damaged, and made again");
+            tracing::error!(%log, partition = %number, size, "the nodes of the Merkle tree are corrupt and will be rebuilt");
             (Frontier::new(), Some(Rebuild::Behind))
         }
         (Some(state), _) => (state.frontier.clone(), None),
@@ -114,7 +114,8 @@ async fn read_state(
     tree: &Tree,
     files: &Files,
 ) -> Result<Option<TreeState>, TreeFault> {
-    // What is read is told: its name may be one whose sync failed.
+    // Sync the directory first. The checkpoint that is read here gets published, and an earlier sync of its file name
+    // may have failed.
     file::sync_dir(&files.dir).await.map_err(failed)?;
     let path = files.dir.join(TREE_STATE_NAME);
     let bytes = match file::read_small(path, STATE_BYTES_MAX).await {
@@ -130,7 +131,7 @@ async fn read_state(
     if is_ours { Ok(Some(state)) } else { Err(TreeFault::Foreign) }
 }
 
-/// The peaks of a tree of that size, as far as the file has them.
+/// Reads the peaks of the tree with `size` leaves, as far as the file has them.
 pub(super) async fn read_peaks(nodes: &NodeFile, size: u64) -> Result<Vec<Node>, TreeFault> {
     let mut peaks = Vec::new();
     for id in cover(0..size) {

@@ -1,4 +1,5 @@
-//! Proofs from the nodes on disk: a read of a block or two per level, and nothing is served that does not prove itself.
+//! Builds proofs from the nodes on disk, reading one or two blocks per level. Each proof is verified before it is
+//! returned.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -15,13 +16,14 @@ use crate::merkle::{
 use crate::partition::TreeError;
 use crate::partition_file::Partition;
 
-/// Nodes that are read at once: those of six levels, or of the right edge of some more, are neighbours.
+/// The number of nodes per read. The nodes of six levels, or the right edge of a few more levels, are adjacent in the
+/// file.
 const NEIGHBOURS: usize = 100;
 
-/// Nodes that were read for one answer.
+/// A node reader that caches the nodes read for one request.
 struct Reader {
     file: Rc<NodeFile>,
-    /// Number of the first node and nodes, of each read.
+    /// The number of the first node, and the nodes, of each read.
     read: Vec<(u64, Vec<Node>)>,
 }
 
@@ -35,10 +37,10 @@ impl Reader {
         if let Some(node) = known {
             return Ok(node);
         }
-        // Children come before their parents.
+        // Read the nodes up to this one, because children are stored before their parents.
         let first = (number + 1).saturating_sub(NEIGHBOURS as u64);
         let nodes = self.file.read(first, NEIGHBOURS).await?;
-        let at = usize::try_from(number - first).expect("below a hundred");
+        let at = usize::try_from(number - first).expect("the index is below NEIGHBOURS");
         let node = nodes.get(at).copied().ok_or(TreeError::Damaged)?;
         self.read.push((first, nodes));
         Ok(node)
@@ -53,7 +55,7 @@ impl Reader {
         Ok(nodes)
     }
 
-    /// The node over a range of leaves.
+    /// Returns the node that covers a range of leaves.
     async fn over(&mut self, leaves: Range<u64>) -> Result<Node, TreeError> {
         Ok(bag(&self.nodes(&cover(leaves)).await?))
     }
@@ -70,10 +72,12 @@ impl Reader {
 }
 
 impl Partition {
-    /// Finds the batch that holds `offset` in the tree of the first `size` batches, with the proof.
+    /// Locates the batch that contains `offset` in the tree of the first `size` batches, and returns it with its
+    /// inclusion proof.
     ///
     /// # Errors
-    /// If no such tree was published, it does not hold the offset, or its nodes cannot be read or are damaged.
+    /// Fails if no such tree was published, the tree does not contain the offset, or its nodes are unreadable or
+    /// corrupt.
     #[must_use = "it does nothing until it is awaited"]
     pub fn prove(&self, offset: Offset, size: u64) -> crate::Boxed<'_, Result<Located, TreeError>> {
         Box::pin(async move {
@@ -85,10 +89,11 @@ impl Partition {
         })
     }
 
-    /// Shows that the tree of the first `first` batches is the beginning of that of the first `second`.
+    /// Returns a proof that the tree of the first `first` batches is a prefix of the tree of the first `second`
+    /// batches.
     ///
     /// # Errors
-    /// If one of them was not published, or nodes cannot be read or are damaged.
+    /// Fails if either tree was not published, or if nodes are unreadable or corrupt.
     #[must_use = "it does nothing until it is awaited"]
     pub fn prove_consistency(
         &self,
@@ -113,26 +118,26 @@ impl Partition {
         })
     }
 
-    /// The root of the first `size` batches.
+    /// Returns the root of the tree of the first `size` batches.
     ///
     /// # Errors
-    /// As [`Partition::prove_consistency`].
+    /// Fails in the same cases as [`Partition::prove_consistency`].
     pub async fn root_at(&self, size: u64) -> Result<Root, TreeError> {
         let mut reader = self.tree_reader(size)?;
         self.checked_root(&mut reader, size).await
     }
 
-    /// Nodes from a number on, of the newest published tree: at most `count`, fewer at its end.
+    /// Returns up to `count` nodes of the newest published tree, starting at number `first`.
     ///
     /// # Errors
-    /// If there is no tree, or the nodes cannot be read.
+    /// Fails if the log has no tree or the nodes cannot be read.
     pub async fn tree_nodes(&self, first: u64, count: usize) -> Result<Vec<Node>, TreeError> {
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
         let size = tree.told.get().map_or(0, |told| told.checkpoint.tree_size);
         self.nodes_of(size, first, count).await
     }
 
-    /// Some nodes of the tree of the first `size` batches.
+    /// Returns up to `count` nodes of the tree of the first `size` batches, starting at number `first`.
     pub(super) async fn nodes_of(
         &self,
         size: u64,
@@ -147,10 +152,10 @@ impl Partition {
         Ok(self.tree_reader(size)?.file.read(first, count).await?)
     }
 
-    /// The part of the newest published tree that the batches with these offsets are.
+    /// Returns the root of the batches in this offset range, taken from the newest published tree.
     ///
     /// # Errors
-    /// If there is no tree, if batches cross the ends of the range, or nodes cannot be read or are damaged.
+    /// Fails if the log has no tree, a batch crosses an end of the range, or nodes are unreadable or corrupt.
     pub(super) async fn segment_root(
         &self,
         offsets: Range<Offset>,
@@ -169,7 +174,7 @@ impl Partition {
         Ok(SegmentRoot { offsets, batches, node })
     }
 
-    /// The root of a tree, from the nodes; that of the newest one must be the one that was published.
+    /// Computes the root of a tree from its nodes. For the newest tree, fails unless the root equals the published one.
     async fn checked_root(&self, reader: &mut Reader, size: u64) -> Result<Root, TreeError> {
         let root = Root { size, node: reader.over(0..size).await? };
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
@@ -179,7 +184,7 @@ impl Partition {
         if differs { Err(TreeError::Damaged) } else { Ok(root) }
     }
 
-    /// Reads nodes of the tree of the first `size` batches.
+    /// Returns a reader for the nodes of the tree of the first `size` batches.
     fn tree_reader(&self, size: u64) -> Result<Reader, TreeError> {
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
         let (published, is_rebuilding) = {

@@ -1,8 +1,9 @@
-//! Checkpoints of a partition that has replicas.
+//! The Merkle checkpoints of a replicated partition.
 //!
-//! Every replica hashes what is final, so all of them have the same tree. Only the leader makes checkpoints, and clients hear of one
-//! when most replicas keep it. A new leader first asks most replicas for the newest one that they keep. So it knows every checkpoint
-//! that a client can have seen, and goes on behind it, in records and in time.
+//! Every replica hashes the committed records, so all replicas have the same tree. Only the leader creates checkpoints,
+//! and it publishes one to clients once a majority of the replicas stores it. A new leader first queries a majority for
+//! their newest checkpoint. It therefore has every checkpoint that a client may have seen, and its own checkpoints
+//! follow those in both offset and time.
 //!
 //! ```text
 //! leader     hashes ── makes a checkpoint, keeps it ──┐                     ┌── tells clients
@@ -10,8 +11,8 @@
 //!                                                          root is theirs
 //! ```
 //!
-//! What a replica keeps it has hashed from records that it has synced. If the records before its first one are gone, it takes the nodes
-//! over from another replica.
+//! A replica stores a checkpoint only after hashing the covered records, which it has synced. If the records before its
+//! first one have been deleted, it copies the nodes from another replica.
 
 use std::time::Duration;
 
@@ -28,40 +29,41 @@ use crate::partition::{Published, Role, TreeError, TreeFault};
 use crate::partition_file::{Files, Partition, Shell};
 use crate::proof::{Checkpoint, NodeKey, SignedCheckpoint, Stated};
 
-/// Nodes that are checked before others may run: some 100 us of hashing.
+/// The number of nodes to verify before yielding to other tasks, which is about 100 us of hashing.
 const NODES_CHECKED: usize = 512;
 
-/// What the tree of a replica has to do with those of others.
+/// The replication state of a replica's Merkle tree.
 #[derive(Default)]
 pub(super) struct Replicas {
-    /// The epoch in which this replica makes checkpoints, and the newest one of earlier epochs.
+    /// The epoch in which this replica creates checkpoints, and the newest checkpoint of earlier epochs.
     led: Cell<Option<(Epoch, Option<Checkpoint>)>>,
-    /// What the leader of an epoch wants to be kept.
+    /// The checkpoint that the leader of an epoch wants this replica to store.
     wanted: Cell<Option<(Epoch, Stated)>>,
-    /// This replica has made a checkpoint as the leader.
+    /// Notified when this replica has created a checkpoint as the leader.
     made: Event,
-    /// The task that copies nodes.
+    /// Held while nodes are copied from another replica.
     copying: Turns,
 }
 
-/// What this replica does, and in which epoch.
+/// Returns this replica's role and epoch.
 fn standing(shell: &Shell) -> (Role, Epoch) {
     let machine = shell.machine.borrow();
     (machine.role(), machine.settings().epoch)
 }
 
 impl Tree {
-    /// The checkpoint that is on disk here.
+    /// Returns the checkpoint that this replica has stored on disk.
     fn kept(&self) -> Option<Published> {
         self.grown.borrow().published.as_ref().map(|state| state.published)
     }
 
-    /// The newest checkpoint of earlier epochs, as other replicas know it.
+    /// Returns the newest checkpoint of earlier epochs, as reported by other replicas.
     pub(super) fn before(&self) -> Option<Checkpoint> {
         self.replicas.led.get().and_then(|(_, before)| before)
     }
 
-    /// Whether clients may be told what is known of checkpoints: a new leader has to go on behind the newest first.
+    /// Returns whether this replica may report its checkpoint to clients. A new leader must first publish a checkpoint
+    /// that extends the newest earlier one.
     pub(super) fn may_tell(&self, shell: &Shell) -> bool {
         match (standing(shell), self.replicas.led.get()) {
             ((Role::Alone, _), _) => true,
@@ -72,7 +74,8 @@ impl Tree {
         }
     }
 
-    /// Whether the next checkpoint is only a matter of time: one of the leader's is told before it makes another.
+    /// Returns whether this replica creates the next checkpoint as soon as it is due. A leader must publish its
+    /// previous checkpoint before it creates another.
     pub(super) fn makes(&self, shell: &Shell) -> bool {
         match standing(shell) {
             (Role::Alone, _) => true,
@@ -84,19 +87,20 @@ impl Tree {
         }
     }
 
-    /// What the leader that this replica follows wants to be kept, and is not yet.
+    /// Returns the checkpoint that this follower's leader wants it to store, unless it is already stored.
     pub(super) fn wanted(&self, shell: &Shell) -> Option<Stated> {
         let (role, epoch) = standing(shell);
         let wanted =
             self.replicas.wanted.get().filter(|(of, _)| (role, *of) == (Role::Follower, epoch));
         let stated = wanted?.1;
-        // While records are on their way here, the leader asks again.
+        // If the covered records have not arrived yet, the leader repeats its request later.
         let has_records = stated.checkpoint().end_offset <= shell.machine.borrow().watermarks().end;
         let is_kept = self.kept().map(|kept| kept.stated()) == Some(stated);
         (has_records && !is_kept).then_some(stated)
     }
 
-    /// How long what is not synced may wait to be hashed. A follower is told when a checkpoint needs it.
+    /// Returns how long the hashing task waits before it checks unsynced records again. A follower can wait longer,
+    /// because it is woken when a checkpoint needs them.
     pub(super) fn patience(&self, shell: &Shell) -> Duration {
         match standing(shell).0 {
             Role::Follower => self.proofs.interval.max(SYNC_WAIT),
@@ -104,7 +108,8 @@ impl Tree {
         }
     }
 
-    /// A checkpoint is on disk.
+    /// Handles a checkpoint that has just been stored. A leader must replicate it first, and any other replica
+    /// publishes it immediately.
     pub(super) fn keeps(&self, shell: &Shell, published: &Published) {
         if standing(shell).0 == Role::Leader {
             self.replicas.made.notify_all();
@@ -113,7 +118,7 @@ impl Tree {
         }
     }
 
-    /// Whether it stands still for a reason that another replica can remove.
+    /// Returns whether the tree has stopped with a fault that another replica's nodes can repair.
     fn lacks_nodes(&self) -> bool {
         matches!(
             self.grown.borrow().fault,
@@ -122,16 +127,16 @@ impl Tree {
     }
 }
 
-/// Writes to the log that the tree stands still.
+/// Logs that the tree has stopped.
 pub(super) fn note(partition: &Partition, fault: &TreeFault) {
     if matches!(fault, TreeFault::Incomplete { .. }) {
-        tracing::info!(?partition, %fault, "no checkpoints yet");
+        tracing::info!(?partition, %fault, "the replica cannot store Merkle checkpoints yet");
     } else {
-        tracing::error!(?partition, %fault, "the tree of the partition stands still");
+        tracing::error!(?partition, %fault, "the partition's Merkle tree has stopped");
     }
 }
 
-/// The state file to write now, if any. `is_due`: it is time for another checkpoint.
+/// Returns the tree state to write now, if any. `is_due` is set if it is time for a new checkpoint.
 pub(super) async fn next_checkpoint(
     shell: &Shell,
     tree: &Tree,
@@ -154,7 +159,8 @@ pub(super) async fn next_checkpoint(
     Ok((is_due && tree.makes(shell)).then(|| next_state(shell, tree)))
 }
 
-/// The first checkpoint of an epoch. It covers all that the leader began with, which is all that was final before.
+/// Returns the state for the first checkpoint of an epoch. It covers all records that the leader had when the epoch
+/// started, which includes all previously committed records.
 async fn first_checkpoint(
     shell: &Shell,
     tree: &Tree,
@@ -177,7 +183,7 @@ async fn first_checkpoint(
     Ok(Some(next_state(shell, tree)))
 }
 
-/// The right edge of the tree when it was as large as that of the checkpoint, which it must have had.
+/// Returns the frontier that the tree had at the size of `stated`. Fails unless its root matches that checkpoint.
 async fn past(tree: &Tree, end: &mut End, stated: &Checkpoint) -> Result<Frontier, TreeFault> {
     let frontier = tree.grown.borrow().frontier.clone();
     let (size, expected) = (stated.tree_size, stated.tree());
@@ -185,7 +191,7 @@ async fn past(tree: &Tree, end: &mut End, stated: &Checkpoint) -> Result<Frontie
         Some(frontier)
     } else {
         write_nodes(tree, end).await.map_err(failed)?;
-        let file = tree.file.borrow().clone().expect("it is open while the tree grows");
+        let file = tree.file.borrow().clone().expect("the node file is open while the tree grows");
         Frontier::from_peaks(size, read_peaks(&file, size).await?)
     };
     let past = past.unwrap_or_default();
@@ -198,18 +204,18 @@ async fn past(tree: &Tree, end: &mut End, stated: &Checkpoint) -> Result<Frontie
 }
 
 impl Partition {
-    /// Whether nodes of its tree are missing or damaged which another replica may have.
+    /// Returns whether the Merkle tree has missing or corrupt nodes that another replica may have.
     #[must_use]
     pub fn lacks_nodes(&self) -> bool {
         let tree = self.shell.tree.as_ref();
         standing(&self.shell).0 != Role::Alone && tree.is_some_and(|tree| tree.lacks_nodes())
     }
 
-    /// The newest checkpoint that this replica keeps, for the leader of `epoch`: from now on it keeps none of earlier leaders. Resolves
-    /// when it is known.
+    /// Returns the newest checkpoint that this replica stores, for the leader of `epoch`. From now on, the replica
+    /// stores no checkpoint from an earlier leader. Resolves when the stored checkpoint has been loaded.
     ///
     /// # Errors
-    /// If another epoch counts here, or it has forgotten what it kept.
+    /// Fails if the replica is in another epoch, or if its stored checkpoint is lost.
     pub async fn kept_checkpoint(&self, epoch: Epoch) -> Result<Option<Stated>, TreeError> {
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
         loop {
@@ -229,15 +235,16 @@ impl Partition {
         }
     }
 
-    /// Keeps a checkpoint of the leader of `epoch`. On stable storage when it resolves, with all that it covers. Dropped midway, it is
-    /// kept or not.
+    /// Stores a checkpoint from the leader of `epoch`. Resolves when the checkpoint and everything that it covers are
+    /// on stable storage. If the future is dropped, the checkpoint may or may not be stored.
     ///
     /// # Errors
-    /// If another epoch counts here, the checkpoint has another key, or this replica has another tree.
+    /// Fails if the replica is in another epoch, the checkpoint is signed with another key, or it does not match this
+    /// replica's tree.
     pub async fn keep_checkpoint(&self, epoch: Epoch, stated: &Stated) -> Result<(), TreeError> {
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
         check_key(tree.proofs.key.as_ref(), stated)?;
-        // All that it covers is final.
+        // All records that a checkpoint covers are committed.
         self.commit(epoch, stated.checkpoint().end_offset).map_err(TreeError::Replica)?;
         loop {
             let changed = self.shell.changed.listen();
@@ -254,10 +261,11 @@ impl Partition {
         }
     }
 
-    /// Makes checkpoints from now on, as the leader of `epoch`. `newest` is the newest one of earlier epochs that most replicas know.
+    /// Starts creating checkpoints as the leader of `epoch`. `newest` is the newest checkpoint of earlier epochs that a
+    /// majority of the replicas reported.
     ///
     /// # Errors
-    /// If it does not lead this epoch.
+    /// Fails if this replica does not lead `epoch`.
     pub fn lead_checkpoints(
         &self,
         epoch: Epoch,
@@ -272,8 +280,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Resolves when the newest checkpoint that clients can have seen is known to most replicas of this leader. At once if the log has
-    /// no proofs.
+    /// Resolves when a majority of this leader's replicas has the newest checkpoint that clients may have seen.
+    /// Resolves immediately if the log has no proofs.
     pub async fn until_told(&self) {
         loop {
             let changed = self.shell.changed.listen();
@@ -284,10 +292,10 @@ impl Partition {
         }
     }
 
-    /// The checkpoint that this leader has made and not told. Resolves when there is one.
+    /// Waits for a checkpoint that this leader has created but not yet published, and returns it.
     ///
     /// # Panics
-    /// If the log has no proofs.
+    /// Panics if the log has no proofs.
     pub async fn made_checkpoint(&self, epoch: Epoch) -> Stated {
         let tree = self.shell.tree.as_ref().expect("the log has proofs");
         loop {
@@ -300,7 +308,7 @@ impl Partition {
         }
     }
 
-    /// Most replicas keep this checkpoint, so clients may hear of it.
+    /// Publishes a checkpoint to clients. Call this once a majority of the replicas stores it.
     pub fn tell_checkpoint(&self, epoch: Epoch, stated: &Stated) {
         let Some(tree) = &self.shell.tree else { return };
         if self.check_led(epoch).is_ok() && tree.kept().map(|kept| kept.stated()) == Some(*stated) {
@@ -310,11 +318,11 @@ impl Partition {
         }
     }
 
-    /// Nodes from a number on, for another replica, and the checkpoint of their tree: the newest that this one keeps, whether clients
-    /// have heard of it or not. At most `count`, fewer at the end.
+    /// Returns up to `count` nodes for another replica, starting at number `first`, together with the checkpoint of
+    /// their tree. That is the newest checkpoint that this replica stores, whether or not it has been published.
     ///
     /// # Errors
-    /// If it keeps none, or the nodes cannot be read.
+    /// Fails if this replica stores no checkpoint, or the nodes cannot be read.
     pub async fn nodes_to_copy(
         &self,
         first: u64,
@@ -326,11 +334,12 @@ impl Partition {
         Ok((kept.stated(), nodes))
     }
 
-    /// Takes the nodes that its tree [lacks](Self::lacks_nodes) over from another replica. `read` gets some from a number on, with the
-    /// newest checkpoint there. Says whether the tree goes on. Dropped midway, nothing has changed.
+    /// Copies the nodes that the tree [lacks](Self::lacks_nodes) from another replica, and returns whether the tree has
+    /// resumed. `read` fetches the nodes starting at a given number, together with that replica's newest checkpoint. If
+    /// the future is dropped, nothing has changed.
     ///
     /// # Errors
-    /// If they are not those of a tree that was signed, or cannot be written.
+    /// Fails if the nodes do not match the signed checkpoint, or cannot be written.
     pub async fn copy_tree(
         &self,
         read: impl AsyncFn(u64) -> Option<(Stated, Vec<Node>)>,
@@ -364,7 +373,7 @@ impl Partition {
         }
     }
 
-    /// Goes on with a tree that was copied, once this replica has the records that it covers.
+    /// Resumes with a copied tree, once this replica has the records that the tree covers.
     async fn adopt(
         &self,
         tree: &Tree,
@@ -378,7 +387,8 @@ impl Partition {
             if is_over(shell) {
                 return Ok(false);
             }
-            // What is appended here later are other records than those that the tree covers.
+            // A leader whose epoch started below the tree's end appends records that differ from those that the tree
+            // covers.
             let began = files.manifest.get().epoch_began();
             if standing(shell).0 == Role::Leader && began < end {
                 let fault = TreeFault::Ahead { tree: end, log: began };
@@ -401,11 +411,11 @@ impl Partition {
         }
         self.grow_tree();
         drop(pass);
-        tracing::info!(partition = ?self, %end, "the tree goes on with the nodes of another replica");
+        tracing::info!(partition = ?self, %end, "the Merkle tree resumes with nodes copied from another replica");
         Ok(true)
     }
 
-    /// An error unless this replica leads the epoch or follows its leader.
+    /// Returns an error unless this replica is a leader or follower in `epoch`.
     fn check_led(&self, epoch: Epoch) -> Result<(), TreeError> {
         let machine = self.shell.machine.borrow();
         let led = machine.check_epoch(epoch, &[Role::Leader, Role::Follower]);
@@ -413,7 +423,7 @@ impl Partition {
     }
 }
 
-/// All nodes of a cluster sign with one key.
+/// Checks that the checkpoint is signed with this node's key, because all nodes of a cluster share one key.
 fn check_key(own: Option<&NodeKey>, stated: &Stated) -> Result<(), TreeError> {
     let (own, found) = (own.map(NodeKey::public), stated.signed().map(SignedCheckpoint::key));
     if own == found { Ok(()) } else { Err(TreeError::OtherKey { own, found }) }

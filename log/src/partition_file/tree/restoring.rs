@@ -1,7 +1,8 @@
-//! Puts the tree of a partition back from nodes that somebody has kept, for a log whose records do not go back to offset 0.
+//! Restores a partition's Merkle tree from saved nodes, for a log whose records do not start at offset 0.
 //!
-//! Another cluster owns it now, so the checkpoint is another one: of the same tree, made now, and it names the kept one as the
-//! checkpoint before it. What was appended behind it is hashed when the log is served.
+//! The restored log belongs to another cluster, so it gets a new checkpoint. That checkpoint covers the same tree, has
+//! the current time, and names the saved checkpoint as its predecessor. Later records are hashed when the log is
+//! served.
 
 use std::path::PathBuf;
 
@@ -14,8 +15,8 @@ use crate::partition::{Proofs, Published};
 use crate::proof::{Checkpoint, Stated};
 use crate::restore::RestoreError;
 
-/// A tree that is being put back, on a core, into the directory of a partition that is not open. Dropped midway, it leaves a
-/// directory that is to be thrown away.
+/// A restore of a Merkle tree into the directory of a partition that is not open. It must run on a core. If it is
+/// dropped before it finishes, the directory must be discarded.
 #[derive(Debug)]
 pub struct TreeRestore {
     dir: PathBuf,
@@ -26,20 +27,20 @@ pub struct TreeRestore {
 }
 
 impl TreeRestore {
-    /// Begins the file of nodes in the directory of a partition.
+    /// Creates the node file in the directory of a partition.
     ///
     /// # Errors
-    /// If it cannot be made.
+    /// Fails if the file cannot be created.
     pub async fn begin(dir: PathBuf, subject: (LogId, PartitionId)) -> Result<Self, RestoreError> {
         let file = NodeFile::open(&dir, subject.0, subject.1).await?;
         let end = file.end(0).await?;
         Ok(Self { dir, subject, file, end, growth: Regrowth::default() })
     }
 
-    /// Takes the next nodes, in the order of their numbers.
+    /// Appends the next nodes, in order of node number.
     ///
     /// # Errors
-    /// [`RestoreError::Tree`] if they are those of no tree, or the file system fails.
+    /// Returns [`RestoreError::Tree`] if the nodes do not form a valid tree. Also fails if the file system fails.
     pub async fn push(&mut self, nodes: &[Node]) -> Result<(), RestoreError> {
         for node in nodes {
             self.growth.take(*node).map_err(RestoreError::Tree)?;
@@ -47,15 +48,16 @@ impl TreeRestore {
         Ok(self.file.append(&mut self.end, nodes).await?)
     }
 
-    /// Makes a checkpoint of the tree, which must be that of `kept`. Durable when it resolves.
+    /// Creates a checkpoint of the restored tree, which must match `kept`. Resolves when the checkpoint is durable.
     ///
     /// # Errors
-    /// [`RestoreError::Tree`] if the nodes lead to another root or `kept` is about another partition, or the file system fails.
+    /// Returns [`RestoreError::Tree`] if the nodes have a different root or `kept` belongs to another partition. Also
+    /// fails if the file system fails.
     pub async fn finish(self, proofs: &Proofs, kept: &Checkpoint) -> Result<(), RestoreError> {
         self.complete(kept, |frontier| state(frontier, proofs, kept)).await
     }
 
-    /// Takes the checkpoint of another replica, which must be that of the tree. As [`Self::finish`].
+    /// Completes the restore like [`Self::finish`], but stores another replica's checkpoint, which must match the tree.
     pub(super) async fn adopt(self, stated: Stated) -> Result<(), RestoreError> {
         let published = Published::from(stated);
         self.complete(stated.checkpoint(), |frontier| TreeState { frontier, published }).await

@@ -1,5 +1,5 @@
-//! The roots of closed segments, written beside them once a published tree has them; and which records are not those of the
-//! tree, where a root differs from what the disk gives.
+//! Writes a root file next to each closed segment once a published tree covers it. If a segment on disk does not match
+//! its root, finds the records that differ from the tree.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -19,14 +19,14 @@ use crate::recovery::Damage;
 use crate::recovery::scan::Need;
 use crate::segment::{FilePosition, root_name};
 
-/// Why the root of a segment is not written.
+/// The reason why a segment's root file was not written.
 #[derive(Debug)]
 enum Unwritten {
     Tree(TreeError),
     Io(IoError),
 }
 
-/// The leaf of the batch at `position`, among the bytes that were read for `need`, with the offsets that it holds.
+/// Returns the leaf and the offset range of the batch at `position`. `bytes` is the data that was read for `need`.
 pub(in crate::partition_file) async fn leaf_of(
     bytes: &Slice,
     need: Need,
@@ -40,7 +40,8 @@ pub(in crate::partition_file) async fn leaf_of(
     Some((leaf(hash, offsets.end.since(offsets.start)), offsets))
 }
 
-/// What of a batch is hashed: what readers get, without padding. One that cannot be decrypted is hashed as it is, and so is in no tree.
+/// Returns the bytes of a batch that are hashed: the batch as readers get it, without padding. A batch that cannot be
+/// decrypted is hashed as stored, so its hash matches no tree.
 pub(super) fn proven<'a>(batch: &Batch<'a>, key: Option<&SecretKey>) -> Cow<'a, [u8]> {
     let end = |batch: &Batch<'_>| HEADER_BYTES + batch.header().body_len as usize;
     let plain = key.and_then(|key| {
@@ -51,7 +52,7 @@ pub(super) fn proven<'a>(batch: &Batch<'a>, key: Option<&SecretKey>) -> Cow<'a, 
     plain.map_or(batch.bytes()[..end(batch)].into(), Cow::Owned)
 }
 
-/// The hash of a batch, made in pieces between which others run.
+/// Hashes a batch in chunks, yielding to other tasks between chunks.
 pub(super) async fn hash_slowly(proven: &[u8]) -> Hash {
     let mut hasher = blake3::Hasher::new();
     for piece in proven.chunks(MERKLE_HASH_BYTES) {
@@ -61,7 +62,7 @@ pub(super) async fn hash_slowly(proven: &[u8]) -> Hash {
     Hash::new(*hasher.finalize().as_bytes())
 }
 
-/// The root beside a closed segment, if it is there and sound.
+/// Reads the root file of a closed segment. Returns `None` if the file is missing or invalid.
 pub(in crate::partition_file) async fn read_root(
     dir: &Path,
     closed: &Closed,
@@ -72,15 +73,15 @@ pub(in crate::partition_file) async fn read_root(
         Ok(root) if root.offsets.end == closed.end => Some(root),
         Ok(_) => None,
         Err(error) => {
-            tracing::warn!(dir = %dir.display(), segment = %closed.base, %error, "root of a segment not used, made again");
+            tracing::warn!(dir = %dir.display(), segment = %closed.base, %error, "the segment's root file is unusable and will be rebuilt");
             None
         }
     }
 }
 
 impl Partition {
-    /// Writes the roots of the closed segments that the newest published tree holds and that have none yet. What cannot be
-    /// written now is tried again after the next checkpoint: nothing depends on it.
+    /// Writes the missing root files of the closed segments that the newest published tree covers. A failed write is
+    /// retried after the next checkpoint, because nothing depends on these files.
     pub(super) async fn write_roots(&self, tree: &Tree, files: &Files) {
         let due = |from: Offset| {
             let machine = self.shell.machine.borrow();
@@ -96,12 +97,12 @@ impl Partition {
             match written {
                 Ok(()) => {}
                 Err(Unwritten::Io(error)) => {
-                    tracing::warn!(segment = %closed.base, %error, "root of a segment not written, tried again");
+                    tracing::warn!(segment = %closed.base, %error, "cannot write the segment's root file; will retry");
                     return;
                 }
-                // The tree says that of itself where it is asked.
+                // Do not retry. The tree reports this error itself to any request for a proof.
                 Err(Unwritten::Tree(error)) => {
-                    tracing::error!(segment = %closed.base, %error, "a segment has no root");
+                    tracing::error!(segment = %closed.base, %error, "cannot compute the Merkle root of a segment");
                 }
             }
             tree.rooted.set(closed.end);
@@ -110,7 +111,7 @@ impl Partition {
 
     async fn write_root(&self, files: &Files, closed: &Closed) -> Result<(), Unwritten> {
         let root = self.segment_root(closed.base..closed.end).await.map_err(Unwritten::Tree)?;
-        // Nobody removes the segment meanwhile, so no root is left without one.
+        // The lock prevents the segment from being deleted during the write, which would orphan the root file.
         let turn = files.removing.take().await;
         if self.shell.has(closed) {
             let path = files.dir.join(root_name(closed.base));
@@ -121,10 +122,10 @@ impl Partition {
         Ok(())
     }
 
-    /// Whether a batch as it was read from the disk is the one in the published tree; the damage if it is not.
+    /// Compares a batch that was read from disk with the published tree. Returns its corrupt range if it differs.
     ///
     /// # Errors
-    /// If the tree does not prove any batch there.
+    /// Fails if the tree cannot prove a batch at that offset.
     pub(in crate::partition_file) async fn altered(
         &self,
         found: Node,
@@ -139,14 +140,14 @@ impl Partition {
         Ok((!is_right).then_some(Damage { segment, positions, offsets }))
     }
 
-    /// A root that differs, although every batch is that of the tree, is made again.
+    /// Rewrites the root file of a segment whose root is incorrect although every batch matches the tree.
     pub(in crate::partition_file) async fn mend_root(&self, files: &Files, closed: &Closed) {
         match self.write_root(files, closed).await {
             Ok(()) => {
-                tracing::warn!(segment = %closed.base, "the root of a segment was wrong, and made again");
+                tracing::warn!(segment = %closed.base, "the segment's root file was incorrect and has been rebuilt");
             }
             Err(error) => {
-                tracing::warn!(segment = %closed.base, ?error, "the root of a segment is wrong");
+                tracing::warn!(segment = %closed.base, ?error, "the segment's root file is incorrect and cannot be rebuilt");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What is vouched for, and what is written again, over segment files in memory.
+//! Tests which data counts as durable and which is rewritten, using segment files in memory.
 
 use super::*;
 use crate::ids::Offset;
@@ -36,7 +36,7 @@ fn end_of(file: &[u8], subject: Subject) -> End {
     }
 }
 
-/// The pieces, or why there are none.
+/// Runs an adoption, and returns the pieces to rewrite or the error.
 fn adopted(file: &[u8], subject: Subject, end: &End) -> Result<Vec<Piece>, Changed> {
     let Some(mut adoption) = Adoption::new(subject, end) else { return Ok(Vec::new()) };
     let mut pieces = Vec::new();
@@ -48,7 +48,7 @@ fn adopted(file: &[u8], subject: Subject, end: &End) -> Result<Vec<Piece>, Chang
     Ok(pieces)
 }
 
-/// Groups of one batch; what the last `unsynced` of them hold was not synced when they were written.
+/// Builds a segment of write groups with one batch each. The last `unsynced` groups are not synced.
 fn segment(groups: u64, unsynced: u64) -> SegmentBytes {
     let mut segment = SegmentBytes::new(5, BASE, vec![0x5a; 64 << 10]);
     segment.file[4096..].fill(0x5a);
@@ -62,7 +62,7 @@ fn segment(groups: u64, unsynced: u64) -> SegmentBytes {
     segment
 }
 
-/// Offset and place up to which the file is vouched for, and the places that are written again.
+/// Returns the offset and position up to which the file is known to be durable, and the byte ranges that are rewritten.
 fn found(segment: &SegmentBytes, subject: Subject) -> ((u64, FilePosition), Vec<(u64, u64)>) {
     let end = end_of(&segment.file, subject);
     assert_eq!((end.position, end.offset), (segment.position, segment.offset));
@@ -80,7 +80,7 @@ fn blocks(from: FilePosition, to: FilePosition) -> Vec<(u64, u64)> {
 
 #[test]
 fn of_a_synced_log_only_the_last_group_is_written_again() {
-    // Its mark says that all before was synced. Nothing says so of the group itself.
+    // The last group's mark shows that all earlier data was synced, but no mark covers that group itself.
     let segment = segment(9, 1);
     let (last, offset) = segment.groups[8];
     let expected = ((offset.get(), last), blocks(last, segment.position));
@@ -103,9 +103,9 @@ fn a_mark_without_records_is_written_again_until_another_follows_it() {
     let idle = segment.position;
     segment.group(&[], MarkFlags::IDLE);
     let (vouched, pieces) = found(&segment, subject(&segment));
-    assert_eq!(vouched, (segment.offset.get(), idle), "it says that the last group was synced");
-    assert_eq!(pieces, blocks(idle, segment.position), "and nothing says so of it");
-    // The next life wrote it again before it wrote this one.
+    assert_eq!(vouched, (segment.offset.get(), idle), "the idle mark shows that the last group was synced");
+    assert_eq!(pieces, blocks(idle, segment.position), "nothing shows that the idle mark itself was synced");
+    // The next incarnation rewrote the idle mark before it wrote its opening mark.
     let opening = segment.position;
     segment.incarnation = Incarnation::new(2);
     segment.group(&[], MarkFlags::OPENING);
@@ -129,7 +129,8 @@ fn what_the_checkpoint_says_was_synced_is_not_written_again() {
     let closed = Subject { start: segment.position, start_offset: segment.offset, ..start };
     let nothing = ((segment.offset.get(), segment.position), vec![]);
     assert_eq!(found(&segment, closed), nothing);
-    // Without its index the segment is scanned from its start, and the promise is one of records.
+    // Without its index, the segment is scanned from its start, and the promise is an offset instead of a byte
+    // position.
     let promised = Subject { promised: segment.offset, ..subject(&segment) };
     assert_eq!(found(&segment, promised), nothing);
 }
@@ -155,8 +156,8 @@ fn promised_damage_is_not_written_again() {
 
 #[test]
 fn a_hole_that_ends_behind_the_promise_is_not_written_again() {
-    // Nothing vouches for the groups before the hole but a mark behind it; and the mark at which the
-    // log goes on vouches for less than what lies before it.
+    // Only a mark after the hole shows that the groups before the hole were synced. The mark at which the log resumes
+    // does not cover all the data before it.
     let mut segment = segment(7, 7);
     segment.synced = segment.groups[6].1;
     for group in 7..9 {

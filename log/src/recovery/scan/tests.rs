@@ -1,4 +1,5 @@
-//! The scan over segment files in memory: torn, rotten, holed, recycled and forged.
+//! Tests the scan with in-memory segment files that are torn, corrupt, have holes, are recycled, or contain forged
+//! marks.
 
 use quickcheck::QuickCheck;
 
@@ -21,7 +22,7 @@ fn subject(segment: &SegmentBytes) -> Subject {
     }
 }
 
-/// What a scan of the file finds: offsets of batches, damages, the cut, the end.
+/// The result of a scan: the offsets of the batches, the corrupt ranges, the truncation and the end.
 #[derive(Debug, Default, PartialEq)]
 struct Found {
     batches: Vec<u64>,
@@ -58,7 +59,7 @@ fn scan(file: &[u8], subject: Subject) -> Found {
     found
 }
 
-/// Groups of two batches of one record each, all synced before the next is written if `synced`.
+/// Builds write groups of two single-record batches. If `synced`, each group is synced before the next is written.
 fn segment(groups: u64, synced: bool) -> SegmentBytes {
     grow(SegmentBytes::new(5, BASE, vec![0; 64 << 10]), groups, synced)
 }
@@ -160,7 +161,7 @@ fn promised_records_that_are_gone_to_the_end_are_reported_and_their_offsets_not_
 
 #[test]
 fn a_former_life_with_the_same_sizes_and_offsets_is_never_taken_for_data() {
-    // The same log again in the recycled file: only the generation differs.
+    // Write the same log to the recycled file, so that only the generation differs.
     let former = segment(5, true);
     for groups in 0..5 {
         let recycled = SegmentBytes::new(6, BASE, former.file.clone());
@@ -171,9 +172,9 @@ fn a_former_life_with_the_same_sizes_and_offsets_is_never_taken_for_data() {
     }
 }
 
-/// The same log recreated in a recycled file, same offsets, same sizes; other bytes or, for a
-/// producer that sends everything again, only other append times. Every mixture of sectors of the
-/// two lives is tried.
+/// The same log is recreated in a recycled file, with the same offsets and sizes. Either its bodies differ or, as for a
+/// producer that resends everything, only its append times. The test tries every mixture of sectors from the two
+/// generations.
 #[test]
 fn a_torn_first_group_in_a_recycled_file_is_whole_or_nothing_for_every_mixture_of_sectors() {
     for other_bodies in [false, true] {
@@ -186,7 +187,7 @@ fn a_torn_first_group_in_a_recycled_file_is_whole_or_nothing_for_every_mixture_o
         let group = place(FilePosition::STREAM_START)..place(second.position);
         let sectors = group.start / 512..group.end.div_ceil(512);
         for mask in 0_u32..1 << sectors.len() {
-            // The sectors of the mask are written, the others still hold the former life.
+            // The sectors in the mask are written. The others still hold the previous generation.
             let mut file = former.file.clone();
             file[..4096].copy_from_slice(&second.file[..4096]);
             for (_, sector) in sectors.clone().enumerate().filter(|(bit, _)| mask >> bit & 1 == 1) {
@@ -203,13 +204,14 @@ fn a_torn_first_group_in_a_recycled_file_is_whole_or_nothing_for_every_mixture_o
 
 #[test]
 fn a_stale_group_exactly_at_the_next_mark_is_excluded_by_its_incarnation() {
-    // Groups 0..5 in incarnation 1, none synced; group 2 is lost in a power cut.
+    // Incarnation 1 writes groups 0..5 without syncing, and a power failure loses group 2.
     let mut first = segment(5, false);
     let (hole, offset) = first.groups[2];
     let (stale, stale_offset) = first.groups[3];
     first.file[place(hole)..place(hole) + 64].fill(0);
     assert_eq!(scan(&first.file, subject(&first)).end.unwrap().offset, offset);
-    // Recovery opens incarnation 2 at the cut; then one group that ends exactly at the stale mark.
+    // Recovery starts incarnation 2 at the truncation point. Then one group is written that ends exactly at the stale
+    // mark.
     let mut second = first.clone();
     (second.position, second.offset) = (hole, offset);
     second.incarnation = Incarnation::new(2);
@@ -217,12 +219,12 @@ fn a_stale_group_exactly_at_the_next_mark_is_excluded_by_its_incarnation() {
     let filling = usize::try_from(stale.since(second.position)).unwrap() - 64;
     second.group(&[unsealed(1, filling - 128, 2, None)], MarkFlags::NONE);
     assert_eq!((second.position, second.offset), (stale, stale_offset), "the trap is set");
-    // A write pads its last block; the stale mark must survive that to be a trap.
+    // A write pads its last block with zeros, so restore the stale mark that the test depends on.
     second.file[place(stale)..].copy_from_slice(&first.file[place(stale)..]);
     let found = scan(&second.file, subject(&second));
     assert_eq!(found.end.unwrap().position, stale, "the stale group is not taken");
     assert_eq!(found.batches, vec![1000, 1001, 1002, 1003, 1004]);
-    // The same with the incarnation of the first life: without it the trap would catch us.
+    // Repeat with an unchanged incarnation, to show that the scan would then accept the stale group.
     second.incarnation = Incarnation::new(1);
     let mut naive = first.clone();
     (naive.position, naive.offset) = (hole, offset);
@@ -236,7 +238,7 @@ fn a_stale_group_exactly_at_the_next_mark_is_excluded_by_its_incarnation() {
 fn stale_groups_behind_the_remembered_opening_are_not_taken_even_if_it_is_damaged() {
     let mut segment = segment(5, true);
     let (cut, offset) = segment.groups[2];
-    // The checkpoint knows that incarnation 2 was opened at the cut; the mark there is gone.
+    // The checkpoint records that incarnation 2 started at the truncation point, but its opening mark is lost.
     segment.file[place(cut)..place(cut) + 512].fill(0);
     let opening = Opening { segment: BASE, position: cut, incarnation: Incarnation::new(2) };
     let knowing = Subject { opening: Some(opening), ..subject(&segment) };
@@ -247,8 +249,8 @@ fn stale_groups_behind_the_remembered_opening_are_not_taken_even_if_it_is_damage
 
 #[test]
 fn a_record_full_of_marks_is_not_taken_for_groups() {
-    // A producer read the marks of the log and appends copies of them, shifted to positions to
-    // come, with right checksums; then the group is torn.
+    // A producer reads the log's commit marks and appends copies of them, adjusted to future positions and with valid
+    // checksums. Then the write group is torn.
     let mut segment = segment(2, true);
     let start = segment.position;
     let mut forged = unsealed(0, 8192, 1, None);
@@ -298,8 +300,8 @@ impl SegmentHeaderOf {
     }
 }
 
-/// Any damage to any file: every record is kept, reported as damage, or lies above the synced
-/// point; no batch comes out twice, out of order or changed.
+/// After arbitrary corruption of a file, every record is kept, reported as corrupt, or above the synced offset. No
+/// batch is returned twice, out of order or modified.
 #[test]
 fn arbitrary_damage_never_loses_a_synced_record_silently() {
     fn property(groups: u8, synced_groups: u8, hits: Vec<(u16, u8, u8)>) {
@@ -320,7 +322,7 @@ fn arbitrary_damage_never_loses_a_synced_record_silently() {
                 _ => segment.file[start..end].fill(value),
             }
         }
-        // The promise: what the last mark says is on disk, told by the checkpoint.
+        // The checkpoint supplies the promise: the offset that the last mark records as synced.
         let promised = Subject { promised: segment.synced, ..subject(&segment) };
         let found = scan(&segment.file, promised);
         let mut next = BASE.get();

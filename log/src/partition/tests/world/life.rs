@@ -1,4 +1,4 @@
-//! The end of one life of the world's machine and the beginning of the next.
+//! Simulates a crash of the partition state machine and the recovery that starts its next incarnation.
 
 use super::*;
 use crate::mark::{Mark, MarkFlags};
@@ -6,14 +6,15 @@ use crate::recovery::adoption::{Adoption, Piece};
 use crate::recovery::scan::{End, Event, Scan, Subject};
 
 impl World {
-    /// A kill or a power cut, then recovery. Everything acknowledged at the level that survives it is
-    /// there, as is everything readers of such a log saw; nothing is there that was not appended. What
-    /// is there now is promised, whatever was acknowledged.
+    /// Simulates a kill or a power failure, followed by recovery. The recovered log must contain every record
+    /// acknowledged at a durability level that survives the failure, and every record that readers of a log at such a
+    /// level saw. It must contain only records that were appended. All recovered records count as durable from then on,
+    /// whether or not they were acknowledged.
     pub(in super::super) fn crash(&mut self, seed: u8, argument: u16) {
         let mut random = Random(u64::from(seed) << 16 | u64::from(argument) | 1 << 40);
         let power = seed % 2 == 1;
         let head = self.machine.head().segment;
-        let file = self.files.get_mut(&head).expect("the head is there");
+        let file = self.files.get_mut(&head).expect("the active segment has a file");
         if let Some(write) = self.flight.take() {
             let at = usize::try_from(write.position.get()).unwrap();
             file.tear(at, &write.buffer, &mut random);
@@ -28,9 +29,9 @@ impl World {
         };
         let mut survived = kept(if power { Durability::Synced } else { Durability::Written });
         while random.next().is_multiple_of(4) {
-            // The power fails while a recovery writes the end of the log again.
+            // The power fails while recovery rewrites the end of the log.
             let pieces = self.pieces();
-            let file = self.files.get_mut(&head).expect("the head is there");
+            let file = self.files.get_mut(&head).expect("the active segment has a file");
             for Piece { position, bytes } in pieces {
                 file.tear(usize::try_from(position.get()).unwrap(), &bytes, &mut random);
             }
@@ -48,7 +49,7 @@ impl World {
         self.seen = self.seen.min(end);
     }
 
-    /// What a recovery that begins now would write again.
+    /// Returns the data that recovery would rewrite if it started now.
     fn pieces(&self) -> Vec<Piece> {
         let (base, file) = self.files.last_key_value().expect("there is a segment");
         let content = file.content();
@@ -111,7 +112,7 @@ impl World {
         self.resume(end, index, (sessions, closed), incarnation);
     }
 
-    /// Writes the mark that opens the incarnation, as the shell does, and starts the machine.
+    /// Writes the commit mark that opens the new incarnation, as the shell does, and starts the state machine.
     fn resume(
         &mut self,
         end: End,
@@ -162,7 +163,7 @@ impl World {
     }
 }
 
-/// What a recovery knows of a segment without a checkpoint.
+/// Returns the input for a recovery scan of a segment that has no checkpoint.
 fn subject_of(base: Offset, (generation, content): (u64, &[u8]), next: Option<Offset>) -> Subject {
     Subject {
         segment: base,
@@ -192,7 +193,7 @@ fn scan(subject: Subject, content: &[u8], events: &mut Vec<Event>) -> End {
     }
 }
 
-/// What the adoption writes again.
+/// Returns the data that recovery's adoption step rewrites.
 fn adopted(subject: Subject, end: &End, content: &[u8]) -> Vec<Piece> {
     let Some(mut adoption) = Adoption::new(subject, end) else { return Vec::new() };
     let mut pieces = Vec::new();

@@ -1,11 +1,11 @@
-//! Walks through pieces find what a walk through the whole finds.
+//! Tests that a walk through several pieces has the same result as a walk through the whole segment.
 
 use super::*;
 use crate::batch::{Item, Items};
 
 const BATCHES: u64 = 12;
 
-/// Four groups of three batches of two records each.
+/// Builds a segment of four write groups, each with three batches of two records.
 fn segment() -> SegmentBytes {
     let mut segment = SegmentBytes::new(5, Offset::ZERO, Vec::new());
     for group in 0..4 {
@@ -16,7 +16,7 @@ fn segment() -> SegmentBytes {
     segment
 }
 
-/// A walk from the start of the segment to an offset.
+/// Creates a walk from the start of the segment to the offset `from`.
 fn walk(segment: &SegmentBytes, from: u64, bytes_max: usize) -> Walk {
     let opening = Opening {
         segment: Offset::ZERO,
@@ -30,7 +30,7 @@ fn walk(segment: &SegmentBytes, from: u64, bytes_max: usize) -> Walk {
     Walk::new(&plan, start, Target::Offset(bytes_max), known)
 }
 
-/// The stream of a segment, cut at these places.
+/// Splits the segment's stream into pieces at the positions in `cuts`.
 fn pieces(segment: &SegmentBytes, cuts: &[usize]) -> Vec<Slice> {
     let start = usize::try_from(FilePosition::STREAM_START.get()).unwrap();
     let bytes = Rc::new(segment.file.clone());
@@ -40,7 +40,7 @@ fn pieces(segment: &SegmentBytes, cuts: &[usize]) -> Vec<Slice> {
         .collect()
 }
 
-/// Where batches begin.
+/// Returns the start position of each batch.
 fn starts(segment: &SegmentBytes) -> Vec<usize> {
     let start = usize::try_from(FilePosition::STREAM_START.get()).unwrap();
     let (mut at, mut starts) = (start, Vec::new());
@@ -56,7 +56,7 @@ fn starts(segment: &SegmentBytes) -> Vec<usize> {
     starts
 }
 
-/// The batches that a walk gives, the offsets that it says, and how many pieces they lie in.
+/// Returns the batches that a walk found, the offsets that it reported, and the number of pieces that they span.
 fn batches(walked: &Walked) -> (Vec<Vec<u8>>, Range<u64>, usize) {
     let Walked::Found { slices, offsets, .. } = walked else { panic!("nothing was found") };
     let found = slices.iter().flat_map(|slice| Items::new(slice).batches());
@@ -81,7 +81,7 @@ fn pieces_that_begin_with_batches_give_what_the_whole_gives() {
                     assert_eq!(told, found);
                     let len: usize = found.0.iter().map(Vec::len).sum();
                     assert!(found.0.len() == 1 || len <= bytes_max, "{from}, {bytes_max}: {len}");
-                    // Marks between pieces are not the reader's, so there may be room for a batch more.
+                    // Marks between pieces are not returned to the reader, so one more batch may fit.
                     assert!(
                         found.0.starts_with(&whole.0),
                         "{from}, {bytes_max}, {first}, {second}"
