@@ -1,11 +1,10 @@
-//! Sessions: which batches of which producer are in the partition, so that a repeat is recognised.
+//! Producer sessions: tracks each producer's batches in a partition, so that duplicates are detected.
 //!
-//! A producer numbers its records within a session. The partition takes the batch that continues
-//! the numbering, recognises the last [`SESSION_WINDOW_BATCHES`] as repeats and answers them with
-//! their original offsets, and refuses everything else with the reason. The table is a function of the
-//! batch headers, so recovery makes it again from the log; [`Sessions::restore`] may meet a batch
-//! twice, and [`Sessions::roll_back`] takes back batches that are gone, so that a table from a
-//! checkpoint of any moment serves.
+//! A producer numbers its records within a session. The partition accepts the batch that continues the sequence. It
+//! recognizes the last [`SESSION_WINDOW_BATCHES`] batches as duplicates and returns their original offsets. It rejects
+//! any other batch with the reason. The table is derived from the batch headers, so recovery can rebuild it from the
+//! log. [`Sessions::restore`] tolerates seeing a batch twice, and [`Sessions::roll_back`] removes batches that are no
+//! longer in the log, so recovery can start from a checkpoint taken at any time.
 
 use std::fmt;
 
@@ -16,42 +15,42 @@ use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::{SESSION_WINDOW_BATCHES, SESSIONS_MAX};
 
-/// What forgetting makes room for, so that its cost is shared by that many new sessions.
+/// The number of sessions evicted at once, which amortizes the cost of an eviction over as many new sessions.
 const FORGOTTEN_AT_ONCE: usize = SESSIONS_MAX / 16;
 
-/// Bytes of a session without its window.
+/// The encoded size of a session without its window, in bytes.
 const SESSION_BYTES: usize = 24;
 
-/// Whether a batch is new to its session.
+/// The result of checking whether a batch is new or a duplicate in its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It continues the session.
+    /// The batch continues the session's sequence.
     New,
-    /// It is in the partition already, from this offset.
+    /// The batch is a duplicate of one that is already in the partition.
     Repeat {
-        /// Offset of its first record.
+        /// The offset of the original batch's first record.
         base_offset: Offset,
-        /// When it was appended.
+        /// The append time of the original batch.
         append_time: Timestamp,
     },
 }
 
-/// Why a batch does not fit its session. Nothing changed.
+/// The reason why a batch failed the sequence check. The session is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionError {
-    /// Not known, and the batch does not start it.
+    /// The session is unknown, and the batch does not start at sequence 0.
     Unknown,
-    /// Taken over by a higher epoch.
+    /// A producer with a higher epoch has taken over the session.
     Fenced {
         /// The epoch of the session now.
         epoch: u32,
     },
-    /// Batches before this one are missing.
+    /// Earlier batches of the session are missing.
     Gap {
         /// The sequence number that comes next.
         expected: u64,
     },
-    /// It is below the window: it may be in the partition, but nobody remembers where.
+    /// The batch is older than the deduplication window. It may be in the partition, but its offset is no longer known.
     TooOld {
         /// The sequence number that comes next.
         expected: u64,
@@ -61,11 +60,12 @@ pub enum SessionError {
 impl fmt::Display for SessionError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unknown => formatter.write_str("unknown session: begin a new one at sequence 0"),
+            Self::Unknown => formatter.write_str("unknown session: start a new session at sequence 0"),
             Self::Fenced { epoch } => write!(formatter, "fenced: the session is at epoch {epoch}"),
             Self::Gap { expected } => write!(formatter, "sequence gap: {expected} comes next"),
             Self::TooOld { expected } => {
-                write!(formatter, "a repeat below the window: {expected} comes next")
+                write!(formatter, "duplicate older than the deduplication window: the next sequence is \
+                     {expected}")
             }
         }
     }
@@ -73,7 +73,7 @@ impl fmt::Display for SessionError {
 
 impl std::error::Error for SessionError {}
 
-/// A batch that a session remembers.
+/// A batch in a session's deduplication window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Remembered {
     first_sequence: u64,
@@ -84,20 +84,20 @@ struct Remembered {
     fingerprint: u32,
 }
 
-/// The last batches of a session, oldest first.
+/// The state of a session, with its most recent batches, oldest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct State {
     epoch: u32,
     len: u32,
     next_sequence: u64,
-    /// No batch has come since the last abort marker, or that is unknown.
+    /// True if no batch has arrived since the last abort marker, or if that is unknown.
     follows_abort: bool,
-    /// When it was last used, counted in uses of the table.
+    /// The value of the table's use counter when the session was last used.
     used: u64,
     window: [Remembered; SESSION_WINDOW_BATCHES],
 }
 
-/// What a session will be when the append that is being checked is taken.
+/// The state that a session will have if the append being checked is accepted.
 #[derive(Clone, Copy, Debug)]
 struct Staged {
     id: SessionId,
@@ -105,7 +105,7 @@ struct Staged {
     next_sequence: u64,
 }
 
-/// The sessions of one partition, at most [`SESSIONS_MAX`].
+/// The producer sessions of one partition, at most [`SESSIONS_MAX`].
 #[derive(Clone, Debug, Default)]
 pub struct Sessions {
     table: HashMap<SessionId, State>,
@@ -114,39 +114,40 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// Sessions known.
+    /// Returns the number of sessions in the table.
     #[must_use]
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Whether no session is known.
+    /// Returns whether the table has no sessions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
 
-    /// Where the batches start that are remembered: compaction leaves a record of each, so that a recovery remembers them too.
+    /// Returns the base offsets of the batches in all windows. Compaction keeps one record of each, so that recovery
+    /// can restore the windows.
     #[must_use]
     pub fn batches(&self) -> HashSet<Offset> {
         let remembered = self.table.values().flat_map(State::remembered);
         remembered.map(|batch| batch.base_offset).collect()
     }
 
-    /// Starts to check an append: forgets what was staged for the last one.
+    /// Starts checking a new append, and discards the state staged for the previous append.
     pub fn begin(&mut self) {
         self.staged.clear();
     }
 
-    /// Checks the next batch of the append, as if those before it had been taken.
+    /// Checks the next batch of the append, assuming that its earlier batches were accepted.
     ///
     /// # Errors
-    /// Why it does not fit.
+    /// Returns a `SessionError` if the batch neither continues its session nor duplicates a batch in the window.
     ///
     /// # Panics
-    /// If `count` is zero: such a batch is refused before.
+    /// Panics if `count` is zero. Empty batches are rejected before this check.
     pub fn check(&mut self, session: &Session, count: u32) -> Result<Verdict, SessionError> {
-        assert!(count > 0, "a batch has a record");
+        assert!(count > 0, "a batch has at least one record");
         let staged = self.staged.iter().rposition(|staged| staged.id == session.id);
         let known = self.table.get(&session.id);
         let (epoch, expected) = match (staged, known) {
@@ -180,10 +181,10 @@ impl Sessions {
         }
     }
 
-    /// Takes note of a batch that [`Self::check`] called new and that now has its offset.
+    /// Records a batch that [`Self::check`] reported as new, once the batch has its offset.
     ///
     /// # Panics
-    /// Never: forgetting makes room.
+    /// Never panics, because eviction keeps the table within its limit.
     pub fn record(&mut self, session: &Session, count: u32, base_offset: Offset, time: Timestamp) {
         let state = self.enter(session);
         let first_sequence = session.first_sequence;
@@ -197,7 +198,7 @@ impl Sessions {
         assert!(self.table.len() <= SESSIONS_MAX, "{} sessions", self.table.len());
     }
 
-    /// Returns the state of a session in the epoch of `session`, as the most recently used one.
+    /// Returns the state of `session` in its epoch, creating it if needed, and marks it as most recently used.
     fn enter(&mut self, session: &Session) -> &mut State {
         self.uses += 1;
         if !self.table.contains_key(&session.id) && self.table.len() >= SESSIONS_MAX {
@@ -212,10 +213,10 @@ impl Sessions {
         state
     }
 
-    /// Remembers the content of a transactional batch that was just [recorded](Self::record).
+    /// Stores a fingerprint of a transactional batch that was just [recorded](Self::record).
     ///
-    /// The first batch after an abort may be a late one of the aborted transaction, so its retry must match the [`checksum`]. Of
-    /// any other batch only the length must match, because `KafkaJS` sets new timestamps in a retry.
+    /// The first batch after an abort may be a delayed batch of the aborted transaction, so its retry must match the
+    /// [`checksum`]. For any other batch only the length must match, because `KafkaJS` sets new timestamps in a retry.
     pub(crate) fn note_content(&mut self, header: &BatchHeader) {
         if header.flags.contains(Flags::TRANSACTIONAL)
             && let Some(state) = header.session.and_then(|it| self.table.get_mut(&it.id))
@@ -226,20 +227,21 @@ impl Sessions {
         }
     }
 
-    /// Whether a transactional batch matches the [content](Self::note_content) of the stored one with its sequence numbers.
+    /// Returns whether a transactional batch matches the [content](Self::note_content) of the stored batch with the
+    /// same sequence numbers.
     pub(crate) fn has_same_content(&self, session: &Session, header: &BatchHeader) -> bool {
         let state = self.table.get(&session.id).filter(|it| it.epoch == session.epoch);
         let original = state.and_then(|it| it.find(session.first_sequence, header.record_count));
         original.is_some_and(|it| [checksum(header), header.body_len].contains(&it.fingerprint))
     }
 
-    /// Returns the sequence number that continues a session.
+    /// Returns the next sequence number expected in a session.
     pub(crate) fn next_sequence(&self, id: SessionId) -> u64 {
         self.table.get(&id).map_or(0, |state| state.next_sequence)
     }
 
-    /// Takes note of a transaction marker, and rejects batches of lower epochs from now on. The session may be unknown: its first
-    /// batch may still be in flight.
+    /// Records a transaction marker, so that batches of lower epochs are rejected from now on. The session may be
+    /// unknown, because its first batch may still be in flight.
     pub(crate) fn note_marker(&mut self, marker: &Session, outcome: Outcome) {
         let epoch = self.table.get(&marker.id).map_or(0, |state| state.epoch);
         if epoch < marker.epoch {
@@ -249,7 +251,7 @@ impl Sessions {
         }
     }
 
-    /// Takes note of a batch that recovery found in the log, unless it was noted before.
+    /// Records a batch that recovery found in the log, unless it is already recorded.
     pub fn restore(&mut self, header: &BatchHeader) {
         let Some(session) = &header.session else { return };
         if let Some(outcome) = header.outcome() {
@@ -266,7 +268,7 @@ impl Sessions {
         }
     }
 
-    /// Takes back every batch at or above `end`. The sessions continue where those began.
+    /// Removes every batch at or above `end`. Each affected session resumes at the sequence of its first removed batch.
     pub fn roll_back(&mut self, end: Offset) {
         for state in self.table.values_mut() {
             while let Some(newest) = state.newest().filter(|newest| newest.base_offset >= end) {
@@ -277,7 +279,7 @@ impl Sessions {
         }
     }
 
-    /// Those that have sent nothing at or above `end`, for a replica whose log begins there.
+    /// Returns the sessions that have no batch at or above `end`, for a replica whose log starts at `end`.
     pub(crate) fn until(&self, end: Offset) -> Self {
         let mut sessions = self.clone();
         let is_before = |batch: Remembered| batch.base_offset < end;
@@ -285,7 +287,7 @@ impl Sessions {
         sessions
     }
 
-    /// Adds what another replica knows of sessions that are unknown here, as far as there is room.
+    /// Copies the sessions that this table lacks from another replica's table, as many as fit.
     pub(crate) fn adopt(&mut self, others: &Self) {
         let mut unknown: Vec<_> =
             others.table.iter().filter(|(id, _)| !self.table.contains_key(*id)).collect();
@@ -297,7 +299,7 @@ impl Sessions {
         }
     }
 
-    /// Forgets the least recently used sixteenth.
+    /// Evicts the least recently used sixteenth of the sessions.
     fn forget(&mut self) {
         let mut uses: Vec<u64> = self.table.values().map(|state| state.used).collect();
         let at = FORGOTTEN_AT_ONCE.min(uses.len() - 1);
@@ -306,7 +308,7 @@ impl Sessions {
         self.table.retain(|_, state| state.used >= oldest_kept);
     }
 
-    /// Appends the table to a checkpoint, the same bytes for the same history.
+    /// Appends the table to a recovery checkpoint. The same history always produces the same bytes.
     pub(crate) fn encode(&self, builder: &mut Builder) {
         let mut sessions: Vec<_> = self.table.iter().collect();
         sessions.sort_unstable_by_key(|(_, state)| state.used);
@@ -321,7 +323,7 @@ impl Sessions {
         }
     }
 
-    /// Reads what [`Self::encode`] wrote.
+    /// Decodes the state that [`Self::encode`] wrote.
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Self, FormatError> {
         let count = fields.count(SESSION_BYTES)?;
         if count > SESSIONS_MAX {
@@ -398,9 +400,9 @@ impl State {
     }
 }
 
-/// Returns a checksum of a batch that is the same each time that its bytes are sent.
+/// Returns a checksum that is the same for every transmission of the same batch.
 fn checksum(header: &BatchHeader) -> u32 {
-    // Each retry is encrypted with another nonce.
+    // Each retry is encrypted with a different nonce, so the CRC of an encrypted body changes.
     let body =
         if header.body_kind == BodyKind::Encrypted { header.body_len } else { header.body_crc };
     let times = [header.base_create_time, header.max_create_time].map(|it| it.get().to_le_bytes());

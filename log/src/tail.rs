@@ -1,10 +1,10 @@
-//! The tail: the newest groups of a partition in memory, for readers at its end, and the whole of a
-//! memory-only log.
+//! The tail: a partition's newest write groups, kept in memory for readers at the end of the log. For an in-memory log,
+//! the tail holds all records.
 //!
-//! Large groups are kept by sharing the buffer that went to disk, which costs nothing. A small group
-//! would hold a whole buffer for a few bytes, so it is copied into a chunk with its neighbours: a
-//! tail of many tiny groups stays dense. Groups leave in order, oldest first; a chunk leaves with
-//! its last group. What is counted against a budget is the memory held, not the bytes in it.
+//! The tail keeps a large group by sharing the buffer that was written to disk, which needs no copy. A small group
+//! would pin a whole buffer for a few bytes, so it is copied into a chunk with its neighbours. A tail of many tiny
+//! groups therefore stays dense. Groups are evicted oldest first, and a chunk is freed with its last group. The memory
+//! budget counts allocated capacity, not used bytes.
 
 use std::collections::VecDeque;
 
@@ -23,14 +23,14 @@ const RECORD_COUNT: usize = 80;
 const MAX_CREATE_TIME: usize = 96;
 const REMOVED: usize = 124;
 
-/// A group about to be kept: consecutive sealed batches.
+/// The offsets and arrival time of a write group (consecutive sealed batches) that is being added to the tail.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
-    /// Offset of the first record.
+    /// The offset of the first record.
     pub(crate) base: Offset,
-    /// Offset after the last.
+    /// The offset after the last record.
     pub(crate) end: Offset,
-    /// When the newest batch came.
+    /// The arrival time of the newest batch.
     pub(crate) arrived: Monotonic,
 }
 
@@ -39,7 +39,7 @@ struct Kept {
     base: Offset,
     end: Offset,
     arrived: Monotonic,
-    /// Bytes of batches in the tail before this group, counted from its birth.
+    /// The total bytes of the batches added before this group, since the tail was created.
     bytes_before: u64,
     len: usize,
     body: Body,
@@ -47,16 +47,16 @@ struct Kept {
 
 #[derive(Debug)]
 enum Body {
-    /// The group's own memory, of this many bytes.
+    /// The group's own buffer, and its capacity in bytes.
     Own(Slice, u64),
-    /// In the chunk of this number, from this place.
+    /// The number of the chunk that holds the group, and the group's byte position in that chunk.
     Chunk(u64, usize),
 }
 
 #[derive(Debug)]
 struct Chunk {
     memory: ChunkMemory,
-    /// Offset after the last record in it.
+    /// The offset after the last record in the chunk.
     end: Offset,
 }
 
@@ -66,12 +66,12 @@ enum ChunkMemory {
     Full(Buffer),
 }
 
-/// The newest groups. Invariant: their offsets are consecutive; `held` is the memory of all of them.
+/// The newest write groups of a partition. Invariants: their offsets are consecutive, and `held` is their total memory.
 #[derive(Debug)]
 pub(crate) struct Tail {
     groups: VecDeque<Kept>,
     chunks: VecDeque<Chunk>,
-    /// Number of the first of `chunks`.
+    /// The number of the first chunk in `chunks`.
     first_chunk: u64,
     held: u64,
     bytes: u64,
@@ -79,29 +79,29 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    /// An empty tail of a log that ends at `end`.
+    /// Creates an empty tail for a log that ends at `end`.
     pub(crate) fn new(end: Offset) -> Self {
         let (groups, chunks) = (VecDeque::new(), VecDeque::new());
         Self { groups, chunks, first_chunk: 0, held: 0, bytes: 0, end }
     }
 
-    /// Offset of the first record in it, or where the first will be.
+    /// Returns the offset of the first record in the tail, or the end offset if the tail is empty.
     pub(crate) fn start(&self) -> Offset {
         self.groups.front().map_or(self.end, |group| group.base)
     }
 
-    /// Offset after the last record in it.
+    /// Returns the offset after the last record in the tail.
     pub(crate) const fn end(&self) -> Offset {
         self.end
     }
 
-    /// Memory held.
+    /// Returns the memory that the tail holds, in bytes.
     pub(crate) const fn held_bytes(&self) -> u64 {
         self.held
     }
 
-    /// Bytes of batches from the one with `offset` on, whole groups counted, or `None` if it is
-    /// older than the tail.
+    /// Returns the bytes from the start of the group that contains `offset` to the end of the tail, or `None` if
+    /// `offset` is older than the tail.
     pub(crate) fn bytes_from(&self, offset: Offset) -> Option<u64> {
         if offset >= self.end {
             return Some(0);
@@ -110,29 +110,29 @@ impl Tail {
         Some(self.bytes - self.groups[at].bytes_before)
     }
 
-    /// When the newest record of the oldest group came.
+    /// Returns the arrival time of the newest record in the oldest group.
     pub(crate) fn oldest_arrival(&self) -> Option<Monotonic> {
         self.groups.front().map(|group| group.arrived)
     }
 
-    /// Offset after the oldest group.
+    /// Returns the end offset of the oldest group.
     pub(crate) fn oldest_end(&self) -> Option<Offset> {
         self.groups.front().map(|group| group.end)
     }
 
-    /// Whether a group of `len` bytes in a buffer of `capacity` is better copied than shared.
+    /// Returns whether a group of `len` bytes in a buffer of `capacity` bytes should be copied instead of shared.
     pub(crate) const fn prefers_copy(len: usize, capacity: usize) -> bool {
         len <= TAIL_COPY_BYTES_MAX || len < capacity / 4
     }
 
-    /// Keeps the next group by sharing its memory of `capacity` bytes.
+    /// Adds the next group by sharing its buffer of `capacity` bytes.
     pub(crate) fn share(&mut self, span: Span, slice: Slice, capacity: usize) {
         let (len, held) = (slice.len(), capacity as u64);
         self.held += held;
         self.push(span, len, Body::Own(slice, held));
     }
 
-    /// Keeps a copy of the next group.
+    /// Adds a copy of the next group.
     pub(crate) fn copy(&mut self, span: Span, bytes: &[u8]) {
         if bytes.len() > TAIL_COPY_BYTES_MAX {
             let mut own = BufferMut::heap(bytes.len());
@@ -148,14 +148,15 @@ impl Tail {
     fn push(&mut self, span: Span, len: usize, body: Body) {
         let Span { base, end, arrived } = span;
         assert_eq!(base, self.end, "the tail has a gap");
-        assert!(base < end, "a group without a record");
+        assert!(base < end, "a write group has no records");
         let bytes_before = self.bytes;
         self.groups.push_back(Kept { base, end, arrived, bytes_before, len, body });
         self.bytes += len as u64;
         self.end = end;
     }
 
-    /// Copies `bytes` into the chunk that is being filled, or a new one.
+    /// Copies `bytes` into the current chunk, or into a new chunk if they do not fit. Returns the chunk number and the
+    /// position.
     fn chunk_for(&mut self, end: Offset, bytes: &[u8]) -> (u64, usize) {
         let full = match self.chunks.back_mut() {
             Some(Chunk { memory: ChunkMemory::Filling(chunk), .. }) => {
@@ -191,9 +192,8 @@ impl Tail {
         }
     }
 
-    /// Appends to `slices` the batches from the one that contains `from`, up to `limit`, at least one
-    /// and otherwise at most `bytes_max` bytes. Returns the offsets of what was appended, or `None` if
-    /// `from` is older than the tail.
+    /// Appends batches to `slices`, from the batch that contains `from` up to `limit`. Reads at most `bytes_max` bytes,
+    /// but at least one batch. Returns the offset range of the batches, or `None` if `from` is older than the tail.
     pub(crate) fn read(
         &self,
         from: Offset,
@@ -201,7 +201,7 @@ impl Tail {
         bytes_max: usize,
         slices: &mut Vec<Slice>,
     ) -> Option<(Offset, Offset)> {
-        assert!(from < limit && limit <= self.end, "read of {from}..{limit} of ..{}", self.end);
+        assert!(from < limit && limit <= self.end, "read of {from}..{limit} from a tail that ends at {}", self.end);
         let first = self.group_of(from)?;
         let (mut start, mut next, mut room) = (None, from, bytes_max);
         for group in self.groups.iter().skip(first) {
@@ -218,7 +218,7 @@ impl Tail {
         Some((start.unwrap_or(from), next))
     }
 
-    /// The first batch with a record created at or after `time`.
+    /// Returns the base offset of the first batch that has a record created at or after `time`.
     pub(crate) fn first_created(&self, time: Timestamp) -> Option<Offset> {
         self.groups
             .iter()
@@ -231,7 +231,7 @@ impl Tail {
     }
 
     fn chunk(&self, number: u64) -> &ChunkMemory {
-        let at = usize::try_from(number - self.first_chunk).expect("chunks fit memory");
+        let at = usize::try_from(number - self.first_chunk).expect("a chunk index fits in usize");
         &self.chunks[at].memory
     }
 
@@ -245,7 +245,7 @@ impl Tail {
         }
     }
 
-    /// Part of a group for a reader: shared, unless its chunk is still being filled.
+    /// Returns part of a group for a reader. The bytes are shared, or copied if their chunk is still being filled.
     fn slice(&self, group: &Kept, start: usize, len: usize) -> Slice {
         match &group.body {
             Body::Own(slice, _) => slice.slice(start..start + len),
@@ -260,7 +260,7 @@ impl Tail {
         }
     }
 
-    /// Drops the oldest group. Returns how many records it had.
+    /// Evicts the oldest group and returns its number of records.
     pub(crate) fn evict(&mut self) -> u64 {
         let Some(group) = self.groups.pop_front() else { return 0 };
         if let Body::Own(_, held) = group.body {
@@ -270,14 +270,14 @@ impl Tail {
         group.end.since(group.base)
     }
 
-    /// Drops the oldest groups that end at or below `disk` until at most `budget` bytes are held.
+    /// Evicts the oldest groups that end at or below `disk`, until the tail holds at most `budget` bytes.
     pub(crate) fn shrink(&mut self, budget: u64, disk: Offset) {
         while self.held > budget && self.oldest_end().is_some_and(|end| end <= disk) {
             self.evict();
         }
     }
 
-    /// Takes back every group at or above `end`, which is a group's base.
+    /// Removes every group at or above `end`, which must be the base offset of a group.
     pub(crate) fn roll_back(&mut self, end: Offset) {
         while let Some(group) = self.groups.pop_back_if(|group| group.base >= end) {
             if let Body::Own(_, held) = group.body {
@@ -287,7 +287,7 @@ impl Tail {
             self.end = group.base;
         }
         self.drop_chunks();
-        assert!(self.end <= end, "the tail ends at {}, within a group at {end}", self.end);
+        assert!(self.end <= end, "the tail ends at {}, but the rollback offset {end} is inside a group", self.end);
     }
 
     fn drop_chunks(&mut self) {
@@ -295,7 +295,7 @@ impl Tail {
             Body::Chunk(number, _) => Some(number),
             Body::Own(..) => None,
         });
-        // Without a group in any chunk, the one that is being filled goes too.
+        // If no group is stored in a chunk, the chunk that is being filled is freed too.
         let oldest = oldest.unwrap_or(self.first_chunk + self.chunks.len() as u64);
         while self.first_chunk < oldest
             && let Some(chunk) = self.chunks.pop_front()
@@ -309,16 +309,16 @@ impl Tail {
     }
 }
 
-/// What a reader wants of one group.
+/// The offset range and byte limit of a read from one write group.
 pub(crate) struct Wanted {
     pub(crate) from: Offset,
     pub(crate) limit: Offset,
     pub(crate) room: usize,
-    /// Take the first batch even if it is larger than the room.
+    /// If true, the first batch is returned even if it is larger than `room`.
     pub(crate) any: bool,
 }
 
-/// The part of a group that it gets.
+/// The part of a write group that a read returns.
 struct Part {
     start: usize,
     len: usize,
@@ -326,7 +326,7 @@ struct Part {
     next: Offset,
 }
 
-/// A copy of what a reader wants of a group, and its offsets.
+/// Copies the requested batches of a group, and returns the copy with its offset range.
 pub(crate) fn copy_of(bytes: &[u8], wanted: &Wanted) -> Option<(Slice, (Offset, Offset))> {
     let part = part_of(bytes, wanted)?;
     let mut copy = BufferMut::heap(part.len);
@@ -334,7 +334,7 @@ pub(crate) fn copy_of(bytes: &[u8], wanted: &Wanted) -> Option<(Slice, (Offset, 
     Some((copy.freeze().into(), (part.first, part.next)))
 }
 
-/// The first batch of a group with a record created at or after `time`.
+/// Returns the base offset of the first batch in a group that has a record created at or after `time`.
 pub(crate) fn first_created_in(mut bytes: &[u8], time: Timestamp) -> Option<Offset> {
     while bytes.len() >= HEADER_BYTES {
         if i64_at(bytes, MAX_CREATE_TIME) >= time.get() {
@@ -345,14 +345,14 @@ pub(crate) fn first_created_in(mut bytes: &[u8], time: Timestamp) -> Option<Offs
     None
 }
 
-/// Walks the batches of a group, which were checked when they came in.
+/// Finds the requested batches in a group. The batches were already validated when they were appended.
 fn part_of(bytes: &[u8], wanted: &Wanted) -> Option<Part> {
     let (mut at, mut part) = (0, None::<Part>);
     while at + HEADER_BYTES <= bytes.len() {
         let batch = &bytes[at..];
         let len = crate::batch::total_len(u32_at(batch, BODY_LEN));
         let base = u64_at(batch, BASE_OFFSET);
-        // A follower may get batches that the leader has compacted.
+        // A follower may receive batches that the leader has compacted, so removed records count too.
         let count = u64::from(u32_at(batch, RECORD_COUNT)) + u64::from(u32_at(batch, REMOVED));
         let next = Offset::new(base).checked_add(count);
         let next = next.expect("offsets of sealed batches are in range");

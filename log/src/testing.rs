@@ -1,4 +1,4 @@
-//! What the tests of several modules build: batches, groups, segment files.
+//! Test helpers that several modules share: builders for batches, write groups and segment files.
 
 use crate::batch::{
     BATCH_MAGIC, BatchHeader, BodyKind, Codec, Flags, HEADER_BYTES, Owner, Session, seal, total_len,
@@ -8,7 +8,7 @@ use crate::layout::put;
 use crate::mark::{Incarnation, Mark, MarkFlags};
 use crate::segment::{BLOCK_BYTES, FilePosition, SegmentHeader};
 
-/// A header of one record that was never sealed in earnest.
+/// Returns the header of a one-record batch. It is not really sealed, so its checksums are zero.
 pub(crate) fn header(base_offset: Offset, body_len: u32, time: i64) -> BatchHeader {
     BatchHeader {
         header_crc: 0,
@@ -34,7 +34,7 @@ pub(crate) fn header(base_offset: Offset, body_len: u32, time: i64) -> BatchHead
     }
 }
 
-/// A batch as a producer sends it: `count` records, a body of `body_len` bytes made from `seed`.
+/// Returns a batch as a producer sends it, with `count` records and a body of `body_len` bytes generated from `seed`.
 pub(crate) fn unsealed(
     seed: u64,
     body_len: usize,
@@ -67,7 +67,7 @@ pub(crate) fn unsealed(
     bytes
 }
 
-/// The header of a segment of log 7, partition 1.
+/// Returns a segment header for log 7, partition 1.
 pub(crate) fn segment_header(generation: u64, base: Offset) -> SegmentHeader {
     SegmentHeader {
         generation,
@@ -80,7 +80,7 @@ pub(crate) fn segment_header(generation: u64, base: Offset) -> SegmentHeader {
     }
 }
 
-/// A segment file in memory, written as a partition writes it.
+/// An in-memory segment file, in the layout that a partition writes.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentBytes {
     pub(crate) header: SegmentHeader,
@@ -89,9 +89,9 @@ pub(crate) struct SegmentBytes {
     pub(crate) offset: Offset,
     pub(crate) synced: Offset,
     pub(crate) incarnation: Incarnation,
-    /// Added to append times: another life of a log has other ones.
+    /// A value added to append times, so that different incarnations of a log have different times.
     pub(crate) time_shift: u64,
-    /// Position and base offset of every group.
+    /// The file position and base offset of every write group.
     pub(crate) groups: Vec<(FilePosition, Offset)>,
 }
 
@@ -112,7 +112,7 @@ impl SegmentBytes {
         segment
     }
 
-    /// Writes a group of batches; the ones before it are then synced if `synced`.
+    /// Writes a group of batches. Its commit mark declares the records below `self.synced` as synced.
     pub(crate) fn group(&mut self, batches: &[Vec<u8>], flags: MarkFlags) {
         let (mut body, mut crc, mut offset) = (Vec::new(), 0, self.offset);
         for batch in batches {

@@ -1,8 +1,9 @@
-//! The tier of a core: the object store, the blocks of it that are held, and what was moved.
+//! Tiered storage for one core: the object store, a cache of its blocks, and transfer counters.
 //!
-//! A closed segment becomes two objects: the segment file up to its end, byte for byte, and its index. The manifest of the
-//! partition says which there are; nothing is believed because it lies in the store. Objects have the generation of the
-//! segment in their name, so another life of the same offsets, or another node that thinks it owns them, writes others.
+//! A closed segment is uploaded as two objects: an exact copy of the segment file up to its end, and its index. The
+//! partition's manifest lists the objects. An object is never trusted just because it exists in the store. Object names
+//! include the segment's generation, so another incarnation of the same offsets, or another node that believes it owns
+//! them, writes to different objects.
 
 mod agreed;
 mod cache;
@@ -30,34 +31,34 @@ pub(crate) use name::ObjectName;
 pub use name::object_keys;
 pub(crate) use object::RemoteFile;
 
-/// Counters of a core's tier since it was made, and what it holds now.
+/// Tiering statistics of one core: counters since the tier was created, and the current cache size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TierStats {
-    /// Segments uploaded.
+    /// The number of segments uploaded.
     pub uploads: u64,
-    /// Bytes of them and of their indexes.
+    /// The bytes uploaded, for both segments and indexes.
     pub uploaded_bytes: u64,
-    /// Reads of objects.
+    /// The number of reads from objects.
     pub downloads: u64,
-    /// Bytes that they brought.
+    /// The bytes downloaded.
     pub downloaded_bytes: u64,
     /// Objects deleted.
     pub deleted: u64,
-    /// Those among them that no manifest named.
+    /// The number of deleted objects that no manifest listed.
     pub orphans: u64,
-    /// Calls that failed.
+    /// The number of failed requests to the object store.
     pub errors: u64,
-    /// Times that what came from the store was not what went there.
+    /// The number of times that data read from the object store was corrupt.
     pub unsound: u64,
-    /// Blocks that were in memory.
+    /// The number of block reads served from the cache.
     pub cache_hits: u64,
-    /// Blocks that were not.
+    /// The number of block reads that missed the cache.
     pub cache_misses: u64,
-    /// Bytes of blocks in memory.
+    /// The current size of the block cache, in bytes.
     pub cached_bytes: u64,
 }
 
-/// The tier of a core. Clones are the same tier.
+/// A handle to the tiered storage of one core. Clones share the same state.
 #[derive(Clone)]
 pub struct Tier {
     shared: Rc<Shared>,
@@ -67,16 +68,17 @@ struct Shared {
     store: Rc<dyn RemoteStore>,
     cluster: u64,
     cache: RefCell<Cache>,
-    /// Blocks on their way, and the readers that wait for them.
+    /// The blocks being downloaded, each with the event that its readers wait on.
     coming: RefCell<BTreeMap<BlockKey, Rc<Event>>>,
     stats: Cell<TierStats>,
-    /// No work in the background before that; and how long the pause was.
+    /// The earliest time for the next background work, and the backoff to apply after the next failure.
     pause: Cell<(Monotonic, Duration)>,
-    /// The last read of the store failed.
+    /// True if the last read from the object store failed.
     reads_fail: Cell<bool>,
 }
 
-/// The place of a block that is being fetched; also given back if that is dropped.
+/// A guard for a block's entry in `coming`. It removes the entry and wakes the waiters, even if the download is
+/// cancelled.
 struct Fetching<'a> {
     tier: &'a Tier,
     key: BlockKey,
@@ -97,7 +99,8 @@ impl fmt::Debug for Tier {
 }
 
 impl Tier {
-    /// A tier in this store, below the name of the cluster, with so much memory for blocks.
+    /// Creates a tier that keeps its objects in `store` under the prefix of `cluster`, with a block cache of
+    /// `cache_bytes`.
     #[must_use]
     pub fn new(store: Rc<dyn RemoteStore>, cluster: u64, cache_bytes: u64) -> Self {
         let shared = Shared {
@@ -112,26 +115,26 @@ impl Tier {
         Self { shared: Rc::new(shared) }
     }
 
-    /// Counters.
+    /// Returns the current statistics.
     #[must_use]
     pub fn stats(&self) -> TierStats {
         let cached_bytes = self.shared.cache.borrow().held();
         TierStats { cached_bytes, ..self.shared.stats.get() }
     }
 
-    /// What the store is called.
+    /// Returns the name of the object store.
     #[must_use]
     pub fn name(&self) -> &str {
         self.shared.store.name()
     }
 
-    /// Whether the background may try now: the store did not fail a moment ago.
+    /// Returns whether background work may use the object store now, because no backoff is in effect.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         time::now() >= self.shared.pause.get().0
     }
 
-    /// The background met a failure, or none.
+    /// Records the outcome of background work. A failure starts an exponential backoff, and a success resets it.
     pub(crate) fn note_work(&self, failed: bool) {
         let (_, pause) = self.shared.pause.get();
         let next = if failed {
@@ -148,7 +151,7 @@ impl Tier {
         self.shared.stats.set(stats);
     }
 
-    /// Below which the objects of a partition lie.
+    /// Returns the key prefix of a partition's objects.
     pub(crate) fn prefix(&self, log: LogId, partition: PartitionId) -> String {
         format!("{}{partition}/", self.log_prefix(log))
     }
@@ -157,7 +160,7 @@ impl Tier {
         name::log_prefix(self.shared.cluster, log)
     }
 
-    /// Asks the store, for so long as a call may take, and counts what fails.
+    /// Awaits an object store request with the timeout for its operation, and counts failures.
     pub(crate) async fn ask<T>(
         &self,
         operation: Operation,
@@ -179,7 +182,7 @@ impl Tier {
         asked: impl Future<Output = Result<T, RemoteError>>,
     ) -> Result<T, RemoteError> {
         let answer = time::timeout(wait, asked).await.unwrap_or_else(|_| {
-            let problem = format!("no answer for {} s", wait.as_secs());
+            let problem = format!("no response within {} s", wait.as_secs());
             Err(RemoteError::new(operation, key, RemoteErrorKind::Away, problem))
         });
         if answer.is_err() {
@@ -192,21 +195,22 @@ impl Tier {
         &*self.shared.store
     }
 
-    /// Notes whether the store gave what a reader wanted, and says so when that changes.
+    /// Records whether a read from the object store succeeded, and logs when reads start to fail or recover.
     fn note_read(&self, failure: Option<&RemoteError>) {
         let failed_before = self.shared.reads_fail.replace(failure.is_some());
         match failure {
             Some(error) if !failed_before => {
-                tracing::warn!(%error, "the object store fails: records that are only there cannot be read");
+                tracing::warn!(%error, "object store reads are failing: records that are stored only there cannot be \
+                     read");
             }
             None if failed_before => {
-                tracing::info!("the object store gives what readers want again");
+                tracing::info!("object store reads have recovered");
             }
             _ => {}
         }
     }
 
-    /// Bytes of an object, from the store, for a reader that waits for them; in this memory if the store can use it.
+    /// Downloads a byte range of an object for a waiting reader. The store reuses `memory` as the buffer if it can.
     pub(crate) async fn get(
         &self,
         key: &str,
@@ -219,7 +223,7 @@ impl Tier {
         self.note_read(answer.as_ref().err());
         let bytes = answer?;
         if bytes.len() as u64 != wanted {
-            let problem = format!("{} bytes instead of {wanted}", bytes.len());
+            let problem = format!("received {} bytes instead of {wanted}", bytes.len());
             return Err(RemoteError::new(Operation::Get, key, RemoteErrorKind::Short, problem));
         }
         self.count(|stats| {
@@ -229,7 +233,7 @@ impl Tier {
         Ok(bytes)
     }
 
-    /// A block of an object, from memory or the store; reads that want it at the same time get the same.
+    /// Returns a block of an object from the cache or the object store. Concurrent reads of a block share one download.
     async fn block(&self, key: BlockKey, name: &str) -> Result<Block, RemoteError> {
         let shared = &*self.shared;
         loop {
@@ -245,7 +249,7 @@ impl Tier {
         shared.coming.borrow_mut().insert(key, Rc::default());
         let fetching = Fetching { tier: self, key };
         self.count(|stats| stats.cache_misses += 1);
-        // While the store is away no block goes for one that does not come.
+        // While reads are failing, do not evict cached blocks for a block that may never arrive.
         let memory = if shared.reads_fail.get() {
             Vec::new()
         } else {
@@ -257,7 +261,7 @@ impl Tier {
         Ok(block)
     }
 
-    /// Lists the objects below a prefix, page by page, and lets `each` look at every one.
+    /// Lists the objects under `prefix` page by page, and calls `each` for every object.
     pub(crate) async fn list(
         &self,
         prefix: &str,
@@ -280,10 +284,10 @@ impl Tier {
         Ok(())
     }
 
-    /// Deletes every object of a log that is gone. May be broken off and begun again.
+    /// Deletes every object of a deleted log. It is safe to cancel this call and run it again.
     ///
     /// # Errors
-    /// What the store said; some may be deleted.
+    /// Returns the object store's error. Some objects may already have been deleted.
     pub async fn delete_log(&self, log: LogId) -> Result<u64, RemoteError> {
         let (prefix, mut keys) = (self.log_prefix(log), Vec::new());
         self.list(&prefix, |object| keys.push(object.key)).await?;

@@ -1,8 +1,9 @@
-//! Transactions: which records readers do not see yet, and which they never will.
+//! Transaction state of a partition: which records are not yet visible to readers, and which were aborted.
 //!
-//! The records of a transaction lie among all others. Until its [marker](crate::batch::marker) comes, readers stop before the first of
-//! them; those of one that was aborted they step over. All of it follows from the headers of batches, so a recovery makes it again from the
-//! log. A batch counts once it is final and on stable storage. Until then it only holds readers up, and can be taken back.
+//! The records of a transaction are interleaved with other records. Until the transaction's
+//! [marker](crate::batch::marker) arrives, readers stop before its first record. Readers skip the records of an aborted
+//! transaction. All state is derived from batch headers, so recovery can rebuild it from the log. A batch is settled
+//! once it is committed and on stable storage. Until then it only blocks readers, and it can be rolled back.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -12,12 +13,12 @@ use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::TRANSACTION_PIECES_MAX;
 
-/// Bytes of a piece of a transaction, of an open one without its pieces, and of a step.
+/// The encoded sizes, in bytes, of an offset range, of an open transaction without its ranges, and of a `Step`.
 const PIECE_BYTES: usize = 16;
 const OPEN_BYTES: usize = 24;
 const STEP_BYTES: usize = 36;
 
-/// Batches of a session that follow each other, or a marker.
+/// A run of consecutive transactional batches from one producer session, or a transaction marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Step {
     session: SessionId,
@@ -26,44 +27,45 @@ struct Step {
     outcome: Option<Outcome>,
 }
 
-/// Whom records are for.
+/// The audience of a batch's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Readers {
-    /// Clients.
+    /// Clients read the records.
     Clients,
-    /// The log itself.
+    /// The records are control records for the log itself.
     Log,
-    /// They were aborted, or only say how a transaction ended.
+    /// The records are never read: they were aborted, or they are a transaction marker.
     Nobody,
 }
 
-/// A transaction without a marker.
+/// An open transaction, whose marker is not settled yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Open {
     since: Timestamp,
     pieces: Vec<Range<Offset>>,
 }
 
-/// The transactions of a partition.
+/// The transaction state of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Transactions {
     open: BTreeMap<SessionId, Open>,
-    /// Records that readers step over, in order, without neighbours that touch.
+    /// The offset ranges that readers skip, sorted, with adjacent ranges merged.
     aborted: Vec<Range<Offset>>,
-    /// What may still be taken back, in order.
+    /// The unsettled steps, which may still be rolled back, in offset order.
     recent: VecDeque<Step>,
-    /// Offset after the last batch that was noted.
+    /// The offset after the last recorded batch.
     end: Offset,
-    /// First offset that readers do not see yet.
+    /// The first offset that an undecided transaction hides from readers.
     stop: Option<Offset>,
-    /// The highest epoch of a coordinator that has sent a marker.
+    /// The highest coordinator epoch seen in a marker.
     coordinator: u32,
-    /// Sessions whose open transaction takes no more records. Only the leader knows them, and checkpoints omit them.
+    /// The producer sessions whose open transaction accepts no more records. Only the leader has this set, and recovery
+    /// checkpoints omit it.
     contested: BTreeSet<SessionId>,
 }
 
 impl Transactions {
-    /// Takes note of a batch, unless it was noted before.
+    /// Records a batch if it is transactional and not yet recorded.
     #[inline]
     pub(crate) fn note(&mut self, header: &BatchHeader) {
         if header.flags.contains(Flags::TRANSACTIONAL) {
@@ -74,7 +76,7 @@ impl Transactions {
     fn note_step(&mut self, header: &BatchHeader) {
         let is_new = header.owner.base_offset >= self.end;
         let Some(session) = header.session.filter(|_| is_new) else { return };
-        // With what compaction has removed before it: batches cover it, too.
+        // Include the gap that compaction left before the batch, because a batch also covers those offsets.
         let offsets = header.covered_from().max(self.end)..header.next_offset();
         let (session, outcome) = (session.id, header.outcome());
         if outcome.is_some() {
@@ -96,7 +98,8 @@ impl Transactions {
         }
     }
 
-    /// Everything below `until` is final and on stable storage, and `low` is the first offset that can be read.
+    /// Applies the steps below `until`, which must be committed and on stable storage. Drops the aborted ranges below
+    /// the low watermark `low`.
     pub(crate) fn settle(&mut self, until: Offset, low: Offset) {
         if self.recent.is_empty() {
             return;
@@ -117,7 +120,7 @@ impl Transactions {
         };
         let open = self.open.remove(&session);
         if let Some(open) = open.filter(|_| outcome == Outcome::Aborted) {
-            // With the marker, which is not for readers either, one piece may follow the other.
+            // Readers skip the marker too. Including it lets consecutive aborted ranges merge.
             for piece in open.pieces.into_iter().chain([offsets]) {
                 add(&mut self.aborted, piece);
             }
@@ -130,7 +133,7 @@ impl Transactions {
         self.stop = open.chain(recent).min();
     }
 
-    /// Takes back every batch at or above `end`.
+    /// Removes every batch at or above `end`.
     pub(crate) fn roll_back(&mut self, end: Offset) {
         while self.recent.pop_back_if(|step| step.offsets.start >= end).is_some() {}
         if let Some(last) = self.recent.back_mut() {
@@ -140,30 +143,30 @@ impl Transactions {
         self.find_stop();
     }
 
-    /// Whether another coordinator has taken the place of the one that sends a marker.
+    /// Returns whether the coordinator that sent `marker` has been replaced by one with a higher epoch.
     pub(crate) const fn is_outdated(&self, marker: &BatchHeader) -> bool {
         marker.schema_id < self.coordinator
     }
 
-    /// Whether a session has records that no marker follows.
+    /// Returns whether a producer session has transactional records that no marker follows.
     pub(crate) fn is_open(&self, session: SessionId) -> bool {
         let last = self.recent.iter().rfind(|step| step.session == session);
         last.map_or_else(|| self.open.contains_key(&session), |step| step.outcome.is_none())
     }
 
-    /// Closes the open transaction of a session, if there is one, to further records.
+    /// Makes a producer session's open transaction, if it has one, reject further records.
     pub(crate) fn contest(&mut self, session: SessionId) {
         if self.is_open(session) {
             self.contested.insert(session);
         }
     }
 
-    /// Whether the open transaction of a session was [contested](Self::contest).
+    /// Returns whether a producer session's open transaction was [contested](Self::contest).
     pub(crate) fn is_contested(&self, session: SessionId) -> bool {
         self.contested.contains(&session) && self.is_open(session)
     }
 
-    /// Whether the record at `offset` belongs to the transaction that a session has not ended yet.
+    /// Returns whether the record at `offset` belongs to a producer session's open transaction.
     pub(crate) fn is_in_open(&self, session: SessionId, offset: Offset) -> bool {
         for step in self.recent.iter().rev().filter(|step| step.session == session) {
             if step.outcome.is_some() || step.offsets.contains(&offset) {
@@ -174,23 +177,24 @@ impl Transactions {
         open.is_some_and(|open| open.pieces.iter().any(|piece| piece.contains(&offset)))
     }
 
-    /// Readers see nothing from here on, if there is a transaction whose outcome is not certain.
+    /// Returns the first offset that readers must not see because a transaction's outcome is not settled, if there is
+    /// one.
     #[inline]
     pub(crate) const fn stop(&self) -> Option<Offset> {
         self.stop
     }
 
-    /// The first piece of an aborted transaction that ends behind an offset.
+    /// Returns the first aborted range that ends after `offset`.
     pub(crate) fn aborted_behind(&self, offset: Offset) -> Option<&Range<Offset>> {
         self.aborted.get(self.aborted.partition_point(|piece| piece.end <= offset))
     }
 
-    /// Whether any of these records belongs to an aborted transaction.
+    /// Returns whether any record in `offsets` belongs to an aborted transaction.
     pub(crate) fn has_aborted(&self, offsets: &Range<Offset>) -> bool {
         self.aborted_behind(offsets.start).is_some_and(|piece| piece.start < offsets.end)
     }
 
-    /// These records were written anew, without any that were aborted.
+    /// Removes `offsets` from the aborted ranges, after those offsets were rewritten without their aborted records.
     pub(crate) fn forget(&mut self, offsets: &Range<Offset>) {
         let cut = |piece: Range<Offset>| {
             let before = piece.start..piece.end.min(offsets.start);
@@ -200,7 +204,7 @@ impl Transactions {
         self.aborted = pieces.filter(|piece| !piece.is_empty()).collect();
     }
 
-    /// Who reads the records of a batch that is settled.
+    /// Returns the audience of a settled batch.
     pub(crate) fn readers(&self, header: &BatchHeader) -> Readers {
         let offsets = header.owner.base_offset..header.next_offset();
         match header.flags {
@@ -211,19 +215,20 @@ impl Transactions {
         }
     }
 
-    /// Whether it takes no more transactions until compaction or retention has removed aborted ones.
+    /// Returns whether the range limit is reached. The partition then accepts no more transactions until compaction or
+    /// retention removes aborted ones.
     pub(crate) fn is_full(&self) -> bool {
         let open = self.open.values().map(|open| open.pieces.len()).sum::<usize>();
         self.aborted.len() + open + self.recent.len() >= TRANSACTION_PIECES_MAX
     }
 
-    /// The sessions whose transaction is open since before `time`.
+    /// Returns the producer sessions whose open transaction started before `time`.
     pub(crate) fn open_since(&self, time: Timestamp) -> Vec<SessionId> {
         let old = self.open.iter().filter(|(_, open)| open.since < time);
         old.map(|(session, _)| *session).collect()
     }
 
-    /// Appends all to a checkpoint.
+    /// Appends the state to a recovery checkpoint.
     pub(crate) fn encode(&self, builder: &mut Builder) {
         let pieces = |builder: &mut Builder, pieces: &[Range<Offset>]| {
             builder.u64(pieces.len() as u64);
@@ -245,7 +250,7 @@ impl Transactions {
         }
     }
 
-    /// Reads what [`Self::encode`] wrote.
+    /// Decodes the state that [`Self::encode`] wrote.
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Self, FormatError> {
         let (end, coordinator) = (Offset::new(fields.u64()?), fields.u32()?);
         let mut found = Self { end, coordinator, ..Self::default() };
@@ -261,7 +266,7 @@ impl Transactions {
                 0 => None,
                 1 => Some(Outcome::Aborted),
                 2 => Some(Outcome::Committed),
-                _ => return Err(FormatError::Field { field: "outcome of a transaction" }),
+                _ => return Err(FormatError::Field { field: "transaction outcome" }),
             };
             found.recent.push_back(Step { session, offsets, time, outcome });
         }
@@ -270,8 +275,8 @@ impl Transactions {
     }
 }
 
-/// Has a batch that is written anew belong to no transaction: its marker may not be there when the log is read again. It is to be sealed
-/// afterwards.
+/// Clears the transactional flag of a batch that is being rewritten, because its marker may be gone when the log is
+/// next read. The caller must seal the batch afterwards.
 pub(crate) fn release(
     batch: &mut [u8],
     header: &BatchHeader,
@@ -283,7 +288,7 @@ pub(crate) fn release(
     reflag(batch, if readers == Readers::Clients { Flags::NONE } else { Flags::CONTROL })
 }
 
-/// Whether a batch waits for the marker of a transaction, or did.
+/// Returns whether a batch holds records of a transaction, so that its visibility depends on a marker.
 pub(crate) fn is_held(header: &BatchHeader) -> bool {
     header.flags.contains(Flags::TRANSACTIONAL) && header.outcome().is_none()
 }
@@ -294,10 +299,10 @@ fn decode_pieces(fields: &mut Fields<'_>) -> Result<Vec<Range<Offset>>, FormatEr
     let pieces: Vec<Range<Offset>> = (0..count).map(piece).collect::<Result<_, FormatError>>()?;
     let is_sound = pieces.windows(2).all(|pair| pair[0].end < pair[1].start);
     let is_sound = is_sound && pieces.iter().all(|piece| piece.start < piece.end);
-    if is_sound { Ok(pieces) } else { Err(FormatError::Field { field: "piece of a transaction" }) }
+    if is_sound { Ok(pieces) } else { Err(FormatError::Field { field: "transaction offset range" }) }
 }
 
-/// Adds a piece where it belongs, as one with those that it touches.
+/// Inserts a range into the sorted `pieces`, merging it with the ranges that it overlaps or touches.
 fn add(pieces: &mut Vec<Range<Offset>>, mut piece: Range<Offset>) {
     let first = pieces.partition_point(|other| other.end < piece.start);
     let touched = pieces[first..].partition_point(|other| other.start <= piece.end);

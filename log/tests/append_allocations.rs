@@ -1,4 +1,4 @@
-//! Appending allocates nothing per record or batch: a counting allocator says so.
+//! Uses a counting allocator to check that appends allocate nothing per record or per batch.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -67,7 +67,7 @@ fn batch() -> Vec<u8> {
     builder.finish(None).unwrap()
 }
 
-/// Allocations of all `append` calls of a partition in steady state.
+/// Counts the allocations of all `append` calls on a partition in steady state.
 async fn allocations(config: PartitionConfig, level: Durability) -> usize {
     let (partition, _) = Partition::open(config, Rc::new(Ignore)).await.unwrap();
     let bytes = batch();
@@ -110,7 +110,7 @@ fn appends_allocate_per_group_and_not_per_batch_or_record() {
     let appends = BURSTS * APPENDS_PER_BURST;
     for (counted, storage) in measured.iter().zip(["durable", "memory"]) {
         let counted = counted.load(Ordering::SeqCst);
-        // A group of 32 batches takes a buffer, from the pool or from the heap.
+        // Each write group of 32 batches needs one buffer, from the pool or from the heap.
         assert!(counted * 4 < appends, "{storage}: {counted} allocations in {appends} appends");
     }
 }

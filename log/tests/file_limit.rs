@@ -1,6 +1,7 @@
-//! A partition that may not grow: refuses, says so, loses nothing, and goes on when it may.
+//! Tests that a partition whose files cannot grow rejects appends with an error, loses nothing, and resumes when space
+//! is available.
 //!
-//! Alone in its process, because the limit of file sizes belongs to the process.
+//! This test needs its own process, because the file size limit applies to the whole process.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::cell::RefCell;
@@ -90,7 +91,7 @@ async fn run(config: PartitionConfig) {
     assert!(partition.stats().no_space);
     assert_eq!(partition.watermarks().end.get(), number, "the refused batch took no offset");
     assert_eq!(read_all(&partition).await, number);
-    // What the refused batch was is sent again, once there is space, with the same sequence.
+    // Once there is space, resend the rejected batch with the same sequence number.
     limit_files(None);
     while let Err(error) = append(&partition, &sink, &batch(number)).await {
         assert!(matches!(error, AppendError::NoSpace(_)), "{error}");
@@ -104,7 +105,7 @@ async fn run(config: PartitionConfig) {
     partition.close().await;
 }
 
-/// Reads and verifies everything; returns how many records there are.
+/// Reads and verifies all records, and returns their number.
 async fn read_all(partition: &Partition) -> u64 {
     let (mut next, high) = (Offset::ZERO, partition.watermarks().high);
     while next < high {

@@ -1,6 +1,7 @@
-//! The command line of the benchmark: `pyralog bench ...`.
+//! The command line of `pyralog bench`.
 //!
-//! Flags of a scenario are named as its keys and hold the same text: they are laid over the file and read with it.
+//! Scenario flags have the same names and value syntax as the keys of a scenario file. They override the file and are
+//! parsed with it.
 
 #![expect(clippy::doc_markdown, reason = "doc comments here are help texts for a terminal")]
 
@@ -19,19 +20,19 @@ use crate::scenario::{Compression, Driver, Level, Partitioner, Proofs, Storage, 
     subcommand_negates_reqs = true,
     after_help = "\
 Examples:
-  pyralog bench                                       two minutes, everything, a page
+  pyralog bench                                       run the two-minute suite
   pyralog bench run single-synced
   pyralog bench run --arrivals poisson:100k --record-size 100B
   pyralog bench compare before.json after.json
 
-Without a command it starts a server in a temporary directory, measures what the machine allows and
-what the server reaches, prints a summary, and writes result.json and report.html."
+Without a command, bench starts a server in a temporary directory, measures the machine's limits
+and the server's performance, prints a summary, and writes result.json and report.html."
 )]
 pub struct BenchArgs {
-    /// What to do; the two-minute picture if nothing is said.
+    /// The subcommand. Without one, the two-minute suite runs.
     #[command(subcommand)]
     pub command: Option<BenchCommand>,
-    /// Where.
+    /// The directories and CPUs to use.
     #[command(flatten)]
     pub place: PlaceArgs,
 }
@@ -41,39 +42,39 @@ pub struct BenchArgs {
 pub enum BenchCommand {
     /// Run one scenario
     Run(Box<RunArgs>),
-    /// List the scenarios that come with the program
+    /// List the built-in scenarios
     List(ListArgs),
-    /// Measure only what the machine allows
+    /// Measure only the machine's limits (ceilings)
     Ceiling(CeilingArgs),
-    /// Measure what ids and counters cost
+    /// Measure the performance of ids and counters
     Seq(SeqArgs),
-    /// Measure what proofs, compaction and tiers cost
+    /// Measure the cost of proofs, compaction and tiering
     Life(LifeArgs),
     /// Compare two results
     Compare(CompareArgs),
-    /// Draw results as one HTML page
+    /// Render results as one HTML page
     Report(ReportArgs),
 }
 
-/// Where a benchmark runs, and where it writes.
+/// The directories and CPUs that a benchmark uses, and its output paths.
 #[derive(Args, Clone, Debug, Default)]
 pub struct PlaceArgs {
     /// Directory for results [default: pyralog-bench-results/DATE-TIME]
     #[arg(long, short = 'o', value_name = "DIR", help_heading = "Place")]
     pub out: Option<PathBuf>,
-    /// Write the result here as well, in a form to be kept: no seconds, no places of this machine
+    /// Also write a compact result for archiving, without per-second data or local paths
     #[arg(long, value_name = "FILE.json", help_heading = "Place")]
     pub store: Option<PathBuf>,
-    /// Disk to measure: the server's temporary directory is made here [default: the system's]
+    /// Directory on the disk to measure, for the server's data [default: the system's temp directory]
     #[arg(long, value_name = "DIR", help_heading = "Place")]
     pub data_dir: Option<PathBuf>,
-    /// Measure in memory (tmpfs) where a synced write costs nothing
+    /// Allow a data directory in memory (tmpfs), where synced writes cost nothing
     #[arg(long, help_heading = "Place")]
     pub allow_tmpfs: bool,
-    /// CPUs of the server, such as 0,2-3 [default: the first, one for each executor]
+    /// CPUs for the server, such as 0,2-3 [default: the first CPUs, one per executor]
     #[arg(long, value_name = "LIST", help_heading = "Place")]
     pub server_cpus: Option<String>,
-    /// CPUs of the load [default: those that the server does not have]
+    /// CPUs for the load generator [default: all that the server does not use]
     #[arg(long, value_name = "LIST", help_heading = "Place")]
     pub load_cpus: Option<String>,
 }
@@ -88,30 +89,31 @@ Examples:
   pyralog bench run --arrivals search:10k,1.5,5ms --per-arrival 100 --producers 8
   pyralog bench run single-synced --address 10.0.0.7:7400 --repetitions 3
 
-Without a name, a scenario of defaults is changed by the flags. docs/operate/benchmarks.md explains every key.")]
+Without a name, the flags apply to the default scenario.
+docs/operate/benchmarks.md explains every key.")]
 pub struct RunArgs {
-    /// A scenario of `bench list`, or a TOML file
+    /// A scenario name from `bench list`, or a TOML file
     #[arg(value_name = "NAME|FILE")]
     pub scenario: Option<String>,
     /// Measure this running server instead of starting one
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["data_dir", "server_cpus"])]
     pub address: Option<String>,
-    /// Process of that server, if it runs here: to see what it uses
+    /// Process id of that server, if it runs on this machine, to report its resource usage
     #[arg(long, value_name = "PID", requires = "address")]
     pub server_pid: Option<u32>,
-    /// Use TLS to that server, and trust the authority in this file
+    /// Connect to that server with TLS, and trust the CA certificate in this file
     #[arg(long, value_name = "FILE", requires = "address")]
     pub ca: Option<PathBuf>,
-    /// Print the scenario with all its keys as TOML, and run nothing
+    /// Print the scenario with all its keys as TOML instead of running it
     #[arg(long)]
     pub print: bool,
-    /// Measure the ceilings of the machine as well, to show shares of them
+    /// Also measure the machine's ceilings, and show results as a percentage of them
     #[arg(long)]
     pub ceilings: bool,
-    /// Keys of the scenario.
+    /// Overrides for the scenario's keys.
     #[command(flatten)]
     pub keys: Box<KeyArgs>,
-    /// Where.
+    /// The directories and CPUs to use.
     #[command(flatten)]
     pub place: PlaceArgs,
 }
@@ -123,13 +125,14 @@ Examples:
   pyralog bench seq
   pyralog bench seq --rounds 11 --data-dir /var/lib/pyralog-bench --json
 
-Dealing from memory, mode always against ftruncate + fdatasync, mode group against always, opening
-10,000 counters; then requests to a server of its own against pings. docs/concepts/sequencers.md explains them.")]
+Measures issuing ids from memory, mode always against ftruncate + fdatasync, mode group against
+always, and opening 10,000 counters. Then starts a server and compares requests with pings.
+docs/concepts/sequencers.md explains the modes.")]
 pub struct SeqArgs {
-    /// Rounds; each figure is a median over them
+    /// Number of rounds; each figure is the median of all rounds
     #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u32).range(1..=99))]
     pub rounds: u32,
-    /// Where.
+    /// The directories and CPUs to use.
     #[command(flatten)]
     pub place: PlaceArgs,
 }
@@ -142,25 +145,26 @@ Examples:
   pyralog bench life hashing --rounds 11
   pyralog bench life tier compaction --data-dir /var/lib/pyralog-bench --json
 
-hashing     synced ingest with integrity none, hash and signed in turn, and how far the tree lags
-notary      commitments into a signed log, until a signed checkpoint holds them all
-compaction  1 GiB with 10 million keys within two budgets of memory
-foreground  ingest beside a compaction and without one in turn
-tier        segments in an object store (a directory), read by the log and directly in turn
+hashing     synced ingest with integrity none, hash and signed, and the lag of the Merkle tree
+notary      appending commitments to a signed log, until a signed checkpoint covers them all
+compaction  compacting 1 GiB with 10 million keys, under two memory budgets
+foreground  ingest with and without a concurrent compaction
+tier        reading segments in an object store (a directory) through the log and directly
 
-Without a part all of them run, some ten minutes at five rounds. Every round measures each subject
-right after what it is compared with. It takes 4 GiB of disk. docs/operate/benchmarks.md explains them.")]
+Without PART, all parts run, which takes about ten minutes at five rounds. Every round measures
+each subject right after its baseline. The benchmark needs 4 GiB of disk space.
+docs/operate/benchmarks.md explains the parts.")]
 pub struct LifeArgs {
-    /// What to measure [default: everything]
+    /// Parts to measure [default: all]
     #[arg(value_name = "PART", value_enum, hide_possible_values = true)]
     pub parts: Vec<LifePart>,
-    /// Rounds; each figure is a median over them
+    /// Number of rounds; each figure is the median of all rounds
     #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u32).range(1..=99))]
     pub rounds: u32,
-    /// Divide amounts of data by this, to try it: the figures then mean nothing
+    /// Divide all data volumes by N for a quick trial; the figures are then meaningless
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=1000))]
     pub divide: u64,
-    /// Where.
+    /// The directories and CPUs to use.
     #[command(flatten)]
     pub place: PlaceArgs,
 }
@@ -168,126 +172,126 @@ pub struct LifeArgs {
 /// A part of `bench life`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 pub enum LifePart {
-    /// What hashing costs synced ingest.
+    /// The cost of hashing for synced ingest.
     Hashing,
-    /// Commitments into a signed log.
+    /// Appending commitments to a signed log.
     Notary,
-    /// How fast a compaction is, and how much memory it takes.
+    /// The speed and memory use of compaction.
     Compaction,
-    /// What a compaction costs the foreground.
+    /// The impact of compaction on concurrent ingest.
     Foreground,
     /// Reads of segments in the object store.
     Tier,
 }
 
-/// Keys of a scenario as flags.
+/// Scenario keys as command-line flags.
 #[derive(Args, Clone, Debug, Default, Serialize)]
 #[command(next_help_heading = "Scenario")]
 pub struct KeyArgs {
-    /// Name in the result
+    /// Name of the scenario in the result
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Seed of arrivals, sizes, keys and payloads
+    /// Random seed for arrivals, sizes, keys and payloads
     #[arg(long, value_name = "N")]
     pub seed: Option<i64>,
-    /// What speaks to the server
+    /// Load driver: client (the client library) or frames (prebuilt batches)
     #[arg(long, value_name = "DRIVER", value_enum, hide_possible_values = true)]
     pub driver: Option<Driver>,
     /// append, tail, catch-up, mixed, idle or lookup
     #[arg(long, short = 'w', value_name = "WORKLOAD", value_enum, hide_possible_values = true)]
     pub workload: Option<Workload>,
-    /// closed:IN_FLIGHT, constant:RATE, poisson:RATE, bursts:RATE,BURST,PERIOD, ramp:FROM..TO or
-    /// search:FROM,FACTOR,P99; rates are records a second
+    /// Arrival process: closed:`IN_FLIGHT`, constant:RATE, poisson:RATE, bursts:RATE,BURST,PERIOD, ramp:FROM..TO or
+    /// search:FROM,FACTOR,P99; rates are in records per second
     #[arg(long, short = 'a', value_name = "PROCESS")]
     pub arrivals: Option<String>,
-    /// Records of one arrival
+    /// Records per arrival
     #[arg(long, value_name = "N")]
     pub per_arrival: Option<u32>,
-    /// Bytes of a value: SIZE, uniform:MIN..MAX or lognormal:MEDIAN,SIGMA,MAX
+    /// Size of each value: SIZE, uniform:MIN..MAX or lognormal:MEDIAN,SIGMA,MAX
     #[arg(long, value_name = "SIZE")]
     pub record_size: Option<String>,
-    /// none, uniform:COUNT or zipf:COUNT,S
+    /// Key distribution: none, uniform:COUNT or zipf:COUNT,S
     #[arg(long, value_name = "KEYS")]
     pub keys: Option<String>,
-    /// incompressible or compressible:RATIO
+    /// Content of values: incompressible or compressible:RATIO
     #[arg(long, value_name = "PAYLOAD")]
     pub payload: Option<String>,
-    /// Producers
+    /// Number of producers
     #[arg(long, value_name = "N")]
     pub producers: Option<u32>,
-    /// Consumers of tail, catch-up and mixed
+    /// Number of consumers, for the tail, catch-up and mixed workloads
     #[arg(long, value_name = "N")]
     pub consumers: Option<u32>,
-    /// Client instances that the producers share; 0 is one each
+    /// Number of client instances that the producers share; 0 means one per producer
     #[arg(long, value_name = "N")]
     pub connections: Option<u32>,
-    /// Connections that do nothing (workload idle)
+    /// Number of idle connections, for the idle workload
     #[arg(long, value_name = "N")]
     pub idle_connections: Option<u32>,
-    /// Partitions of the log
+    /// Number of partitions in the log
     #[arg(long, short = 'p', value_name = "N")]
     pub partitions: Option<u32>,
-    /// Where records without a key go: sticky, fixed or spread
+    /// Partitioner for records without a key: sticky, fixed or spread
     #[arg(long, value_name = "WAY", value_enum, hide_possible_values = true)]
     pub partitioner: Option<Partitioner>,
-    /// When an append is acknowledged: memory, written or synced
+    /// Durability required to acknowledge an append: memory, written or synced
     #[arg(long, short = 'd', value_name = "LEVEL", value_enum, hide_possible_values = true)]
     pub durability: Option<Level>,
-    /// Where the log lives: durable or memory
+    /// Storage of the log: durable or memory
     #[arg(long, value_name = "PLACE", value_enum, hide_possible_values = true)]
     pub storage: Option<Storage>,
-    /// What can be proven of the records: none, hash or signed
+    /// Integrity level of the log, for proofs: none, hash or signed
     #[arg(long, value_name = "LEVEL", value_enum, hide_possible_values = true)]
     pub integrity: Option<Proofs>,
     /// Size of segment files
     #[arg(long, value_name = "SIZE")]
     pub segment_bytes: Option<String>,
-    /// Bytes of a partition beyond which its oldest segments go
+    /// Size of a partition above which its oldest segments are deleted
     #[arg(long, value_name = "SIZE")]
     pub retention_bytes: Option<String>,
-    /// Budget of each partition of a log in memory
+    /// Memory budget of each partition of an in-memory log
     #[arg(long, value_name = "SIZE")]
     pub memory_bytes: Option<String>,
-    /// Bytes from which the client's batch is full
+    /// Size at which a producer's batch is full
     #[arg(long, value_name = "SIZE")]
     pub batch_bytes: Option<String>,
-    /// How long the client's batch waits for company
+    /// Time that a producer waits for more records before it sends a batch
     #[arg(long, value_name = "DURATION")]
     pub linger: Option<String>,
-    /// Batches of a partition in flight
+    /// Maximum number of batches in flight per partition
     #[arg(long, value_name = "N")]
     pub in_flight: Option<u32>,
-    /// Bytes without outcome from which the client makes its caller wait
+    /// Unacknowledged bytes at which a producer blocks its caller
     #[arg(long, value_name = "SIZE")]
     pub buffer_bytes: Option<String>,
     /// Compression of batches: none, lz4 or zstd
     #[arg(long, short = 'z', value_name = "CODEC", value_enum, hide_possible_values = true)]
     pub codec: Option<Compression>,
-    /// Bytes that a consumer's fetch asks for
+    /// Bytes that a consumer requests per fetch
     #[arg(long, value_name = "SIZE")]
     pub fetch_bytes: Option<String>,
-    /// Bytes written before catch-up and mixed begin
+    /// Bytes to write before the catch-up and mixed workloads start
     #[arg(long, value_name = "SIZE")]
     pub fill: Option<String>,
-    /// Time before counting begins
+    /// Warm-up time before the measurement starts
     #[arg(long, value_name = "DURATION")]
     pub warm_up: Option<String>,
-    /// Time that is counted
+    /// Duration of the measurement
     #[arg(long, short = 'm', value_name = "DURATION")]
     pub measure: Option<String>,
-    /// Bytes after which it ends, if they come first
+    /// End the measurement early after this many bytes
     #[arg(long, value_name = "SIZE")]
     pub measure_bytes: Option<String>,
-    /// How often to run it
+    /// Number of times to run the scenario
     #[arg(long, short = 'n', value_name = "N")]
     pub repetitions: Option<u32>,
-    /// Executors of the server
+    /// Number of executors (cores) of the server
     #[arg(long, value_name = "N")]
     pub shards: Option<u32>,
-    /// How long an idle executor looks for work before it sleeps
+    /// Time that an idle executor polls for work before it sleeps
     #[arg(long, value_name = "DURATION")]
     pub spin: Option<String>,
-    /// Another setting of the server (repeatable)
+    /// Additional server setting (repeatable)
     #[arg(long = "server-set", value_name = "SECTION.KEY=VALUE")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<String>,
@@ -308,10 +312,10 @@ Examples:
   pyralog bench ceiling
   pyralog bench ceiling --data-dir /var/lib --seconds 60")]
 pub struct CeilingArgs {
-    /// How long all of it may take
+    /// Total time for the measurements, in seconds
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub seconds: u64,
-    /// Where.
+    /// The directories and CPUs to use.
     #[command(flatten)]
     pub place: PlaceArgs,
 }
@@ -323,10 +327,10 @@ Examples:
   pyralog bench compare before.json after.json
   pyralog bench compare before.json after.json --json")]
 pub struct CompareArgs {
-    /// The result to compare with
+    /// The baseline result
     #[arg(value_name = "A.json")]
     pub first: PathBuf,
-    /// The result that is compared
+    /// The result to compare with the baseline
     #[arg(value_name = "B.json")]
     pub second: PathBuf,
 }
@@ -338,41 +342,41 @@ Examples:
   pyralog bench report result.json -o report.html
   pyralog bench report before.json after.json -o both.html")]
 pub struct ReportArgs {
-    /// Results to draw
+    /// Result files to render
     #[arg(value_name = "FILE.json", required = true)]
     pub files: Vec<PathBuf>,
-    /// The page to write
+    /// The HTML file to write
     #[arg(long, short = 'o', value_name = "FILE.html", default_value = "report.html")]
     pub out: PathBuf,
 }
 
 impl KeyArgs {
-    /// The flags that were given, as keys of a scenario.
+    /// Returns the flags that were given, as a table of scenario keys.
     ///
     /// # Panics
-    /// Never: they are texts and numbers.
+    /// Never panics, because all values are strings or numbers.
     #[must_use]
     pub fn table(&self) -> toml::Table {
-        toml::Table::try_from(self).expect("texts and numbers can be written as TOML")
+        toml::Table::try_from(self).expect("strings and numbers can be serialized as TOML")
     }
 }
 
-/// Reads a list of CPUs: `0,2-3`.
+/// Parses a list of CPUs, such as `0,2-3`.
 ///
 /// # Errors
-/// [`Failure::Usage`] if it is none, or one of them is not among `allowed`.
+/// Returns [`Failure::Usage`] if `text` is not a valid list, or if it contains a CPU that is not in `allowed`.
 pub(crate) fn cpu_list(flag: &str, text: &str, allowed: &[u32]) -> Result<Vec<u32>, Failure> {
     let wrong = |why: String| Failure::Usage(format!("--{flag} {text}: {why}"));
     let mut cpus = Vec::new();
     for part in text.split(',').map(str::trim) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let read = |cpu: &str| {
-            cpu.parse::<u32>().map_err(|_| wrong("a list such as 0,2-3 is wanted".to_owned()))
+            cpu.parse::<u32>().map_err(|_| wrong("expected a list such as 0,2-3".to_owned()))
         };
         let range = read(first)?..=read(last)?;
         let absent = range.clone().find(|cpu| !allowed.contains(cpu));
         if let Some(cpu) = absent.or_else(|| range.is_empty().then_some(*range.start())) {
-            return Err(wrong(format!("CPU {cpu} is not one of this process's {allowed:?}")));
+            return Err(wrong(format!("CPU {cpu} is not available to this process, which may use {allowed:?}")));
         }
         cpus.extend(range);
     }

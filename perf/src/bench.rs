@@ -1,4 +1,4 @@
-//! The commands: from arguments to files and a summary.
+//! Runs the `bench` commands: turns their arguments into result files and a summary.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,23 +21,23 @@ use crate::scenario::{BuiltIn, Driver, Scenario, built_in, built_ins};
 use crate::server::{self, Place, Server, cpus};
 use crate::{life, memory, sequencers, suite, summary};
 
-/// Exit code of a process that a second Ctrl-C ends.
+/// The exit code when a second Ctrl-C terminates the process.
 const INTERRUPTED: i32 = 130;
 
-/// For whom a command prints.
+/// The output format of a command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Form {
-    /// People.
+    /// Human-readable text.
     Text,
-    /// Programs: one JSON document on standard output, nothing on the way.
+    /// One JSON document on standard output, without progress messages.
     Json,
 }
 
 /// Runs a command of `pyralog bench`.
 ///
 /// # Errors
-/// What went wrong, by what the caller can do about it. A run whose numbers must not be used is an error as well, after
-/// its result was written.
+/// Returns a `Failure`, classified by what the caller can do about it. An invalid run is also an error, which is
+/// returned after its result is written.
 pub fn run(args: &BenchArgs, form: Form) -> Result<(), Failure> {
     match &args.command {
         None => suite::run(&args.place, form),
@@ -51,7 +51,7 @@ pub fn run(args: &BenchArgs, form: Form) -> Result<(), Failure> {
     }
 }
 
-/// Where benchmarks run, once it has been decided.
+/// The resolved data directory and CPU assignment for benchmarks.
 pub(crate) struct Grounds {
     pub(crate) parent: PathBuf,
     pub(crate) load_cpus: Vec<u32>,
@@ -62,7 +62,7 @@ pub(crate) struct Grounds {
 }
 
 impl Grounds {
-    /// Decides, takes signals, and binds this process to the CPUs of the load.
+    /// Resolves the data directory and the CPUs of the server and the load generator, and installs the signal handlers.
     pub(crate) fn new(place: &PlaceArgs, shards: u32) -> Result<Self, Failure> {
         let parent = server::parent(place.data_dir.as_deref(), place.allow_tmpfs)?;
         let all_cpus = cpus()?;
@@ -84,13 +84,14 @@ impl Grounds {
         Ok(grounds)
     }
 
-    /// CPUs of a server with so many executors.
+    /// Returns the CPUs for a server with `shards` executors.
     pub(crate) fn server_cpus(&self, shards: u32) -> Vec<u32> {
         let wanted = (shards as usize).clamp(1, self.all_cpus.len());
         self.server_cpus.clone().unwrap_or_else(|| self.all_cpus[..wanted].to_vec())
     }
 
-    /// Gives the load what a server with so many executors leaves, or everything if that is nothing.
+    /// Assigns the load generator the CPUs that a server with `shards` executors leaves free, or all CPUs if none are
+    /// free.
     pub(crate) fn share(&mut self, shards: u32) {
         if self.load_given {
             return;
@@ -103,22 +104,22 @@ impl Grounds {
         }
     }
 
-    /// What a reader must know if server and load use the same CPUs.
+    /// Returns a warning if the server and the load generator share CPUs.
     pub(crate) fn warning(&self, shards: u32) -> Option<String> {
         let server = self.server_cpus(shards);
         let shared: Vec<u32> =
             self.load_cpus.iter().copied().filter(|cpu| server.contains(cpu)).collect();
         (!shared.is_empty()).then(|| {
-            format!("server and load share CPUs {shared:?}: rates and latencies are worse than they need be")
+            format!("the server and the load generator share CPUs {shared:?}, which lowers throughput and raises latency")
         })
     }
 
-    /// All CPUs that this process may use.
+    /// Returns all CPUs that this process may use.
     pub(crate) fn all_cpus(&self) -> &[u32] {
         &self.all_cpus
     }
 
-    /// Ends what is going on if somebody asked for it.
+    /// Returns `Failure::Interrupted` if a signal was received.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if self.interrupted.load(Ordering::Relaxed) { Err(Failure::Interrupted) } else { Ok(()) }
     }
@@ -128,8 +129,8 @@ impl Grounds {
         self.serve_on(scenario, self.server_cpus(scenario.shards))
     }
 
-    /// Starts one whose cores have the first CPUs, as any server's, and whose other threads have the rest of all CPUs,
-    /// together with the load; unless its CPUs were given.
+    /// Starts a server that may use all CPUs, unless its CPUs were given. Its cores use the first CPUs as usual, and
+    /// its other threads share the rest with the load generator.
     pub(crate) fn serve_on_all(&self, scenario: &Scenario) -> Result<Server, Failure> {
         let cpus = self.server_cpus.clone().unwrap_or_else(|| self.all_cpus.clone());
         self.serve_on(scenario, cpus)
@@ -138,13 +139,13 @@ impl Grounds {
     fn serve_on(&self, scenario: &Scenario, cpus: Vec<u32>) -> Result<Server, Failure> {
         let place = Place { parent: self.parent.clone(), cpus };
         if scenario.idle_connections > 0 {
-            // The server inherits the limit.
+            // Raise the limit first, so that the server inherits it.
             raise_file_limit(scenario.idle_connections)?;
         }
         Server::start(scenario, &place)
     }
 
-    /// How runs on a server of ours are set.
+    /// Returns the settings for runs against a server that the benchmark started.
     pub(crate) fn setting(&self, server: &Server) -> Setting {
         Setting {
             address: server.address().to_owned(),
@@ -156,11 +157,11 @@ impl Grounds {
     }
 }
 
-/// The first signal ends the run in order; the second ends the process.
+/// Installs the signal handlers. The first signal stops the run gracefully, and the second terminates the process.
 fn take_signals() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        // The order matters: at the first signal the flag is not yet set when this looks at it.
+        // The order matters: on the first signal, the shutdown handler must run before the flag is set.
         signal_hook::flag::register_conditional_shutdown(signal, INTERRUPTED, Arc::clone(&flag))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&flag)))
             .context("cannot handle signals")?;
@@ -168,7 +169,7 @@ fn take_signals() -> Result<Arc<AtomicBool>, Failure> {
     Ok(flag)
 }
 
-/// `bench run`.
+/// Runs `bench run`.
 fn one(args: &RunArgs, form: Form) -> Result<(), Failure> {
     let scenario = read_scenario(args)?;
     if args.print {
@@ -202,19 +203,19 @@ fn one(args: &RunArgs, form: Form) -> Result<(), Failure> {
     summary::write(&file, &args.place, form)
 }
 
-/// TLS, if the flags ask for it.
+/// Returns the connection security, which uses TLS if `--ca` was given.
 fn security(args: &RunArgs, scenario: &Scenario) -> Result<Security, Failure> {
     let Some(ca) = &args.ca else { return Ok(Security::default()) };
     if scenario.driver == Driver::Frames || scenario.idle_connections > 0 {
         return Err(Failure::Usage(
-            "--ca: the driver frames and idle connections have no TLS".into(),
+            "--ca: the frames driver and idle connections do not support TLS".into(),
         ));
     }
     let tls = Tls::trusting(ca).map_err(|error| Failure::Usage(error.to_string()))?;
     Ok(Security::default().with_tls(tls))
 }
 
-/// Every repetition of a scenario on a server of its own.
+/// Starts a dedicated server for a scenario and runs all its repetitions.
 pub(crate) fn on_own_server(
     scenario: &Scenario,
     grounds: &Grounds,
@@ -254,7 +255,7 @@ fn repeat(scenario: &Scenario, setting: &Setting, live: &mut Live) -> Result<Vec
     Ok(runs)
 }
 
-/// What is written: with the shares of the ceilings.
+/// Builds the result file, and computes each run's share of the ceilings.
 pub(crate) fn file(
     began_us: i64,
     ceilings: Vec<Ceiling>,
@@ -270,7 +271,7 @@ pub(crate) fn file(
     ResultFile { format: FORMAT.to_owned(), began_us, command, environment, ceilings, runs }
 }
 
-/// The scenario that the arguments name, with their flags over it.
+/// Loads the scenario that the arguments name, and applies the flags as overrides.
 fn read_scenario(args: &RunArgs) -> Result<Scenario, Failure> {
     let Some(name) = &args.scenario else { return Scenario::read("", args.keys.table()) };
     if let Some(BuiltIn { text, .. }) = built_ins().iter().find(|built_in| built_in.name == name) {
@@ -280,7 +281,7 @@ fn read_scenario(args: &RunArgs) -> Result<Scenario, Failure> {
     if !path.exists() {
         let names: Vec<&str> = built_ins().iter().map(|built_in| built_in.name).collect();
         return Err(Failure::Usage(format!(
-            "there is no scenario and no file {name}; scenarios are {}",
+            "{name} is neither a built-in scenario nor a file; the built-in scenarios are {}",
             names.join(", ")
         )));
     }
@@ -292,7 +293,7 @@ fn read_scenario(args: &RunArgs) -> Result<Scenario, Failure> {
     Scenario::read(&text, args.keys.table())
 }
 
-/// `bench list`.
+/// Runs `bench list`.
 fn list(form: Form) -> Result<(), Failure> {
     let mut scenarios = Vec::new();
     for BuiltIn { name, .. } in built_ins() {

@@ -1,8 +1,9 @@
-//! What limits the server in a scenario, as one sentence, from what was used and what would have been possible.
+//! Describes a scenario's bottleneck in one sentence, by comparing resource usage with the ceilings.
 //!
-//! There are three kinds of answers. Something is at its limit: a thread of the server, a ceiling of the machine, or the
-//! generator, which spoils the measurement. Nothing is, because the load was paced or because each request waits for the
-//! one before. Or nothing is and should be, and then the time goes into waiting.
+//! There are three kinds of conclusion. First, a resource is saturated: a server thread, a ceiling of the machine, or
+//! the load generator, which invalidates the measurement. Second, nothing is saturated, because the load was paced or
+//! because each request waits for the previous one. Third, nothing is saturated although something should be, so the
+//! time is spent waiting.
 
 #[cfg(test)]
 mod tests;
@@ -13,26 +14,28 @@ use crate::result::{CeilingName, Run, Unit};
 use crate::statistics::median;
 use crate::{quantity, words};
 
-/// From here on something counts as being at its limit: what is left is within the noise and the pauses between batches.
+/// The utilization at which a resource counts as saturated. The remainder is within the noise and the gaps between
+/// batches.
 const AT_LIMIT: f64 = 0.85;
 
-/// The same for a thread of the generator, which sends what it is told to and has less reason to be busy.
+/// The saturation threshold for a load generator thread, which only sends its scheduled load and has less reason to be
+/// busy.
 const GENERATOR_AT_LIMIT: f64 = 0.95;
 
-/// Ceilings that a sentence names, the nearest first: the others are further away and stand in the table.
+/// The number of ceilings that the sentence mentions, most utilized first. The others appear only in the table.
 const RATES_SAID: usize = 2;
 
-/// What was found out about a scenario; medians over its runs.
+/// The utilization figures of a scenario, as medians over its runs.
 struct Facts {
     core: Option<f64>,
     generator: f64,
-    /// The nearest first.
+    /// The share of each throughput ceiling that was reached, highest first.
     rates: Vec<(CeilingName, f64)>,
     latency: Option<(CeilingName, f64)>,
     open_loop: bool,
 }
 
-/// What limits the server in these runs of one scenario. `None` without runs, or if nothing is known of any limit.
+/// Describes the bottleneck in these runs of one scenario. Returns `None` if there are no runs or no utilization data.
 #[must_use]
 pub fn sentence(runs: &[&Run]) -> Option<String> {
     let facts = Facts::of(runs)?;
@@ -63,7 +66,7 @@ impl Facts {
         })
     }
 
-    /// What is known, in clauses.
+    /// Returns the observations, one clause each.
     fn seen(&self) -> Vec<String> {
         let core = self.core.map(|busy| format!("the server's core is {} busy", percent(busy)));
         let rates = self.rates.iter().take(RATES_SAID).map(|(name, share)| {
@@ -75,15 +78,16 @@ impl Facts {
         core.into_iter().chain(rates).chain(latency).collect()
     }
 
-    /// Whether generator and server, together, are busy all the time: while one works the other has nothing to do.
+    /// Returns whether the busy times of the load generator and the server add up to about 100 %, which suggests that
+    /// each waits while the other works.
     fn takes_turns(&self) -> bool {
         self.core.is_some_and(|core| core + self.generator >= GENERATOR_AT_LIMIT)
     }
 
-    /// What follows from it.
+    /// Returns the conclusion that follows from the observations.
     fn conclusion(&self) -> String {
         if self.latency.is_some() && !self.open_loop {
-            // However busy the core: between two requests it only looks whether there is another.
+            // The core's utilization is irrelevant here, because between requests the core only polls for the next one.
             return "each request waits for the one before, so latency is the limit".to_owned();
         }
         let core = self.core.is_some_and(|busy| busy >= AT_LIMIT);
@@ -110,12 +114,12 @@ impl Facts {
     }
 }
 
-/// A share, whole: a sentence is no table.
+/// Formats a share as a whole percentage, which is precise enough for a sentence.
 fn percent(share: f64) -> String {
     format!("{:.0} %", share * 100.0)
 }
 
-/// "A, b and c", with a capital.
+/// Joins `parts` as "A, b and c", and capitalizes the first letter.
 fn list(parts: &[String]) -> String {
     let text = match parts {
         [most @ .., last] if !most.is_empty() => format!("{} and {last}", most.join(", ")),

@@ -1,13 +1,13 @@
-//! Ceilings: what the machine and the kernel allow, with nothing of Pyralog's protocol in the way.
+//! Ceilings: the limits of the machine and the kernel, measured without Pyralog's protocol.
 //!
-//! Every rate is taken where the server takes it: on a core of our runtime, bound to the server's processor, through
-//! the sockets, files and lanes that the server uses. The other side of a connection is a plain thread on the
-//! load's processor.
+//! Every rate is measured the way the server would achieve it: on a core of Pyralog's runtime, pinned to the server's
+//! CPU, and through the same sockets, files and lanes. The peer of a connection is a plain thread on the load
+//! generator's CPU.
 //!
-//! A machine drifts: its host gives it more or less processor, disk and memory bandwidth from second to second. So the
-//! ceilings are measured in rounds, each of them for a short time in every round, and a drift meets all of them alike.
-//! Rejected: one ceiling after the other, which compares the first minute of one with the second of another. Before the
-//! rounds comes a shorter one that is thrown away.
+//! A machine's performance drifts, because its host gives it varying CPU, disk and memory bandwidth from second to
+//! second. The ceilings are therefore measured in rounds. Each round samples every ceiling briefly, so drift affects
+//! all of them equally. Measuring them one after the other would compare values from different minutes. A shorter
+//! warm-up round runs first and is discarded.
 
 mod disk;
 mod lane;
@@ -32,12 +32,12 @@ use crate::words;
 use disk::Ground;
 pub(crate) use text::table;
 
-/// A budget for all ceilings that is enough for a picture.
+/// A time budget for all ceilings that is enough for an overview.
 pub const QUICK: Duration = Duration::from_secs(10);
-/// A budget for all ceilings that is enough for a comparison.
+/// A time budget for all ceilings that is enough for a comparison.
 pub const FULL: Duration = Duration::from_mins(1);
 
-/// All of them, in the order in which a round measures them.
+/// All ceilings, in the order in which a round measures them.
 pub const ALL: [CeilingName; 14] = [
     CeilingName::TcpReceive,
     CeilingName::TcpSend,
@@ -55,40 +55,40 @@ pub const ALL: [CeilingName; 14] = [
     CeilingName::Lane,
 ];
 
-/// Rounds of a budget that allows for them: an odd number, so that a median is one of the samples.
+/// The maximum number of rounds. It is odd, so that the median is one of the samples.
 const ROUNDS_MAX: u32 = 11;
-/// Fewer say nothing about the spread.
+/// The minimum number of rounds. Fewer samples cannot show the spread.
 const ROUNDS_MIN: u32 = 3;
-/// A sample that is shorter is mostly the start of a connection.
+/// The preferred minimum duration of a sample. A shorter sample mostly measures connection startup.
 const SLICE_MIN: Duration = Duration::from_millis(150);
-/// However small the budget, a sample is that long: one answer of every kind fits in.
+/// The minimum duration of a sample under any budget, long enough for one response of every kind.
 const SLICE_LEAST: Duration = Duration::from_millis(5);
-/// What a sample takes beyond its slice: connections, threads, reserving a file again.
+/// The setup time of a sample beyond its slice, for connections, threads and preallocating a file again.
 const OVERHEAD: Duration = Duration::from_millis(15);
-/// Share of a slice that the round before the first takes.
+/// The factor by which a warm-up sample is shorter than a regular sample.
 const WARM_UP: u32 = 5;
-/// A sample that takes this much longer than its slice hangs.
+/// The time beyond its slice after which a sample is considered hung.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What to measure, where, and for how long.
+/// The options of a ceiling measurement.
 #[derive(Clone, Debug)]
 pub struct CeilingOptions {
-    /// The directory whose file system is measured. Nothing is left in it, however the measurement ends.
+    /// The directory whose file system is measured. No files are left in it, regardless of how the measurement ends.
     pub directory: PathBuf,
-    /// Processor of the runtime's core: the server's.
+    /// The CPU of the runtime's core, which is the server's CPU.
     pub server_cpu: usize,
-    /// Processor of the other side. May be the same where there is only one.
+    /// The CPU of the peer. It may equal `server_cpu` if there is only one CPU.
     pub load_cpu: usize,
-    /// How long the runtime's core looks for work before it sleeps: the server's setting.
+    /// The time that the runtime's core polls for work before it sleeps, as configured for the server.
     pub spin: Duration,
-    /// How long all of it may take, about.
+    /// The approximate total duration of the measurement.
     pub budget: Duration,
-    /// Which ceilings; all if empty.
+    /// The ceilings to measure. An empty list selects all.
     pub only: Vec<CeilingName>,
 }
 
 impl CeilingOptions {
-    /// All ceilings: the core on the first processor that the process may use, the load on the second.
+    /// Creates options for all ceilings, with the core on the first available CPU and the peer on the second.
     #[must_use]
     pub fn new(directory: PathBuf, budget: Duration) -> Self {
         let cpus = probe::cpus();
@@ -98,11 +98,11 @@ impl CeilingOptions {
     }
 }
 
-/// Measures the ceilings, in the order of [`ALL`]. From an ordinary thread.
+/// Measures the ceilings in the order of [`ALL`]. Call this from an ordinary thread, not from a core.
 ///
 /// # Errors
-/// If the processors are not ours, the machine has no usable `io_uring`, or the directory's file system is too full, or
-/// cannot do direct I/O.
+/// Fails if the process may not use the CPUs, if `io_uring` is unavailable, or if the directory's file system is too
+/// full or does not support direct I/O.
 pub fn measure(options: &CeilingOptions) -> anyhow::Result<Vec<Ceiling>> {
     let allowed = probe::cpus();
     for cpu in [options.server_cpu, options.load_cpu] {
@@ -118,7 +118,7 @@ pub fn measure(options: &CeilingOptions) -> anyhow::Result<Vec<Ceiling>> {
     own_core::run(cpu, spin, move |_core| async move { Box::pin(run(&plan, place)).await })
 }
 
-/// The schedule, and what every measurement needs to know.
+/// The measurement schedule, and the parameters that all measurements share.
 #[derive(Clone, Debug)]
 struct Plan {
     names: Vec<CeilingName>,
@@ -126,9 +126,9 @@ struct Plan {
     load_cpu: usize,
     spin: Duration,
     rounds: u32,
-    /// Length of one sample.
+    /// The duration of one sample.
     slice: Duration,
-    /// Length of each file on the disk.
+    /// The size of each test file, in bytes.
     file_bytes: u64,
 }
 
@@ -140,7 +140,7 @@ impl Plan {
         let affordable = each.as_millis() / (SLICE_MIN + OVERHEAD).as_millis();
         let affordable = u32::try_from(affordable).unwrap_or(ROUNDS_MAX);
         let rounds = affordable.clamp(ROUNDS_MIN, ROUNDS_MAX).saturating_sub(1) | 1;
-        // The round that is thrown away counts as one of the pieces.
+        // The warm-up round also gets a share of the budget.
         let slice = (each / (rounds + 1)).saturating_sub(OVERHEAD).max(SLICE_LEAST);
         let &CeilingOptions { server_cpu, load_cpu, spin, .. } = options;
         let file_bytes =
@@ -156,11 +156,11 @@ impl Plan {
         self.server_cpu == self.load_cpu
     }
 
-    /// Where the two sides of something are, for people.
+    /// Describes the CPUs on which the two sides of a measurement run.
     fn sides(&self, ours: &str, other: &str) -> String {
         if self.one_cpu() {
             return format!(
-                "{ours} and {other} share CPU {}: there is no second one",
+                "{ours} and {other} share CPU {} (no second CPU is available)",
                 self.server_cpu
             );
         }
@@ -168,13 +168,13 @@ impl Plan {
     }
 }
 
-/// One repetition of one ceiling.
+/// One measurement of one ceiling.
 struct Sample {
-    /// In the unit of the ceiling.
+    /// The measured value, in the unit of the ceiling.
     value: f64,
-    /// The same in another setting, which goes into the detail.
+    /// The value for a variant of the measurement, which is shown in the detail text.
     beside: Option<f64>,
-    /// Every latency of it.
+    /// All latencies recorded in the sample.
     latencies: Option<Histogram<u64>>,
 }
 
@@ -183,16 +183,16 @@ impl Sample {
         Self { value, beside: None, latencies: None }
     }
 
-    /// The median of `latencies`.
+    /// Creates a sample whose value is the median of `latencies`.
     #[expect(clippy::cast_precision_loss, reason = "nanoseconds below 2^53")]
     fn of(latencies: Histogram<u64>) -> anyhow::Result<Self> {
-        anyhow::ensure!(!latencies.is_empty(), "not one answer came within the time of a sample");
+        anyhow::ensure!(!latencies.is_empty(), "no response arrived during the sample");
         let value = latencies.value_at_quantile(0.5) as f64;
         Ok(Self { value, beside: None, latencies: Some(latencies) })
     }
 }
 
-/// All rounds, on the runtime's core.
+/// Runs all rounds on the runtime's core.
 async fn run(plan: &Plan, place: Option<PathBuf>) -> anyhow::Result<Vec<Ceiling>> {
     let ground = match &place {
         Some(place) => Some(Ground::prepare(place, plan.file_bytes).await?),
@@ -205,7 +205,7 @@ async fn run(plan: &Plan, place: Option<PathBuf>) -> anyhow::Result<Vec<Ceiling>
             let sampling = Box::pin(sample(plan, name, slice, ground.as_ref()));
             let sample = time::timeout(slice + PATIENCE, sampling)
                 .await
-                .unwrap_or_else(|_| Err(anyhow::anyhow!("it hangs")))
+                .unwrap_or_else(|_| Err(anyhow::anyhow!("timed out")))
                 .with_context(|| format!("measuring {}", words::ceiling(name)))?;
             if round > 0 {
                 taken.entry(name).or_default().push(sample);
@@ -218,7 +218,7 @@ async fn run(plan: &Plan, place: Option<PathBuf>) -> anyhow::Result<Vec<Ceiling>
     Ok(taken.into_iter().map(|(name, samples)| ceiling(plan, name, &samples)).collect())
 }
 
-/// One sample of `name`.
+/// Takes one sample of the ceiling `name`.
 async fn sample(
     plan: &Plan,
     name: CeilingName,
@@ -244,12 +244,12 @@ async fn sample(
     }
 }
 
-/// What the samples come to.
+/// Combines the samples into a `Ceiling`.
 fn ceiling(plan: &Plan, name: CeilingName, samples: &[Sample]) -> Ceiling {
     let mut all: Option<Histogram<u64>> = None;
     for latencies in samples.iter().filter_map(|sample| sample.latencies.as_ref()) {
         let gathered = all.get_or_insert_with(histogram);
-        gathered.add(latencies).expect("all histograms are made alike");
+        gathered.add(latencies).expect("all histograms have the same bounds");
     }
     let beside: Vec<_> = samples.iter().filter_map(|sample| sample.beside).collect();
     Ceiling {
@@ -260,8 +260,8 @@ fn ceiling(plan: &Plan, name: CeilingName, samples: &[Sample]) -> Ceiling {
     }
 }
 
-/// How many a second `count` in `elapsed` are.
-#[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+/// Returns the rate per second of `count` events in `elapsed`.
+#[expect(clippy::cast_precision_loss, reason = "the rate is only for display")]
 fn per_second(count: u64, elapsed: Duration) -> f64 {
     count as f64 / elapsed.max(Duration::from_nanos(1)).as_secs_f64()
 }

@@ -1,7 +1,7 @@
-//! The time of the generator: nanoseconds since a run began, and waiting for one of them.
+//! The load generator's clock, in nanoseconds since the start of a run, and a timer that waits for a deadline on it.
 //!
-//! Tokio's timers tick in milliseconds, so arrivals wait on a `timerfd` instead. The clock is Tokio's, which in
-//! production is the monotonic clock and in tests one that a test moves.
+//! Tokio's timers have millisecond resolution, so arrivals wait on a `timerfd` instead. The clock is Tokio's: the
+//! monotonic clock in production, and a manually advanced clock in tests.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -18,69 +18,69 @@ use tokio::time::Instant;
 use crate::limits::SPIN_BELOW;
 use crate::quantity::nanoseconds;
 
-/// Counts from the beginning of a run. Copies agree.
+/// A clock that counts from the start of a run. All copies show the same time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock(Instant);
 
 impl Clock {
-    /// Begins now.
+    /// Creates a clock that starts now.
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
 
-    /// One that begins so much later.
+    /// Returns a clock that starts `by` later than this one.
     pub(crate) fn later(self, by: Duration) -> Self {
         Self(self.0 + by)
     }
 
-    /// Nanoseconds since the beginning, 0 before it.
+    /// Returns the nanoseconds since the start, or 0 before the start.
     pub(crate) fn now_ns(self) -> u64 {
         nanoseconds(self.0.elapsed())
     }
 
-    /// Time since the beginning.
+    /// Returns the time since the start.
     pub(crate) fn elapsed(self) -> Duration {
         self.0.elapsed()
     }
 
-    /// When that moment is; for Tokio's timers.
+    /// Converts a time of this clock to an `Instant` for Tokio's timers.
     pub(crate) fn at(self, ns: u64) -> Instant {
         self.0 + Duration::from_nanos(ns)
     }
 }
 
-/// Blocks this ordinary thread.
-#[expect(clippy::disallowed_methods, reason = "a thread of the generator, not a shard")]
+/// Blocks the calling thread, which must not be a core.
+#[expect(clippy::disallowed_methods, reason = "runs on a load generator thread, not on a shard")]
 pub(crate) fn pause(duration: Duration) {
     std::thread::sleep(duration);
 }
 
-/// Microseconds since the Unix epoch.
-#[expect(clippy::disallowed_methods, reason = "a result says when it was measured")]
+/// Returns the microseconds since the Unix epoch.
+#[expect(clippy::disallowed_methods, reason = "a result records when it was measured")]
 pub(crate) fn unix_us() -> i64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
-/// Waits for a moment of a clock.
+/// A timer that waits for a deadline on a `Clock`.
 pub(crate) trait Pacer {
-    /// Resolves at `due_ns` of `clock`, or a little later.
+    /// Resolves at `due_ns` on `clock`, or slightly later.
     async fn until(&mut self, clock: Clock, due_ns: u64);
 }
 
-/// Waits on a `timerfd`: to the microsecond, and the thread sleeps meanwhile.
+/// A pacer based on a `timerfd`. It has microsecond resolution and lets the thread sleep.
 pub(crate) struct Timer(AsyncFd<OwnedFd>);
 
 impl Timer {
-    /// Makes one, in a Tokio runtime.
-    #[expect(deprecated, reason = "what replaces it is unsafe; an OwnedFd keeps what it asks for")]
+    /// Creates a timer. Must be called inside a Tokio runtime.
+    #[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd meets its requirements")]
     pub(crate) fn new() -> anyhow::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
-        let timer = timerfd_create(TimerfdClockId::Monotonic, flags).context("no timer")?;
+        let timer = timerfd_create(TimerfdClockId::Monotonic, flags).context("cannot create a timer")?;
         Ok(Self(AsyncFd::with_interest(timer, Interest::READABLE)?))
     }
 
-    /// Whether it was set; if not, the caller looks at the clock instead.
+    /// Arms the timer and returns whether that succeeded. On failure, the caller polls the clock instead.
     fn set(&self, after_ns: u64) -> bool {
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
         let value = Timespec {
@@ -104,7 +104,7 @@ impl Pacer for Timer {
                 continue;
             }
             if let Ok(mut guard) = self.0.readable().await {
-                // A read that finds nothing, because the event was an old one, is as good.
+                // After a stale event the read finds nothing, which is harmless.
                 rustix::io::read(self.0.get_ref(), &mut [0_u8; 8]).ok();
                 guard.clear_ready();
             }

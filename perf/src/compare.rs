@@ -1,9 +1,9 @@
-//! Compares two results, pair by pair, and says what that shows and what speaks against believing it.
+//! Compares two results pair by pair, and reports the differences and any reasons to distrust them.
 //!
-//! Repetition k of a scenario in one file is paired with repetition k of the same scenario in the other: run alternately,
-//! the two met the same mood of the machine. Each measure of each scenario gets a median ratio with its interval and a
-//! verdict ([`crate::statistics`]); with fewer than [`PAIRS_MIN`] pairs there is no verdict. Ceilings are compared too. Where
-//! they moved by more than the results did, the machine changed and not the program.
+//! Repetition k of a scenario in one file is paired with repetition k of the same scenario in the other. If the runs
+//! alternated, both saw the same conditions on the machine. Each measure of each scenario gets a median ratio, a
+//! confidence interval and a verdict ([`crate::statistics`]). A verdict needs at least [`PAIRS_MIN`] pairs. Ceilings
+//! are compared too. If they changed more than the results did, the machine changed and not the program.
 
 mod doubts;
 mod measure;
@@ -21,80 +21,82 @@ use crate::statistics::{PAIRS_MIN, Paired, Shown, median, spread};
 
 pub use measure::{Kind, Measure, Quantile};
 
-/// What two results show beside each other.
+/// The comparison of two results.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Comparison {
-    /// What the first was built from, for people.
+    /// The version, commit and date of the first result, for display.
     pub first: String,
-    /// What the second was built from.
+    /// The version, commit and date of the second result, for display.
     pub second: String,
-    /// Reasons not to believe the rest, in sentences.
+    /// Reasons to distrust the comparison, one sentence each.
     pub warnings: Vec<String>,
-    /// One for each scenario that both have, in the order of the first.
+    /// The scenarios that both results have, in the order of the first.
     pub scenarios: Vec<Scenario>,
-    /// One for each ceiling that both have, in the order of the first.
+    /// The ceilings that both results have, in the order of the first.
     pub ceilings: Vec<CeilingMoved>,
 }
 
-/// One scenario in both.
+/// The comparison of one scenario.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Scenario {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Every measure that both have, in the order of [`Measure`].
+    /// The measures that both results have, in the order of [`Measure`].
     pub measures: Vec<Compared>,
 }
 
-/// One measure of one scenario in both.
+/// The comparison of one measure in one scenario.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Compared {
-    /// Which.
+    /// The measure that is compared.
     pub measure: Measure,
-    /// Median of the first over all pairs, in the unit of the measure.
+    /// The first result's median over all pairs, in the unit of the measure.
     pub first: f64,
-    /// Median of the second.
+    /// The second result's median.
     pub second: f64,
-    /// What the pairs show; ratios are second / first.
+    /// The statistics of the pairs. Ratios are second / first.
     pub paired: Paired,
-    /// In one word.
+    /// The conclusion drawn from the pairs.
     pub verdict: Verdict,
 }
 
-/// What may be said of a measure. "Faster" and "slower" are of rates and latencies, "less" and "more" of what was used.
+/// The conclusion about a measure. "Faster" and "slower" apply to rates and latencies, and "less" and "more" to
+/// resource usage.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// The second is faster.
+    /// The second result is faster.
     Faster,
-    /// The second is slower.
+    /// The second result is slower.
     Slower,
-    /// The second uses less.
+    /// The second result uses less of the resource.
     Less,
-    /// The second uses more.
+    /// The second result uses more of the resource.
     More,
-    /// The pairs show no difference. There may be one.
+    /// The pairs show no significant difference, although one may exist.
     NoDifferenceShown,
     /// There are fewer than [`PAIRS_MIN`] pairs.
     TooFewRepetitions,
 }
 
-/// A ceiling in both. Its samples are no pairs, so there is no interval, only how they scatter.
+/// The comparison of one ceiling. Its samples are not paired, so it has a spread but no confidence interval.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct CeilingMoved {
-    /// Which.
+    /// The kind of ceiling.
     pub name: CeilingName,
-    /// Median of the first, in the unit of the ceiling.
+    /// The first result's median, in the unit of the ceiling.
     pub first: f64,
-    /// Median of the second.
+    /// The second result's median.
     pub second: f64,
-    /// Second / first.
+    /// The ratio of the second median to the first.
     pub ratio: f64,
-    /// The larger spread of the two (half the quartile distance as a share of the median); `None` with single samples.
+    /// The larger of the two spreads (half the interquartile range, relative to the median). `None` if both have a
+    /// single sample.
     pub spread: Option<f64>,
 }
 
 impl Verdict {
-    /// The word for it.
+    /// Returns the verdict as text.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -107,7 +109,8 @@ impl Verdict {
         }
     }
 
-    /// Whether the second is better (`Some(true)`) or worse.
+    /// Returns `Some(true)` if the second result is better, `Some(false)` if it is worse, and `None` if that is
+    /// undecided.
     #[must_use]
     pub fn better(self) -> Option<bool> {
         match self {
@@ -155,7 +158,7 @@ pub fn compare(first: &ResultFile, second: &ResultFile) -> Comparison {
     comparison
 }
 
-/// Valid runs of both with the same scenario and repetition, by scenario in the order of the first file.
+/// Pairs the valid runs that have the same scenario and repetition, grouped by scenario in the order of the first file.
 fn paired_runs<'a>(
     first: &'a ResultFile,
     second: &'a ResultFile,
@@ -179,7 +182,8 @@ fn paired_runs<'a>(
     scenarios
 }
 
-/// Only pairs in which both have a positive value have a ratio; without any there is nothing to say.
+/// Compares one measure over the pairs in which both runs have a positive value. Returns `None` if there are no such
+/// pairs.
 fn compared(measure: Measure, runs: &[(&Run, &Run)]) -> Option<Compared> {
     let pairs: Vec<(f64, f64)> = runs
         .iter()
@@ -217,14 +221,14 @@ fn ceilings(first: &ResultFile, second: &ResultFile) -> Vec<CeilingMoved> {
 }
 
 impl Comparison {
-    /// Measures of all scenarios.
+    /// Returns the compared measures of all scenarios.
     fn measures(&self) -> impl Iterator<Item = &Compared> {
         self.scenarios.iter().flat_map(|scenario| &scenario.measures)
     }
 }
 
 impl Scenario {
-    /// Whether a measure has too few pairs for a verdict.
+    /// Returns whether any measure has too few pairs for a verdict.
     #[must_use]
     pub fn lacks_pairs(&self) -> bool {
         self.measures.iter().any(|compared| compared.paired.pairs < PAIRS_MIN)

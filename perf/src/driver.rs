@@ -1,7 +1,8 @@
-//! What carries records to the server and waits for its word: the client that applications use, or bare frames.
+//! Load drivers, which send records to the server and wait for its responses. They use either the client library or raw
+//! frames.
 //!
-//! [`producer`] is the loop that both workloads and tests share. It hands arrivals to a [`Target`] when they are due (or,
-//! in a closed loop, when an earlier one ended) and leaves waiting to [`acks`].
+//! [`producer`] is the loop that workloads and tests share. It passes arrivals to a [`Target`] when they are due or, in
+//! a closed loop, when an earlier arrival has completed. [`acks`] waits for the acknowledgements.
 
 pub(crate) mod acks;
 pub(crate) mod client;
@@ -22,118 +23,118 @@ use tokio::task::JoinHandle;
 use crate::clock::Clock;
 use crate::recorder::{Kind, Recorder};
 
-/// A record on its way, borrowed.
+/// A borrowed record that is about to be sent.
 #[derive(Clone, Copy)]
 pub(crate) struct Outgoing<'a> {
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) value: &'a [u8],
-    /// Where it goes; `None` lets the target choose.
+    /// The destination partition. `None` lets the target choose.
     pub(crate) partition: Option<u32>,
-    /// Whether its delivery is waited for.
+    /// True if the driver waits for this record's delivery.
     pub(crate) tracked: bool,
 }
 
-/// How a record ended: bytes that came back with the answer, or the name of an error's code.
+/// The outcome of a record: the number of bytes returned in the response, or the name of an error code.
 pub(crate) type Answer = Result<u64, &'static str>;
 
-/// A tracked record was taken: its partition, and what resolves with its outcome.
+/// The partition and delivery future of an accepted record, or `None` if the record is not tracked.
 pub(crate) type Taken<D> = Option<(u32, D)>;
 
-/// Why a record was not taken.
+/// The reason why a target did not accept a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum NotTaken {
-    /// There is no room. Wait.
+    /// The target's buffer is full, so the caller must wait.
     Full,
-    /// It cannot be, for this reason.
+    /// The record cannot be sent, for the given reason.
     Failed(&'static str),
 }
 
-/// What a target counts itself, since it began.
+/// The counters that a target has kept since its creation.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counters {
-    /// Batches acknowledged.
+    /// The number of acknowledged batches.
     pub(crate) batches: u64,
-    /// Batches sent again.
+    /// The number of batch retries.
     pub(crate) retries: u64,
-    /// Records given up.
+    /// The number of records that failed permanently.
     pub(crate) failed: u64,
 }
 
-/// Takes records, in order per partition.
+/// A destination for records, which preserves their order within each partition.
 pub(crate) trait Target {
-    /// What the time to its answers is.
+    /// The kind of latency under which response times are recorded.
     const LATENCY: Kind;
 
-    /// The outcome of a record.
+    /// A future that resolves to the outcome of a record.
     type Delivery: Future<Output = Answer> + 'static;
 
-    /// Takes a record if there is room.
+    /// Sends a record if there is room, without waiting.
     fn try_send(&mut self, record: Outgoing<'_>) -> Result<Taken<Self::Delivery>, NotTaken>;
 
-    /// What it has counted.
+    /// Returns the target's counters.
     fn counters(&self) -> Counters;
 
-    /// Takes a record, after waiting for room if there is none.
+    /// Sends a record, first waiting for room if necessary.
     async fn send(&mut self, record: Outgoing<'_>) -> Result<Taken<Self::Delivery>, NotTaken>;
 }
 
-/// What all tasks of a run share.
+/// The state shared by all tasks of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// Set to end the run early.
+    /// True if the run should end early.
     stop: AtomicBool,
-    /// Records acknowledged, of producers that have ended.
+    /// The number of acknowledged records of the producers that have finished.
     appended: AtomicU64,
-    /// Producers that have not ended.
+    /// The number of producers that are still running.
     producers: AtomicU32,
 }
 
 impl Progress {
-    /// For a run with so many producers.
+    /// Creates the state for a run with `producers` producers.
     pub(crate) fn new(producers: u32) -> Arc<Self> {
         Arc::new(Self { producers: AtomicU32::new(producers), ..Self::default() })
     }
 
-    /// Ends the run.
+    /// Signals all tasks to end the run.
     pub(crate) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it shall end.
+    /// Returns whether the run should end.
     pub(crate) fn stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// A producer has ended, and so many of its records were acknowledged.
+    /// Records that a producer has finished with `appended` acknowledged records.
     pub(crate) fn producer_ended(&self, appended: u64) {
         self.appended.fetch_add(appended, Ordering::Relaxed);
         self.producers.fetch_sub(1, Ordering::Release);
     }
 
-    /// Records that were acknowledged in all, once every producer has ended.
+    /// Returns the total number of acknowledged records, or `None` while any producer is still running.
     pub(crate) fn appended(&self) -> Option<u64> {
         let ended = self.producers.load(Ordering::Acquire) == 0;
         ended.then(|| self.appended.load(Ordering::Relaxed))
     }
 }
 
-/// Starts a task of this thread. Without its type, so that Tokio's part is compiled once.
+/// Spawns a task on this thread. The future is type-erased, so that Tokio's generic code is compiled only once.
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
     let task: Pin<Box<dyn Future<Output = ()>>> = Box::pin(task);
     tokio::task::spawn_local(task)
 }
 
-/// What the tasks of one thread share.
+/// The state shared by the tasks of one thread.
 pub(crate) struct Local {
     pub(crate) recorder: RefCell<Recorder>,
     pub(crate) clock: Clock,
     pub(crate) progress: Arc<Progress>,
-    /// When what is left is given up, in nanoseconds of the run.
+    /// The deadline at which outstanding records are abandoned, in nanoseconds since the start of the run.
     pub(crate) give_up_ns: u64,
 }
 
 impl Local {
-    /// For one thread.
+    /// Creates the state for one thread.
     pub(crate) fn new(
         recorder: Recorder,
         clock: Clock,
@@ -144,7 +145,7 @@ impl Local {
         Rc::new(Self { recorder: RefCell::new(recorder), clock, progress, give_up_ns })
     }
 
-    /// When the measured part ends.
+    /// Returns the end of the measurement window, in nanoseconds since the start of the run.
     pub(crate) fn end_ns(&self) -> u64 {
         self.recorder.borrow().window().end
     }

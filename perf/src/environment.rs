@@ -1,7 +1,7 @@
-//! The machine and the program that a result comes from.
+//! Describes the machine and the build that produced a result.
 //!
-//! Everything that a reader must know to judge a number, and nothing that says whose machine it was: no host name, no
-//! user, no paths.
+//! The description has everything that a reader needs to interpret the numbers. It has nothing that identifies the
+//! machine's owner: no host name, user name or paths.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,11 @@ use pyralog_runtime::probe::{self, ProcessLimit};
 
 use crate::result::Environment;
 
-/// Where the program was built: its sources, if they are still there, know the commit.
+/// The source directory of the build. If it still exists, git can report its commit.
 const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
 
-/// Gathers what is true of this machine and this program now. What cannot be found out is said to be unknown.
+/// Collects the current description of this machine and this build. Values that cannot be determined are reported as
+/// unknown.
 #[must_use]
 pub fn gather(directory: &Path, server_cpus: &[u32], load_cpus: &[u32]) -> Environment {
     let kernel = probe::kernel();
@@ -38,18 +39,18 @@ pub fn gather(directory: &Path, server_cpus: &[u32], load_cpus: &[u32]) -> Envir
     }
 }
 
-/// Type of the file system that holds `directory`, such as `ext4`, if it can be found out.
+/// Returns the type of the file system that holds `directory`, such as `ext4`, if it can be determined.
 #[must_use]
 pub fn file_system(directory: &Path) -> Option<String> {
     let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
     Some(mount_of(&mounts, &fs::canonicalize(directory).ok()?)?.kind)
 }
 
-/// The limits and settings that decide about numbers.
+/// Returns the system limits and settings that affect the results.
 fn notes(info: &str, mount: Option<&Mount>) -> Vec<(String, String)> {
     let hypervisor = flags(info).any(|flag| flag == "hypervisor");
     let virtualised =
-        if hypervisor { "yes (the processor says so)" } else { "not that the processor says" };
+        if hypervisor { "yes (the CPU has the hypervisor flag)" } else { "not detected (no hypervisor flag)" };
     let usable = probe::cpus();
     let list = |cpus: &[usize]| cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(" ");
     let load = first_words("/proc/loadavg", 3);
@@ -75,7 +76,7 @@ fn unknown() -> String {
     "unknown".to_owned()
 }
 
-/// What a core needs of `io_uring`.
+/// Reports whether `io_uring` supports the operations that a core needs.
 fn io_uring() -> String {
     match probe::io_uring_features() {
         Ok(features) if features.operations_missing.is_empty() => "available".to_owned(),
@@ -91,26 +92,26 @@ fn limit(limit: ProcessLimit) -> String {
     format!("{}, may be raised to {}", show(limit.soft), show(limit.hard))
 }
 
-/// The first words of a file of the system.
+/// Returns the first `most` words of a system file.
 fn first_words(path: &str, most: usize) -> String {
     let content = fs::read_to_string(path).unwrap_or_default();
     let words: Vec<_> = content.split_whitespace().take(most).collect();
     if words.is_empty() { unknown() } else { words.join(" ") }
 }
 
-/// The word in brackets.
+/// Returns the selected option of a kernel setting, which is the word in brackets.
 fn chosen(choices: &str) -> String {
     let inside = choices.split_once('[').and_then(|(_, rest)| rest.split_once(']'));
     inside.map_or_else(unknown, |(word, _)| word.to_owned())
 }
 
-/// The values of a field of `/proc/cpuinfo`.
+/// Returns the values of a field in `/proc/cpuinfo`.
 fn fields<'i>(info: &'i str, name: &'i str) -> impl Iterator<Item = &'i str> {
     let pairs = info.lines().filter_map(|line| line.split_once(':'));
     pairs.filter(move |(field, _)| field.trim() == name).map(|(_, value)| value.trim())
 }
 
-/// Model of the processor; x86 has a name for it, others have numbers.
+/// Returns the CPU model, which is a name on x86 and a part number on other architectures.
 fn model(info: &str) -> String {
     let name = fields(info, "model name").next();
     let part = || fields(info, "CPU part").next();
@@ -121,15 +122,16 @@ fn flags(info: &str) -> impl Iterator<Item = &str> {
     fields(info, "flags").next().unwrap_or_default().split_whitespace()
 }
 
-/// How a directory is mounted.
+/// The file system type and mount options of a directory.
 #[derive(Debug, PartialEq, Eq)]
 struct Mount {
     kind: String,
-    /// Those without a value: a value may be a path of the machine.
+    /// The options that have no value. The others are omitted, because a value may contain a local path.
     options: String,
 }
 
-/// The mount with the longest path around `directory`; of two on one path the later one, which hides the other.
+/// Returns the mount with the longest path that contains `directory`. Of two mounts on the same path, the later one
+/// wins, because it hides the other.
 fn mount_of(mounts: &str, directory: &Path) -> Option<Mount> {
     let mut found: Option<(PathBuf, Mount)> = None;
     for line in mounts.lines() {
@@ -148,7 +150,8 @@ fn mount_of(mounts: &str, directory: &Path) -> Option<Mount> {
     found.map(|(_, mount)| mount)
 }
 
-/// The commit that the program was built from: as the build said, or as its sources say now; "+" if they were changed.
+/// Returns the commit of this build, from `PYRALOG_COMMIT` at build time or else from the sources' current state. A "+"
+/// marks modified sources.
 fn commit() -> Option<String> {
     if let Some(said) = option_env!("PYRALOG_COMMIT") {
         return Some(said.to_owned());
@@ -170,7 +173,7 @@ fn count<T>(items: impl Iterator<Item = T>) -> u32 {
     u32::try_from(items.count()).unwrap_or(u32::MAX)
 }
 
-/// A number that is 32 bits wide on some machines.
+/// Widens a number that has only 32 bits on some platforms.
 fn wide(number: impl TryInto<u64>) -> u64 {
     number.try_into().unwrap_or(u64::MAX)
 }

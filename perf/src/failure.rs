@@ -1,18 +1,18 @@
-//! Why a benchmark did not happen, by what the caller can do about it.
+//! Benchmark failures, classified by what the caller can do about them.
 
 use std::fmt;
 
-/// How a command of the benchmark fails. The command line turns it into an exit code.
+/// The failure of a benchmark command. The command line converts it to an exit code.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Failure {
-    /// The scenario or the flags are wrong; nothing was attempted.
+    /// The scenario or the flags are invalid, and nothing was run.
     Usage(String),
-    /// No server answered.
+    /// No server responded.
     Unavailable(String),
-    /// It was stopped by a signal.
+    /// A signal stopped the benchmark.
     Interrupted,
-    /// Anything else.
+    /// Any other failure.
     Failed(anyhow::Error),
 }
 

@@ -1,4 +1,5 @@
-//! Figures that come in rounds: a sample of each from every round, and medians of the ratios of two, round by round.
+//! Figures measured in rounds. Each round adds one sample per figure, and two figures are compared by the median of
+//! their per-round ratios.
 
 use std::path::Path;
 
@@ -10,31 +11,31 @@ use crate::quantity::many;
 use crate::statistics::{median, spread};
 use crate::summary;
 
-/// A figure: a sample from each round.
+/// A measured quantity, with one sample per round.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Figure {
-    /// What was done.
+    /// The name of the measurement.
     name: &'static str,
-    /// Unit of the samples.
+    /// The unit of the samples.
     unit: &'static str,
-    /// In the order of the rounds.
+    /// The samples, in round order.
     samples: Vec<f64>,
-    /// The figure it is compared with, by name.
+    /// The name of the baseline figure that this figure is compared with.
     #[serde(skip_serializing_if = "Option::is_none")]
     against: Option<&'static str>,
-    /// What the issue asks for, in words.
+    /// The performance target, as text.
     #[serde(skip_serializing_if = "Option::is_none")]
     aim: Option<&'static str>,
 }
 
-/// The figures so far, by name.
+/// The figures collected so far, identified by name.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
     all: Vec<Figure>,
 }
 
 impl Figures {
-    /// Adds the sample of a round.
+    /// Adds one round's sample to the figure `name`.
     pub(crate) fn add(&mut self, name: &'static str, unit: &'static str, sample: f64) {
         if let Some(figure) = self.all.iter_mut().find(|figure| figure.name == name) {
             figure.samples.push(sample);
@@ -44,7 +45,7 @@ impl Figures {
         self.all.push(Figure { name, unit, samples, against: None, aim: None });
     }
 
-    /// Says what a figure is compared with and what it should reach.
+    /// Sets a figure's baseline and performance target.
     pub(crate) fn judge(
         &mut self,
         name: &str,
@@ -56,7 +57,7 @@ impl Figures {
         }
     }
 
-    /// Medians of the ratios of a figure to the one that it is compared with, round by round.
+    /// Returns the median of the per-round ratios of `figure` to its baseline.
     fn ratio(&self, figure: &Figure) -> Option<f64> {
         let other = self.all.iter().find(|other| Some(other.name) == figure.against)?;
         let ratios = figure.samples.iter().zip(&other.samples).map(|(ours, theirs)| ours / theirs);
@@ -76,10 +77,10 @@ impl Figures {
         Some(format!("{name:<28} {middle:>10} {unit:<10} spread {spread:>3.0} %{compared}{aim}"))
     }
 
-    /// Prints them: a line each, or one JSON document.
+    /// Prints the figures, one per line or as one JSON document.
     ///
     /// # Errors
-    /// If standard output does not take it.
+    /// Fails if writing to standard output fails.
     pub(crate) fn show(&self, parent: &Path, form: Form) -> Result<(), Failure> {
         if form == Form::Json {
             let document = serde_json::json!({ "figures": self.all });

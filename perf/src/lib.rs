@@ -1,6 +1,6 @@
-//! Load generator, ceilings, comparison and report: what `pyralog bench` is made of.
+//! The implementation of `pyralog bench`: the load generator, ceilings, comparisons and reports.
 //!
-//! `docs/operate/benchmarks.md` is the manual. How it is made:
+//! The manual is `docs/operate/benchmarks.md`. The modules fit together as follows:
 //!
 //! ```text
 //! args -> bench -> suite ----> server (a child process)
@@ -13,8 +13,8 @@
 //!                  result (a file) -> summary, page, compare
 //! ```
 //!
-//! What decides is pure and tested as such: when records are due (`schedule`), what is in them (`payload`), what a
-//! latency counts from (`recorder`), whether the numbers may be used (`run::judge`).
+//! The decision logic is pure and is tested in isolation: when records are due (`schedule`), what they contain
+//! (`payload`), when a latency starts (`recorder`), and whether a run is valid (`run::judge`).
 #![forbid(unsafe_code)]
 
 pub mod args;

@@ -1,8 +1,8 @@
-//! `pyralog bench life`: what proofs, compaction and tiers cost, each beside what it is compared with.
+//! `pyralog bench life`: measures the cost of proofs, compaction and tiering, each against a baseline.
 //!
-//! A machine drifts, so every round has each subject next to the one that it is compared with, in an order that changes
-//! from round to round, and what counts is the median of the ratios of the rounds. The round before the first is thrown
-//! away where files are used again from round to round.
+//! A machine's performance drifts, so every round measures each subject next to its baseline, in an order that changes
+//! between rounds. The result is the median of the per-round ratios. Parts that reuse files between rounds first run a
+//! warm-up round, which is discarded.
 
 mod bound_core;
 mod compaction;
@@ -21,23 +21,23 @@ use crate::failure::Failure;
 use crate::figures::Figures;
 use crate::live::Live;
 
-/// What every part needs.
+/// The state that all parts of the benchmark share.
 struct Bench<'a> {
     grounds: &'a Grounds,
     rounds: u32,
-    /// Amounts are divided by it.
+    /// The divisor for all data volumes.
     divide: u64,
     live: Live,
     figures: Figures,
 }
 
 impl Bench<'_> {
-    /// An amount of data.
+    /// Scales a data volume by `divide`.
     fn amount(&self, whole: u64) -> u64 {
         (whole / self.divide).max(1)
     }
 
-    /// A time for which something is measured.
+    /// Scales a measurement duration by `divide`, to no less than 100 ms.
     fn span(&self, whole: Duration) -> Duration {
         (whole / u32::try_from(self.divide).unwrap_or(u32::MAX)).max(Duration::from_millis(100))
     }
@@ -46,7 +46,7 @@ impl Bench<'_> {
 /// Runs `bench life`.
 ///
 /// # Errors
-/// If the machine, the directory or the server does not do.
+/// Fails if the machine or the directory is unsuitable, or if the server fails.
 pub(crate) fn run(args: &LifeArgs, form: Form) -> Result<(), Failure> {
     let grounds = Grounds::new(&args.place, 1)?;
     let live = Live::new(form == Form::Json);

@@ -1,88 +1,90 @@
-//! Every maximum of the load generator, with unit and derivation.
+//! The limits of the load generator, each with its unit and derivation.
 
 use std::time::Duration;
 
-/// Longest latency that a histogram tells apart: longer than any timeout of the client (2 min).
+/// The largest latency that a histogram can distinguish. It exceeds every client timeout (2 min).
 pub const LATENCY_MAX: Duration = Duration::from_mins(10);
 
-/// Significant digits of a histogram: 0.1 % is below the spread of any repetition.
+/// The significant digits of a histogram. A precision of 0.1 % is finer than the spread between repetitions.
 pub const LATENCY_DIGITS: u8 = 3;
 
-/// Producers of a scenario: each has a buffer, 256 of them hold 16 GiB at most.
+/// The maximum number of producers in a scenario. Each has a buffer, and 256 buffers hold at most 16 GiB.
 pub const PRODUCERS_MAX: u32 = 256;
 
-/// Consumers of a scenario.
+/// The maximum number of consumers in a scenario.
 pub const CONSUMERS_MAX: u32 = 256;
 
-/// Connections that carry load.
+/// The maximum number of connections that carry load.
 pub const CONNECTIONS_MAX: u32 = 1024;
 
-/// Connections that carry nothing: what one machine's range of ephemeral ports gives to one address.
+/// The maximum number of idle connections, which is what one host's ephemeral port range allows to one address.
 pub const IDLE_CONNECTIONS_MAX: u32 = 28_000;
 
-/// Records of one arrival: those of the largest batch.
+/// The maximum number of records per arrival, the same as in the largest batch.
 pub const PER_ARRIVAL_MAX: u32 = 1 << 20;
 
-/// Arrivals in flight of a closed loop, for each producer.
+/// The maximum number of arrivals in flight per producer in a closed loop.
 pub const ARRIVALS_IN_FLIGHT_MAX: u32 = 4096;
 
-/// Records a second: a nanosecond each.
+/// The maximum rate in records per second: one record per nanosecond.
 pub const RATE_MAX: f64 = 1e9;
 
-/// Slowest rate: one arrival a minute.
+/// The minimum rate: one arrival per minute.
 pub const RATE_MIN: f64 = 1.0 / 60.0;
 
-/// Bytes of a value: a batch of 16 MiB holds it with its key.
+/// The maximum size of a value in bytes. The value and its key fit in a batch of 16 MiB.
 pub const RECORD_BYTES_MAX: u64 = 8 << 20;
 
-/// Bytes at the start of a value that carry its intended start, for end-to-end latency.
+/// The bytes at the start of a value that hold its scheduled send time, for measuring end-to-end latency.
 pub const STAMP_BYTES: usize = size_of::<u64>();
 
-/// Different keys: above, an index into them no longer fits the mantissa of the sampler.
+/// The maximum number of distinct keys. A larger key index would not fit the mantissa of the sampler's floats.
 pub const KEYS_MAX: u64 = 1 << 40;
 
-/// Longest warm-up or measurement: the histogram and the series (one entry a second) stay small.
+/// The maximum duration of a warm-up or measurement. It keeps the histogram and the per-second series small.
 pub const MEASURE_MAX: Duration = Duration::from_hours(24);
 
-/// Repetitions of a scenario in one call.
+/// The maximum number of repetitions of a scenario in one invocation.
 pub const REPETITIONS_MAX: u32 = 1000;
 
-/// Steps of a search: at a factor of 1.1, 64 steps span three decimal orders.
+/// The maximum number of steps in a search. At a factor of 1.1, 64 steps span about three orders of magnitude.
 pub const STEPS_MAX: u32 = 64;
 
-/// Parts that a ramp is cut into for the curve of latency over rate.
+/// The number of steps into which a ramp is divided for the curve of latency against rate.
 pub const RAMP_STEPS: u32 = 10;
 
-/// Time after the end in which arrivals that were due may still be sent and acknowledged. The rest is counted as an
-/// error. Longer than a server's restart, shorter than patience.
+/// The time after the end of a run in which scheduled arrivals may still be sent and acknowledged. The remaining
+/// arrivals count as errors. It is longer than a server restart, but short enough to wait for.
 pub const DRAIN_MAX: Duration = Duration::from_secs(30);
 
-/// The same for one step of a search: a step that leaves more behind has failed already.
+/// The drain time for one step of a search. A step with a larger backlog has already failed.
 pub const STEP_DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// How late (99th percentile) the generator may be by its own fault, unless a tenth of the median is more.
+/// The maximum lateness (99th percentile) that the load generator itself may cause. A tenth of the median latency is
+/// allowed if that is larger.
 pub const LATENESS_MAX: Duration = Duration::from_millis(1);
 
-/// Share of a core from which a thread of the generator counts as saturated.
+/// The CPU utilization at which a load generator thread counts as saturated.
 pub const THREAD_BUSY_MAX: f64 = 0.95;
 
-/// Share of what was offered that must be done, for a step to have kept up.
+/// The fraction of the offered load that a step must complete to count as keeping up.
 pub const KEPT_UP_MIN: f64 = 0.95;
 
-/// Random bytes that values are cut from: more than a core's second cache, so that values are not always in the first.
+/// The size of the random pool from which values are sliced, in bytes. It exceeds a core's L2 cache, so that values are
+/// not always in the L1 cache.
 pub const POOL_BYTES: usize = 4 << 20;
 
-/// Bytes, and arrivals, that a producer hands over before it lets the client's tasks run.
+/// The bytes that a producer sends before it yields to the client's tasks.
 pub const TURN_BYTES: u64 = 256 << 10;
 
-/// See [`TURN_BYTES`].
+/// The number of arrivals that a producer sends before it yields, unless it reaches [`TURN_BYTES`] first.
 pub const TURN_ARRIVALS: u32 = 64;
 
-/// Below this, the generator waits for an arrival by asking the clock: setting a timer takes about as long.
+/// The wait below which the load generator polls the clock, because setting a timer would take about as long.
 pub const SPIN_BELOW: Duration = Duration::from_micros(20);
 
-/// Time for a server to stop: it waits five seconds for clients, and syncs what it has.
+/// The maximum time for a server to stop. A server waits five seconds for its clients and then syncs its data.
 pub const SERVER_STOP_MAX: Duration = Duration::from_mins(1);
 
-/// Bytes of a scenario file: all keys with comments are below 8 KiB.
+/// The maximum size of a scenario file, in bytes. A file with all keys and comments is below 8 KiB.
 pub const SCENARIO_BYTES_MAX: u64 = 1 << 20;

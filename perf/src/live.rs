@@ -1,4 +1,4 @@
-//! What is seen while it runs, on standard error: a line that is redrawn on a terminal, a line a second elsewhere.
+//! Live progress on standard error: one line that is redrawn on a terminal, or otherwise one line per second.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _, stderr};
@@ -6,7 +6,7 @@ use std::io::{IsTerminal as _, Write as _, stderr};
 use crate::quantity::{bytes, many, ns_human, to_f64};
 use crate::result::{Latency, Second};
 
-/// Time after the end of a second until all threads have told of it.
+/// The delay after the end of a second until all threads have reported it, in nanoseconds.
 const SETTLE_NS: u64 = 250_000_000;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -16,25 +16,26 @@ enum Mode {
     Redrawn,
 }
 
-/// The view.
+/// The live progress display.
 #[derive(Debug)]
 pub(crate) struct Live {
     mode: Mode,
-    /// What is being measured.
+    /// The name of the current measurement.
     title: String,
-    /// Seconds shown.
+    /// The number of seconds displayed so far.
     shown: usize,
     warming: bool,
     drawn: bool,
 }
 
 impl Live {
-    /// One that shows nothing.
+    /// Creates a display that prints nothing.
     pub(crate) fn silent() -> Self {
         Self { mode: Mode::Silent, title: String::new(), shown: 0, warming: false, drawn: false }
     }
 
-    /// One that shows what it is given, in the form that fits standard error.
+    /// Creates a display whose mode depends on whether standard error is a terminal. It prints nothing if `quiet` is
+    /// set.
     pub(crate) fn new(quiet: bool) -> Self {
         let mode = match quiet {
             true => Mode::Silent,
@@ -44,22 +45,22 @@ impl Live {
         Self { mode, ..Self::silent() }
     }
 
-    /// Something else is measured from now on.
+    /// Starts the display of a new measurement named `title`.
     pub(crate) fn title(&mut self, title: &str) {
         title.clone_into(&mut self.title);
         (self.shown, self.warming) = (0, false);
     }
 
-    /// A line of its own.
+    /// Prints `text` on its own line.
     pub(crate) fn note(&mut self, text: &str) {
         self.end();
         if self.mode != Mode::Silent {
-            // A view that cannot be written is not seen; the measurement goes on.
+            // Ignore write errors, so that the measurement continues without the display.
             writeln!(stderr().lock(), "{}: {text}", self.title).ok();
         }
     }
 
-    /// Shows the seconds that are over at `now_ns`, of which the measured ones begin at `start_ns`.
+    /// Displays the seconds that have completed by `now_ns`. The measurement window starts at `start_ns`.
     pub(crate) fn second(
         &mut self,
         now_ns: u64,
@@ -86,7 +87,7 @@ impl Live {
         }
     }
 
-    /// The run has ended: what comes next is written below.
+    /// Ends the display of a run, so that later output starts on a new line.
     pub(crate) fn end(&mut self) {
         if self.drawn {
             writeln!(stderr().lock()).ok();
@@ -96,7 +97,7 @@ impl Live {
 
     fn draw(&mut self, text: &str) {
         let mut out = stderr().lock();
-        // As above.
+        // Ignore write errors, so that the measurement continues without the display.
         if self.mode == Mode::Redrawn {
             write!(out, "\r\u{1b}[K{}: {text}", self.title).ok();
             self.drawn = true;
@@ -124,7 +125,7 @@ fn line(second: usize, counts: &Second, latency: &Latency) -> String {
 mod tests {
     use super::*;
 
-    /// Numbers are joined to their units by spaces that do not break.
+    /// Replaces the non-breaking spaces between numbers and their units with plain spaces.
     fn plain(line: &str) -> String {
         line.replace(|c: char| c.is_whitespace(), " ")
     }

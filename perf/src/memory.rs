@@ -1,7 +1,7 @@
-//! What a server may hold in memory: its settings, as it understands them itself, and a part that no setting says.
+//! Computes a server's memory budget from its effective settings, plus an overhead that no setting covers.
 //!
-//! The settings come from `config show` of the program that is started as the server, with the same overrides, so that
-//! defaults and units are read in one place only.
+//! The settings come from running `config show` on the server's executable with the same overrides, so that defaults
+//! and units are interpreted in only one place.
 
 use std::process::{Command, Stdio};
 
@@ -13,25 +13,26 @@ use crate::quantity::parse_size;
 use crate::result::MemoryBudget;
 use crate::scenario::{Level, Scenario, Storage};
 
-/// The process before it serves anybody, without its buffers: program, stacks, allocator, rings. 20 MB were seen.
+/// The memory of an idle process without its buffers: code, stacks, allocator and rings. The observed value is 20 MB.
 const PROCESS_BYTES: u64 = 32 << 20;
-/// Beside that for each executor: lanes, histograms, the catalog's replica.
+/// The additional memory per executor, for lanes, histograms and the catalog replica.
 const SHARD_BYTES: u64 = 8 << 20;
-/// For each open partition: the buffer in which it gathers while it is small, sessions and index.
+/// The memory per open partition, for its initial small write buffer, its producer sessions and its index.
 const PARTITION_BYTES: u64 = 128 << 10;
-/// For each connection: a receive buffer at rest; what it grows by is part of the appends in flight.
+/// The memory per connection, for an idle receive buffer. Growth of the buffer counts towards the appends in flight.
 const CONNECTION_BYTES: u64 = 64 << 10;
-/// The tail of a partition keeps so much in any case: the group that was written last.
+/// The memory that a partition's tail always keeps, for the most recent write group.
 const TAIL_GROUP_BYTES: u64 = 64 << 10;
 
-/// One line of `config show --json`.
+/// One entry in the output of `config show --json`.
 #[derive(Deserialize)]
 struct Line {
     key: String,
     value: String,
 }
 
-/// The budget of a server of `scenario` with these settings; `None` if the program that runs cannot say.
+/// Returns the memory budget of a server for `scenario` with `settings`, or `None` if this executable cannot report its
+/// configuration.
 pub(crate) fn budget(scenario: &Scenario, settings: &[String]) -> Option<MemoryBudget> {
     let mut command = Command::new(std::env::current_exe().ok()?);
     command.args(["config", "show", "--json"]);
@@ -43,7 +44,7 @@ pub(crate) fn budget(scenario: &Scenario, settings: &[String]) -> Option<MemoryB
     of(scenario, &String::from_utf8(output.stdout).ok()?)
 }
 
-/// The same from what `config show --json` prints.
+/// Computes the memory budget from the output of `config show --json`.
 fn of(scenario: &Scenario, shown: &str) -> Option<MemoryBudget> {
     let lines: Vec<Line> = serde_json::from_str(shown).ok()?;
     let bytes = |key: &str| {
@@ -55,7 +56,7 @@ fn of(scenario: &Scenario, shown: &str) -> Option<MemoryBudget> {
     let is_lazy = scenario.storage == Storage::Durable && scenario.durability == Level::Memory;
     let unwritten = match bytes("memory.unwritten_bytes_max").filter(|_| is_lazy) {
         Some(0) => unwritten_share(memory::limit_bytes(), scenario.shards as usize) * shards,
-        // A program that does not have the setting has no such memory.
+        // A build without this setting uses no memory for unwritten records.
         set => set.unwrap_or(0).saturating_mul(shards),
     };
     let records = match scenario.storage {

@@ -1,4 +1,4 @@
-//! A core of the runtime in this process, for one piece of work.
+//! Runs a single job on a runtime core in this process.
 
 use std::future::Future;
 use std::sync::mpsc;
@@ -7,16 +7,17 @@ use std::time::Duration;
 use anyhow::Context as _;
 use pyralog_runtime::{Core, MachineConfig, Pin, start};
 
-/// How long a core looks for work before it sleeps: what a server does by default.
+/// The time that a core polls for work before it sleeps, which is the server's default.
 pub(crate) const SPIN: Duration = Duration::from_micros(50);
 
-/// Memory for direct I/O, as a server has it: reads into memory that is touched for the first time would measure that.
+/// The size of the direct I/O buffer pool, as on a server. Without it, reads would measure the cost of first touching
+/// memory.
 pub(crate) const BUFFER_BYTES: usize = 64 << 20;
 
-/// Runs `work` on a core that is bound to `cpu` and spins for so long before it sleeps.
+/// Runs `work` on a core that is pinned to `cpu` and spins for `spin` before it sleeps.
 ///
 /// # Errors
-/// What the work says; if the machine has no `io_uring`, or the CPU is not ours; if the work panicked.
+/// Fails if `work` fails or panics, if `io_uring` is unavailable, or if the process may not use `cpu`.
 pub(crate) fn run<T: Send + 'static, F>(
     cpu: usize,
     spin: Duration,
@@ -37,10 +38,10 @@ where
     let machine = start(&config, move |core| {
         let (work, sender) = (work.clone(), sender.clone());
         async move {
-            // Err: nobody waits for it any more.
+            // A send error means that the caller has stopped waiting for the result.
             sender.send(work(core).await).ok();
         }
     })?;
     machine.join()?;
-    receiver.try_recv().context("the core ended without a result")?
+    receiver.try_recv().context("the core stopped without a result")?
 }

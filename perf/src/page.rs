@@ -1,7 +1,7 @@
-//! Results as a page: one HTML file that needs neither network nor script.
+//! Renders results as one self-contained HTML page that needs neither network access nor scripts.
 //!
-//! Each result has its tables, each scenario two charts: latency by percentile with a line for each result, and throughput and
-//! latency over the run. Results come from files, which may come from anybody, so every text in them is escaped.
+//! Each result has its own tables. Each scenario has charts of latency by percentile, with one line per result, and of
+//! throughput and latency over time. Result files are untrusted input, so all text from them is escaped.
 
 mod plot;
 
@@ -19,24 +19,24 @@ use crate::result::{Latency, ResultFile, Run, Second, Step};
 use crate::table::{Table, escape};
 use crate::{ceiling, summary, words};
 
-/// Results that are drawn: more have no colours left.
+/// The maximum number of results on a page, which is the number of available colours.
 pub const FILES_MAX: usize = plot::HUES;
 
-/// Points of a line: closer than they are, none can be told from the next.
+/// The maximum number of points per line. More points would be too close to distinguish.
 const POINTS_MAX: usize = 400;
 
 const STYLE: &str = include_str!("page/style.css");
 
 /// The valid runs of a scenario in one result.
 struct Group<'a> {
-    /// Letter of the result; empty if there is one.
+    /// The letter that labels the result, or empty if there is only one result.
     letter: &'a str,
-    /// Colour of the result.
+    /// The index of the result's colour.
     hue: usize,
     runs: Vec<&'a Run>,
 }
 
-/// The page of these results. With several, each has a letter and a colour.
+/// Renders `files` as an HTML page. If there are several, each gets a letter and a colour.
 #[must_use]
 pub fn html(files: &[ResultFile]) -> String {
     let letters: Vec<String> = match files.len() {
@@ -47,16 +47,16 @@ pub fn html(files: &[ResultFile]) -> String {
     for (hue, (file, letter)) in files.iter().zip(&letters).enumerate() {
         let class = format!("h{}", hue % plot::HUES);
         write!(body, "<section><h2><span class=\"{class}\">{letter}</span> ")
-            .expect("a string takes all");
+            .expect("writing to a String cannot fail");
         body.push_str(&result(file));
     }
     for (other, letter) in files.iter().zip(&letters).skip(1) {
         let comparison = compare(&files[0], other);
-        write!(body, "<section><h2>{letter} beside A</h2>{}", list(&comparison.warnings))
-            .expect("a string takes all");
+        write!(body, "<section><h2>{letter} compared with A</h2>{}", list(&comparison.warnings))
+            .expect("writing to a String cannot fail");
         for (title, table) in comparison.tables() {
             write!(body, "<h3>{}</h3>{}", escape(&title), table.html())
-                .expect("a string takes all");
+                .expect("writing to a String cannot fail");
         }
         body.push_str("</section>");
     }
@@ -82,12 +82,12 @@ pub fn html(files: &[ResultFile]) -> String {
     )
 }
 
-/// Everything about one result but its charts, from its date on.
+/// Renders the section of one result without its charts, starting with the date in its heading.
 fn result(file: &ResultFile) -> String {
     let mut notes = Vec::new();
     if file.environment.profile != "release" {
         notes.push(
-            "These are figures of a debug build: they say nothing about a release build."
+            "These figures come from a debug build and do not represent a release build."
                 .to_owned(),
         );
     }
@@ -116,7 +116,7 @@ fn list(texts: &[String]) -> String {
     if items.is_empty() { String::new() } else { format!("<ul>{}</ul>", items.concat()) }
 }
 
-/// The charts of a scenario, its steps, and how to run it again.
+/// Renders a scenario's charts, its steps, and the TOML that reproduces it.
 fn scenario(name: &str, groups: &[Group]) -> String {
     let Some(first) = groups.first().and_then(|group| group.runs.first()) else {
         return String::new();
@@ -153,14 +153,14 @@ fn step_row(letter: &str, step: &Step) -> [String; 8] {
     ]
 }
 
-/// The main latency of each result, its repetitions together.
+/// Renders the percentile chart of each result's main latency, with its repetitions merged.
 fn percentiles(groups: &[Group]) -> String {
     let mut nines: f64 = 2.0;
     let line = |group: &Group| {
         let name = group.runs.first()?.main_latency()?;
         let all = group.runs.iter().filter_map(|run| run.latency.get(name));
         let latency = all.fold(Latency::default(), |sum, more| merged(&sum, more));
-        // Beyond the last value that has another one behind it there is only the largest.
+        // Stop at the highest quantile that has a sample above it, because higher quantiles all equal the maximum.
         let known = to_f64(latency.count.max(1)).log10().min(5.0);
         nines = nines.max(known);
         let points = (0..=100_u8).map(|at| {
@@ -178,7 +178,7 @@ fn percentiles(groups: &[Group]) -> String {
     figure("Latency by percentile", Axis::Nines(nines), Axis::around(&lines), &lines)
 }
 
-/// What was done in each second, and how long it took, one repetition after the other.
+/// Renders the charts of throughput and latency per second, with the repetitions in sequence.
 fn over_time(groups: &[Group]) -> String {
     let (mut rates, mut latencies, mut most) = (Vec::new(), Vec::new(), (1.0_f64, 1.0_f64));
     for Group { letter, hue, runs } in groups {
@@ -203,7 +203,7 @@ fn over_time(groups: &[Group]) -> String {
         let worst = |of: fn(&Second) -> u64| {
             let mut points =
                 points(&|some| some.iter().map(|second| of(second)).max().unwrap_or(0));
-            // A second in which nothing was done has no latency.
+            // A second without completed records has no latency.
             points.retain(|point| point.1 > 0.0);
             points
         };

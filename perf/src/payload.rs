@@ -1,4 +1,4 @@
-//! Keys and values of records, from a seed. Values are cut from one pool, so that making one costs nothing.
+//! Generates record keys and values from a seed. Values are slices of one pool, so generating one is almost free.
 
 use fastrand::Rng;
 
@@ -6,13 +6,13 @@ use crate::limits::{POOL_BYTES, STAMP_BYTES};
 use crate::quantity::to_f64;
 use crate::scenario::{Keys, Payload, Scenario, Sizes, Workload};
 
-/// Bytes of a key: an index in hexadecimal digits.
+/// The size of a key in bytes. A key is an index in hexadecimal digits.
 pub(crate) const KEY_BYTES: usize = 16;
 
-/// Blocks in which a compressible pool repeats itself: within the window of every codec.
+/// The period in bytes of a compressible pool's pattern, which is within the window of every codec.
 const BLOCK_BYTES: usize = 512;
 
-/// The records of one producer.
+/// The record generator of one producer.
 pub(crate) struct Records {
     pool: Vec<u8>,
     cursor: usize,
@@ -23,23 +23,23 @@ pub(crate) struct Records {
     rng: Rng,
 }
 
-/// A record to be sent, borrowed from [`Records`].
+/// A generated record, borrowed from [`Records`].
 pub(crate) struct Made<'a> {
-    /// Its key.
+    /// The key, if the scenario has keys.
     pub(crate) key: Option<&'a [u8]>,
-    /// Its value.
+    /// The value.
     pub(crate) value: &'a [u8],
 }
 
 impl Made<'_> {
-    /// Bytes of key and value.
+    /// Returns the total bytes of the key and the value.
     pub(crate) fn bytes(&self) -> u64 {
         (self.key.map_or(0, <[u8]>::len) + self.value.len()) as u64
     }
 }
 
 impl Records {
-    /// The records of producer `index`.
+    /// Creates the generator for producer `index`.
     pub(crate) fn new(scenario: &Scenario, index: u32) -> Self {
         let mut rng =
             Rng::with_seed(scenario.seed.rotate_left(17) ^ (u64::from(index) << 32 | 0x5eed));
@@ -49,7 +49,7 @@ impl Records {
         Self {
             pool,
             cursor: 0,
-            // Who looks up sends a key and no more.
+            // A lookup sends only a key.
             sizes: if scenario.workload == Workload::Lookup {
                 Sizes::Fixed(0)
             } else {
@@ -62,12 +62,12 @@ impl Records {
         }
     }
 
-    /// One for each key in turn, instead of those that a producer would choose.
+    /// Creates a generator that produces one record for each key in order, instead of sampling keys.
     pub(crate) fn of_each_key(scenario: &Scenario) -> Self {
         Self { keys: Sampler::Each { next: 0 }, ..Self::new(scenario, 0) }
     }
 
-    /// The next one. If consumers wait for it, its value begins with `due_ns`.
+    /// Returns the next record. If the scenario has tailing consumers, the value starts with `due_ns`.
     pub(crate) fn next(&mut self, due_ns: u64) -> Made<'_> {
         let mut size = self.size();
         if self.stamped {
@@ -103,18 +103,18 @@ impl Records {
     }
 }
 
-/// The due time that [`Records::next`] wrote into a value.
+/// Returns the scheduled time that [`Records::next`] wrote into a value.
 pub(crate) fn stamp_of(value: &[u8]) -> Option<u64> {
     value.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
 }
 
-/// Standard normal (Box and Muller).
+/// Samples the standard normal distribution with the Box-Muller transform.
 fn normal(rng: &mut Rng) -> f64 {
     let radius = (-2.0 * (1.0 - rng.f64()).ln()).sqrt();
     radius * (std::f64::consts::TAU * rng.f64()).cos()
 }
 
-/// Random bytes, of which a part of each block repeats if they shall shrink.
+/// Fills `pool` with random bytes. For a compressible payload, part of each block is a repeated byte.
 fn fill(pool: &mut [u8], payload: Payload, rng: &mut Rng) {
     rng.fill(pool);
     let Payload::Compressible { ratio } = payload else { return };
@@ -126,7 +126,7 @@ fn fill(pool: &mut [u8], payload: Payload, rng: &mut Rng) {
     }
 }
 
-/// Sixteen hexadecimal digits. Neighbours get keys that are far apart, as real ones do.
+/// Writes a key of sixteen hexadecimal digits. Adjacent indexes get keys that are far apart, like real keys.
 fn write_key(key: &mut [u8; KEY_BYTES], index: u64) {
     let mut mixed = index.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     for digit in key.iter_mut().rev() {
@@ -135,7 +135,7 @@ fn write_key(key: &mut [u8; KEY_BYTES], index: u64) {
     }
 }
 
-/// Chooses keys.
+/// A sampler of key indexes.
 enum Sampler {
     None,
     Each { next: u64 },
@@ -165,8 +165,8 @@ impl Sampler {
     }
 }
 
-/// Zipf's law without a table: W. Hörmann and G. Derflinger, "Rejection-inversion to generate variates from monotone
-/// discrete distributions", ACM TOMACS 6 (1996).
+/// A Zipf sampler that needs no table. See W. Hörmann and G. Derflinger, "Rejection-inversion to generate variates from
+/// monotone discrete distributions", ACM TOMACS 6 (1996).
 struct Zipf {
     count: f64,
     s: f64,
@@ -190,7 +190,7 @@ impl Zipf {
         zipf
     }
 
-    /// From 0, the most frequent, to below the count.
+    /// Samples an index below the key count. Index 0 is the most frequent.
     fn next(&self, rng: &mut Rng) -> u64 {
         loop {
             let u = self.integral_last + rng.f64() * (self.integral_first - self.integral_last);
@@ -284,7 +284,7 @@ mod tests {
         let (zipf, mut rng) = (Zipf::new(1000, 1.0), Rng::with_seed(1));
         let mut seen = vec![0_u32; 1000];
         (0..100_000).for_each(|_| seen[usize::try_from(zipf.next(&mut rng)).unwrap()] += 1);
-        // The sum of 1/k to 1000 is 7.485.
+        // The sum of 1/k for k from 1 to 1000 is 7.485.
         for (index, share) in [(0, 1.0 / 7.485), (1, 0.5 / 7.485), (9, 0.1 / 7.485)] {
             let found = f64::from(seen[index]) / 100_000.0;
             assert!((found / share - 1.0).abs() < 0.1, "key {index}: {found}, not {share}");

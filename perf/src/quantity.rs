@@ -1,8 +1,7 @@
-//! Sizes and durations as people write them (`4GiB`, `10ms`), and numbers as people read them.
+//! Parses sizes and durations (`4GiB`, `10ms`), and formats numbers for display.
 //!
-//! Parsing is strict: `GiB` is 2^30 and `GB` is 10^9, and a bare `G` is refused because half of the
-//! readers would guess wrong. A size may be a plain number of bytes; a duration must name its unit. Only a count of things may
-//! end in `k`, `M` or `G`.
+//! Parsing is strict: `GiB` is 2^30 and `GB` is 10^9, and a bare `G` is rejected as ambiguous. A size may be a plain
+//! number of bytes, but a duration needs a unit. Only a count may end in `k`, `M` or `G`.
 
 mod human;
 
@@ -14,7 +13,7 @@ pub use human::{
     ratio, seconds_human,
 };
 
-/// Units of a size with their bytes. The first of equal value is the one printed.
+/// The size units and their values in bytes. Among units of equal value, the first is printed.
 const SIZE_UNITS: [(&str, u64); 9] = [
     ("TiB", 1 << 40),
     ("TB", 1_000_000_000_000),
@@ -27,7 +26,7 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("B", 1),
 ];
 
-/// Units of a duration with their nanoseconds, largest first.
+/// The duration units and their values in nanoseconds, largest first.
 const DURATION_UNITS: [(&str, u64); 8] = [
     ("d", 86_400_000_000_000),
     ("h", 3_600_000_000_000),
@@ -39,19 +38,19 @@ const DURATION_UNITS: [(&str, u64); 8] = [
     ("ns", 1),
 ];
 
-/// Units of a count of things.
+/// The suffixes of a count and their multipliers.
 const COUNT_UNITS: [(&str, u64); 3] = [("G", 1_000_000_000), ("M", 1_000_000), ("k", 1_000)];
 
-/// Why a text is not a size, a duration or a count.
+/// The reason why a text is not a valid size, duration or count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QuantityError {
-    /// No digits where a number is expected.
+    /// The text has no digits where a number is expected.
     NoNumber,
-    /// A number without a unit where one is needed.
+    /// A number lacks a required unit.
     NoUnit,
-    /// A unit that does not exist, with what was meant if that can be guessed.
+    /// The unit is unknown. The message suggests the intended unit if it can be guessed.
     UnknownUnit(String),
-    /// The value does not fit 64 bits.
+    /// The value does not fit in 64 bits.
     TooLarge,
 }
 
@@ -80,20 +79,20 @@ impl From<QuantityError> for String {
     }
 }
 
-/// Bytes of `text`: a number with a unit of `B kB KiB MB MiB GB GiB TB TiB`, or a number of bytes.
+/// Parses a size in bytes: a plain number, or a number with one of the units `B kB KiB MB MiB GB GiB TB TiB`.
 ///
 /// # Errors
-/// If there is no number, the unit is unknown or unclear, or the value does not fit 64 bits.
+/// Fails if there is no number, the unit is unknown or ambiguous, or the value does not fit in 64 bits.
 pub fn parse_size(text: &str) -> Result<u64, QuantityError> {
     let (number, unit) = split_number(text.trim())?;
     let unit_bytes = if unit.is_empty() { 1 } else { unit_value(&SIZE_UNITS, unit)? };
     scaled(number, unit_bytes)
 }
 
-/// The duration of `text`: one or more numbers with units, such as `10ms`, `1.5s` or `1h30m`.
+/// Parses a duration of one or more numbers with units, such as `10ms`, `1.5s` or `1h30m`.
 ///
 /// # Errors
-/// If there is no number, a unit is missing or unknown, or the value exceeds 584 years.
+/// Fails if there is no number, a unit is missing or unknown, or the value exceeds 584 years.
 pub fn parse_duration(text: &str) -> Result<Duration, QuantityError> {
     let mut rest = text.trim();
     if rest == "0" {
@@ -117,10 +116,10 @@ pub fn parse_duration(text: &str) -> Result<Duration, QuantityError> {
     }
 }
 
-/// The count of `text`: `250k`, `1.5M`, or a plain number.
+/// Parses a count, such as `250k`, `1.5M` or a plain number.
 ///
 /// # Errors
-/// If there is no number, or the unit is unknown.
+/// Fails if there is no number or the unit is unknown.
 pub fn parse_count(text: &str) -> Result<f64, QuantityError> {
     let (number, unit) = split_number(text.trim())?;
     let unit = if unit.is_empty() { 1 } else { unit_value(&COUNT_UNITS, unit)? };
@@ -128,7 +127,7 @@ pub fn parse_count(text: &str) -> Result<f64, QuantityError> {
     Ok(number * to_f64(unit))
 }
 
-/// `bytes` in the largest binary unit that divides it, so that [`parse_size`] gives it back exactly.
+/// Formats `bytes` in the largest binary unit that divides it, so that [`parse_size`] restores it exactly.
 #[must_use]
 pub fn size_exact(bytes: u64) -> String {
     let binary = SIZE_UNITS.iter().filter(|(name, _)| name.ends_with("iB"));
@@ -140,10 +139,10 @@ pub fn size_exact(bytes: u64) -> String {
     format!("{bytes}B")
 }
 
-/// `duration` in the largest unit that divides it, so that [`parse_duration`] gives it back exactly.
+/// Formats `duration` in the largest unit that divides it, so that [`parse_duration`] restores it exactly.
 ///
 /// # Panics
-/// Never: every duration is a number of nanoseconds.
+/// Never panics, because every duration is a whole number of nanoseconds.
 #[must_use]
 pub fn duration_exact(duration: Duration) -> String {
     let ns = nanoseconds(duration);
@@ -153,11 +152,11 @@ pub fn duration_exact(duration: Duration) -> String {
     let (name, unit) = DURATION_UNITS
         .iter()
         .find(|(name, unit)| *name != "m" && ns.is_multiple_of(*unit))
-        .expect("every count of nanoseconds is a multiple of one");
+        .expect("the unit ns divides every duration");
     format!("{}{name}", ns / unit)
 }
 
-/// `count` so that [`parse_count`] gives it back exactly: `250k`, `1.5M`.
+/// Formats `count` so that [`parse_count`] restores it exactly, such as `250k` or `1.5M`.
 #[must_use]
 pub fn count_exact(count: f64) -> String {
     for (name, unit) in COUNT_UNITS {
@@ -169,15 +168,15 @@ pub fn count_exact(count: f64) -> String {
     format!("{count}")
 }
 
-/// Nanoseconds of `duration`, at most those of 584 years.
+/// Returns `duration` in nanoseconds, saturating at 584 years.
 #[must_use]
 pub fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A number of things or bytes, exact up to 2^53.
+/// Converts a count to `f64`, which is exact up to 2^53.
 #[must_use]
-#[expect(clippy::cast_precision_loss, reason = "what is counted stays below 2^53")]
+#[expect(clippy::cast_precision_loss, reason = "counts stay below 2^53")]
 pub fn to_f64(value: u64) -> f64 {
     value as f64
 }
@@ -203,14 +202,14 @@ fn unit_value(units: &[(&str, u64)], unit: &str) -> Result<u64, QuantityError> {
         .ok_or_else(|| QuantityError::UnknownUnit(unit.to_owned()))
 }
 
-/// `number` (digits with at most one point) times `unit`, rounded down.
+/// Multiplies the decimal `number` by `unit`, and rounds down.
 fn scaled(number: &str, unit: u64) -> Result<u64, QuantityError> {
     let digits = number.replace('_', "");
     let (whole, fraction) = digits.split_once('.').unwrap_or((&digits, ""));
     let whole: u128 = whole.parse().map_err(|_| QuantityError::TooLarge)?;
     let mut value = whole.checked_mul(u128::from(unit)).ok_or(QuantityError::TooLarge)?;
     if !fraction.is_empty() {
-        // Nine digits of a fraction are below a nanosecond and below a byte of a gigabyte.
+        // Nine fractional digits are enough to resolve a nanosecond of a second, or a byte of a gigabyte.
         let fraction = &fraction[..fraction.len().min(9)];
         let part: u128 = fraction.parse().map_err(|_| QuantityError::NoNumber)?;
         let scale = 10_u128.pow(u32::try_from(fraction.len()).expect("at most nine digits"));

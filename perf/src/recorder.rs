@@ -1,9 +1,9 @@
-//! What a thread of the generator saw: histograms, counts, a series by the second. Nothing is shared; they are added up
-//! at the end, and every finished second is handed out for the live view.
+//! Records the measurements of one load generator thread: histograms, counts and a per-second series. Threads share
+//! nothing, and their recordings are merged at the end. Each completed second is also passed to the live display.
 //!
-//! Latency is recorded for arrivals that were *due* within the measured window, however late they end. Rates count what
-//! was *done* within the window. So a stalled server shows in both: in the latency of what it kept waiting, and in the
-//! rate of the seconds in which it stood.
+//! Latency is recorded for arrivals that were *scheduled* within the measurement window, however late they complete.
+//! Rates count the records that *completed* within the window. A stalled server therefore shows in both: in the latency
+//! of the delayed records, and in the rate of the seconds of the stall.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,25 +14,25 @@ use crate::limits::{LATENCY_DIGITS, LATENCY_MAX};
 use crate::quantity::{nanoseconds, to_f64};
 use crate::result::{Latency, Second, Totals};
 
-/// What a latency measures.
+/// The interval that a latency measures.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Kind {
-    /// Intended start to acknowledgement.
+    /// From the scheduled start to the acknowledgement.
     Ack,
-    /// Request to acknowledgement.
+    /// From sending the request to the acknowledgement.
     Service,
-    /// Intended start to consumer.
+    /// From the scheduled start to the delivery to a consumer.
     EndToEnd,
-    /// From asking for records to having some.
+    /// From requesting records to receiving some.
     Fetch,
-    /// Intended start to having the record.
+    /// From the scheduled start to receiving the looked-up record.
     Lookup,
-    /// How late the generator was by its own fault.
+    /// The lateness that the load generator itself caused.
     Late,
 }
 
 impl Kind {
-    /// Its name in a result.
+    /// Returns the name of this latency in a result file.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ack => "ack",
@@ -45,58 +45,58 @@ impl Kind {
     }
 }
 
-/// Something that ended well.
+/// An operation that completed successfully.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Done {
-    /// When its records were due (closed loop: sent), in nanoseconds of the run.
+    /// The scheduled time of its records (in a closed loop, the send time), in nanoseconds since the start of the run.
     pub(crate) due_ns: u64,
-    /// When it ended.
+    /// The completion time, in nanoseconds since the start of the run.
     pub(crate) end_ns: u64,
-    /// Its records.
+    /// The number of records.
     pub(crate) records: u64,
-    /// Bytes of their keys and values.
+    /// The total bytes of the records' keys and values.
     pub(crate) bytes: u64,
 }
 
-/// One finished second of one thread.
+/// One thread's statistics for one completed second.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Slice {
-    /// Which second of the window.
+    /// The index of the second within the measurement window.
     pub(crate) second: usize,
-    /// Its counts; the percentiles are empty.
+    /// The counts of this second. Its percentile fields are not filled in.
     pub(crate) counts: Second,
-    /// Latencies of what was done in it.
+    /// The latencies of the operations that completed in this second.
     pub(crate) latency: Latency,
 }
 
-/// See the module.
+/// The measurements of one thread during a run. See the module documentation.
 pub(crate) struct Recorder {
     window: Range<u64>,
-    /// The latency that the series shows.
+    /// The kind of latency that the per-second series shows.
     shown: Kind,
     histograms: BTreeMap<Kind, Histogram<u64>>,
-    /// Latencies by part of the window, for a ramp.
+    /// The latencies and totals for each part of the window, used for a ramp.
     parts: Vec<(Histogram<u64>, Totals)>,
     totals: Totals,
-    /// Records due, by second of the window.
+    /// The number of scheduled records in each second of the window.
     offered: Vec<u64>,
     slice: Slice,
     current: Histogram<u64>,
     slices: Vec<Slice>,
-    /// When the last thing within the window was done.
+    /// The time of the last completion within the window.
     last_ns: u64,
-    /// Records and bytes that were fetched from the beginning of a log, whatever the series shows.
+    /// The records and bytes that catch-up consumers fetched, regardless of which latency the series shows.
     read: (u64, u64),
 }
 
-/// An empty histogram of nanoseconds.
+/// Returns an empty histogram of nanoseconds.
 pub(crate) fn histogram() -> Histogram<u64> {
     let bounds = Histogram::new_with_bounds(1, nanoseconds(LATENCY_MAX), LATENCY_DIGITS);
-    bounds.expect("the bounds and the digits are sound")
+    bounds.expect("the histogram's bounds and precision are valid")
 }
 
 impl Recorder {
-    /// One that measures `window` of the run, in `parts` parts (0 for none).
+    /// Creates a recorder for the measurement `window`, divided into `parts` parts (0 for no division).
     pub(crate) fn new(window: Range<u64>, shown: Kind, parts: u32) -> Self {
         let seconds =
             usize::try_from((window.end - window.start).div_ceil(1_000_000_000)).unwrap_or(0);
@@ -115,12 +115,12 @@ impl Recorder {
         }
     }
 
-    /// The measured part of the run.
+    /// Returns the measurement window.
     pub(crate) fn window(&self) -> &Range<u64> {
         &self.window
     }
 
-    /// Records that were due, whether they can be sent or not.
+    /// Counts scheduled records, whether or not they can be sent.
     pub(crate) fn offered(&mut self, due_ns: u64, records: u64) {
         if !self.window.contains(&due_ns) {
             return;
@@ -135,7 +135,7 @@ impl Recorder {
         }
     }
 
-    /// Something ended well.
+    /// Records a successful operation.
     pub(crate) fn done(&mut self, kind: Kind, done: Done) {
         let latency = done.end_ns.saturating_sub(done.due_ns);
         if self.window.contains(&done.due_ns) {
@@ -163,13 +163,13 @@ impl Recorder {
         }
     }
 
-    /// A latency that counts nothing.
+    /// Records a latency `times` times, without changing any totals.
     pub(crate) fn latency(&mut self, kind: Kind, ns: u64, times: u64) {
-        // Zero is below the smallest value of a histogram.
+        // A histogram's smallest value is 1, so record zero as 1.
         self.histograms.entry(kind).or_insert_with(histogram).saturating_record_n(ns.max(1), times);
     }
 
-    /// Records that failed, by why.
+    /// Counts failed records under an error code.
     pub(crate) fn failed(&mut self, due_ns: u64, code: &str, records: u64) {
         if !self.window.contains(&due_ns) {
             return;
@@ -181,18 +181,18 @@ impl Recorder {
         }
     }
 
-    /// The generator had to wait because a buffer was full.
+    /// Counts a wait of the load generator for a full buffer.
     pub(crate) fn waited(&mut self, due_ns: u64) {
         self.totals.waits += u64::from(self.window.contains(&due_ns));
     }
 
-    /// Counters that the client keeps: batches and attempts after the first.
+    /// Adds the client's own counts of batches and retries.
     pub(crate) fn client(&mut self, batches: u64, retries: u64) {
         self.totals.batches += batches;
         self.totals.retries += retries;
     }
 
-    /// Finishes the seconds before `now_ns`.
+    /// Completes all seconds before `now_ns`.
     pub(crate) fn roll(&mut self, now_ns: u64) {
         let second = self.second(now_ns);
         if second <= self.slice.second {
@@ -205,16 +205,16 @@ impl Recorder {
         self.slice.second = second;
     }
 
-    /// The seconds finished since the last call.
+    /// Takes the seconds that were completed since the last call.
     pub(crate) fn take_slices(&mut self) -> Vec<Slice> {
         std::mem::take(&mut self.slices)
     }
 
-    /// Everything, with the last slices in it.
+    /// Returns the finished recording, including the last seconds.
     pub(crate) fn finish(mut self) -> Recorded {
         let end = self.window.end;
         self.roll(end);
-        // A window that ends within a second: that second is the last slice.
+        // If the window ends within a second, that partial second is the last slice.
         if self.slice.counts != Second::default() {
             self.slice.latency = latency_of(&self.current);
             self.slices.push(self.slice);
@@ -243,26 +243,26 @@ impl Recorder {
     }
 }
 
-/// What one thread, or all of them, recorded.
+/// The finished recording of one thread, or of all threads merged.
 #[derive(Default)]
 pub(crate) struct Recorded {
     histograms: BTreeMap<Kind, Histogram<u64>>,
-    /// See [`Recorder`].
+    /// The latencies and totals for each part of the window. See [`Recorder`].
     pub(crate) parts: Vec<(Histogram<u64>, Totals)>,
-    /// Counts of the window.
+    /// The totals of the measurement window.
     pub(crate) totals: Totals,
-    /// Records due, by second.
+    /// The number of scheduled records in each second.
     pub(crate) offered: Vec<u64>,
-    /// The seconds that were not handed out before.
+    /// The completed seconds that were not taken earlier.
     pub(crate) slices: Vec<Slice>,
-    /// When the last thing within the window was done.
+    /// The time of the last completion within the window.
     pub(crate) last_ns: u64,
-    /// Records and bytes that were fetched from the beginning of a log.
+    /// The records and bytes that catch-up consumers fetched.
     pub(crate) read: (u64, u64),
 }
 
 impl Recorded {
-    /// Adds what another thread recorded.
+    /// Merges another thread's recording into this one.
     pub(crate) fn add(&mut self, other: Self) {
         for (kind, theirs) in other.histograms {
             let ours = self.histograms.entry(kind).or_insert_with(histogram);
@@ -288,12 +288,12 @@ impl Recorded {
         self.read.1 += other.read.1;
     }
 
-    /// The latencies of one kind; without any, an empty one.
+    /// Returns the latency distribution of one kind, which is empty if none was recorded.
     pub(crate) fn latency(&self, kind: Kind) -> Latency {
         self.histograms.get(&kind).map(latency_of).unwrap_or_default()
     }
 
-    /// All latencies by name.
+    /// Returns all latency distributions by name.
     pub(crate) fn latencies(&self) -> BTreeMap<String, Latency> {
         let named =
             |(kind, found): (&Kind, &Histogram<u64>)| (kind.name().to_owned(), latency_of(found));
@@ -305,7 +305,7 @@ fn add_histogram(ours: &mut Histogram<u64>, theirs: &Histogram<u64>) {
     ours.add(theirs).expect("all histograms have the same bounds");
 }
 
-/// Adds counts.
+/// Adds the counts of `theirs` to `ours`.
 pub(crate) fn add_totals(ours: &mut Totals, theirs: &Totals) {
     ours.offered_records += theirs.offered_records;
     ours.records += theirs.records;
@@ -318,7 +318,7 @@ pub(crate) fn add_totals(ours: &mut Totals, theirs: &Totals) {
     }
 }
 
-/// A histogram as a result has it.
+/// Converts a histogram to the form used in a result file.
 pub(crate) fn latency_of(histogram: &Histogram<u64>) -> Latency {
     if histogram.is_empty() {
         return Latency::default();
@@ -335,7 +335,7 @@ pub(crate) fn latency_of(histogram: &Histogram<u64>) -> Latency {
     }
 }
 
-/// The sum of two.
+/// Merges two latency distributions.
 pub(crate) fn merged(one: &Latency, other: &Latency) -> Latency {
     if one.count == 0 || other.count == 0 {
         return if one.count == 0 { other.clone() } else { one.clone() };

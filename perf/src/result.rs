@@ -1,101 +1,102 @@
-//! What a benchmark writes down: the file that `bench report` draws and `bench compare` compares.
+//! The result file of a benchmark, which `bench report` renders and `bench compare` compares.
 //!
-//! One JSON document ([`ResultFile`]). Times are nanoseconds and rates are per second unless a name says otherwise.
-//! A field that a reader does not know is an error, and so is another [`FORMAT`]: a comparison of things that only
-//! look alike is worse than none.
+//! The file is one JSON document ([`ResultFile`]). Times are in nanoseconds and rates are per second, unless a field's
+//! name gives another unit. An unknown field or a different [`FORMAT`] is an error, because comparing values that only
+//! look alike is worse than not comparing them.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Version of the document.
+/// The format version of the result file.
 pub const FORMAT: &str = "pyralog-bench/2";
 
-/// Everything that one call of `pyralog bench` measured.
+/// All measurements of one invocation of `pyralog bench`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct ResultFile {
-    /// [`FORMAT`].
+    /// The format version, which must equal [`FORMAT`].
     pub format: String,
-    /// When it began: microseconds since the Unix epoch.
+    /// The start time, in microseconds since the Unix epoch.
     pub began_us: i64,
-    /// The command line that makes such a file again.
+    /// The command line that repeats the measurement.
     pub command: String,
-    /// Where it was measured.
+    /// The machine and build on which the measurement ran.
     pub environment: Environment,
-    /// What the machine allows, measured in the same call. Empty if that was not asked for.
+    /// The machine's ceilings, measured in the same invocation. Empty if they were not requested.
     pub ceilings: Vec<Ceiling>,
-    /// One for each scenario and repetition, in the order in which they ran.
+    /// One run per scenario and repetition, in the order in which they ran.
     pub runs: Vec<Run>,
 }
 
-/// The machine and the program.
+/// A description of the machine and the build.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Environment {
-    /// Version of Pyralog.
+    /// The version of Pyralog.
     pub version: String,
-    /// Commit that it was built from, where that is known; "+" behind it if the tree was changed.
+    /// The commit of the build, if known. A trailing "+" marks a modified source tree.
     pub commit: Option<String>,
-    /// "release" or "debug".
+    /// The build profile: "release" or "debug".
     pub profile: String,
-    /// Name and version of the kernel.
+    /// The name and version of the kernel.
     pub kernel: String,
-    /// Model of the processor.
+    /// The CPU model.
     pub cpu: String,
-    /// Processors online.
+    /// The number of online CPUs.
     pub cpus: u32,
-    /// Processors of the server, if it was started by the benchmark or said so.
+    /// The server's CPUs, if the benchmark started the server or they were specified.
     pub server_cpus: Vec<u32>,
-    /// Processors of the load.
+    /// The load generator's CPUs.
     pub load_cpus: Vec<u32>,
-    /// Bytes of memory.
+    /// The total RAM, in bytes.
     pub memory_bytes: u64,
-    /// Type of the file system of the data directory ("ext4").
+    /// The file system type of the data directory, such as "ext4".
     pub filesystem: String,
-    /// Anything else that a reader must know: limits, virtualisation, clock source. Shown as it is.
+    /// Other relevant settings, such as limits, virtualization and the clock source. They are displayed verbatim.
     pub notes: Vec<(String, String)>,
 }
 
-/// What physics and the kernel allow, on this machine, with nothing of Pyralog's protocol in the way.
+/// A limit of this machine's hardware and kernel, measured without Pyralog's protocol.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ceiling {
-    /// Which.
+    /// The kind of ceiling.
     pub name: CeilingName,
-    /// How it was measured, for people: sizes, depth, processors.
+    /// A human-readable description of the measurement, such as sizes, queue depth and CPUs.
     pub detail: String,
-    /// Every repetition, in the unit of [`CeilingName::unit`].
+    /// The value of every repetition, in the unit of [`CeilingName::unit`].
     pub samples: Vec<f64>,
-    /// For latencies: how they are distributed.
+    /// The latency distribution, if the ceiling is a latency.
     pub latency: Option<Latency>,
 }
 
-/// The ceilings that there are.
+/// The kinds of ceiling.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CeilingName {
-    /// One loopback TCP stream into a sink on our runtime that reads and drops.
+    /// One loopback TCP stream into a sink on Pyralog's runtime, which discards the data.
     TcpReceive,
-    /// One loopback TCP stream out of a source on our runtime.
+    /// One loopback TCP stream from a source on Pyralog's runtime.
     TcpSend,
     /// A frame-sized echo over loopback TCP, one at a time.
     TcpEcho,
-    /// Sequential direct writes to fresh space of the data directory.
+    /// Sequential direct writes to unwritten blocks in the data directory.
     DiskWriteFresh,
-    /// The same over blocks that were written before.
+    /// Sequential direct writes over blocks that were already written.
     DiskWriteInitialised,
-    /// A full group of appends written with `O_DSYNC`, one at a time, over initialised blocks.
+    /// Writes of a full write group with `O_DSYNC`, one at a time, over initialised blocks.
     DiskWriteSynced,
-    /// The same to fresh space: what a log that grows asks of its disk.
+    /// Writes of a full write group with `O_DSYNC`, one at a time, to unwritten blocks. This is the disk load of a
+    /// growing log.
     DiskWriteSyncedFresh,
     /// 4 KiB written with `O_DSYNC`, one at a time, over initialised blocks.
     DiskSync,
-    /// Sequential direct reads of the data directory, in the blocks in which the server reads for readers far behind.
+    /// Sequential direct reads in the data directory, with the block size that the server uses for lagging consumers.
     DiskRead,
-    /// Copies of 1 MiB from memory that is warm.
+    /// Copies of 1 MiB from warm memory.
     MemoryCopy,
-    /// First touch of fresh memory.
+    /// The first touch of newly mapped memory.
     MemoryTouch,
     /// CRC32C over 1 MiB.
     Crc32c,
@@ -106,7 +107,7 @@ pub enum CeilingName {
 }
 
 impl CeilingName {
-    /// What its samples are in.
+    /// Returns the unit of the ceiling's samples.
     #[must_use]
     pub fn unit(self) -> Unit {
         match self {
@@ -117,170 +118,178 @@ impl CeilingName {
     }
 }
 
-/// What a number counts.
+/// The unit of a measured value.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Unit {
-    /// Bytes a second; more is better.
+    /// Bytes per second. Higher is better.
     BytesPerSecond,
-    /// Things a second; more is better.
+    /// Items per second. Higher is better.
     PerSecond,
-    /// Nanoseconds; less is better.
+    /// Nanoseconds. Lower is better.
     Nanoseconds,
 }
 
-/// One scenario, once.
+/// One repetition of one scenario.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Run {
-    /// Name of the scenario.
+    /// The name of the scenario.
     pub scenario: String,
-    /// The scenario in full, as the TOML that repeats it, with its seed.
+    /// The complete scenario as TOML, including its seed, so that the run can be repeated.
     pub toml: String,
-    /// Its settings in words, for people: ("record", "1 KiB, incompressible").
+    /// The scenario's settings in human-readable form, such as ("record", "1 KiB, incompressible").
     pub facts: Vec<(String, String)>,
-    /// Which repetition of the scenario this is, from 0. `bench compare` pairs equal numbers.
+    /// The index of this repetition, from 0. `bench compare` pairs runs with equal indexes.
     pub repetition: u32,
-    /// Whether latency counts from the intended start of an arrival process (true) or from the request (closed loop).
+    /// True if latency counts from an arrival's scheduled start (open loop), and false if it counts from the request
+    /// (closed loop).
     pub open_loop: bool,
-    /// Why the numbers must not be used, if they must not: the generator fell behind its schedule, the server failed.
+    /// The reason why the run is invalid, if it is. For example, the load generator fell behind its schedule or the
+    /// server failed.
     pub invalid: Option<String>,
-    /// Length of the measured part, without the warm-up.
+    /// The length of the measurement window, which excludes the warm-up.
     pub measured_seconds: f64,
-    /// What was counted in it.
+    /// The counts within the measurement window.
     pub totals: Totals,
-    /// Latencies by what they measure: "ack" (intended start to acknowledgement), "service" (request to acknowledgement),
-    /// "end-to-end" (intended start to consumer), "fetch", "lookup" (intended start to the record), "generator-late"
-    /// (intended start to the client, by the generator's own fault).
+    /// The latency distributions by name: "ack" (scheduled start to acknowledgement), "service" (request to
+    /// acknowledgement), "end-to-end" (scheduled start to consumer), "fetch", "lookup" (scheduled start to the record)
+    /// and "generator-late" (scheduled start to submission to the client, for delays that the load generator itself
+    /// caused).
     pub latency: BTreeMap<String, Latency>,
-    /// One for every second of the measured part.
+    /// One entry per second of the measurement window.
     pub series: Vec<Second>,
-    /// One for every step of a ramp or a search, in order; empty otherwise.
+    /// One entry per step of a ramp or a search, in order. Empty for other scenarios.
     pub steps: Vec<Step>,
-    /// What the generator used.
+    /// The load generator's resource usage.
     pub generator: Use,
-    /// What the server used, if its process could be seen.
+    /// The server's resource usage, if its process could be observed.
     pub server: Option<Use>,
-    /// What the server was told it may hold in memory, if it was started by the benchmark.
+    /// The server's configured memory budget, if the benchmark started the server.
     pub memory: Option<MemoryBudget>,
-    /// Share of the time of all processors, 0 to 1, for which the host of a virtual machine ran others although there was
-    /// work ("steal" in `top`). `None` if it is not known, as in results from before 2026-12-19.
+    /// The fraction of all CPU time, from 0 to 1, in which this virtual machine had work but its host ran other guests
+    /// ("steal" in `top`). `None` if it is unknown, as in results from before 2026-12-19.
     pub steal: Option<f64>,
-    /// What it comes to beside the ceilings of the same call.
+    /// The run's result relative to the ceilings measured in the same invocation.
     pub shares: Vec<Share>,
 }
 
-/// Counts of a run. Nothing in `errors`, `retries` or `waits` is part of a latency's count unless it ended well.
+/// The counts of a run. Operations counted in `errors`, `retries` or `waits` are included in a latency's count only if
+/// they succeeded.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Totals {
-    /// Records that the schedule asked for; in a closed loop those that were sent.
+    /// The number of scheduled records. In a closed loop, the number of records sent.
     pub offered_records: u64,
-    /// Records acknowledged, or read.
+    /// The number of records acknowledged or read.
     pub records: u64,
-    /// Bytes of their keys and values.
+    /// The total bytes of those records' keys and values.
     pub bytes: u64,
-    /// Batches that carried them.
+    /// The number of batches that carried those records.
     pub batches: u64,
-    /// Failures by the name of their code; beside those of the protocol: `Unfinished` (no outcome 30 seconds after the
-    /// end), `NotSent` (due, and never handed over), `NotReceived` (appended, and no consumer saw it), `Undelivered` (the
-    /// client gave it up without anybody waiting for it).
+    /// Failure counts by error code name. In addition to the protocol's codes there are `Unfinished` (no outcome 30
+    /// seconds after the end), `NotSent` (scheduled but never submitted), `NotReceived` (appended but not seen by a
+    /// consumer) and `Undelivered` (abandoned by the client while nothing awaited it).
     pub errors: BTreeMap<String, u64>,
-    /// Attempts after the first.
+    /// The number of retries.
     pub retries: u64,
-    /// Times the generator had to wait because the client's buffers were full (backpressure).
+    /// The number of times that the load generator waited because the client's buffers were full (backpressure).
     pub waits: u64,
 }
 
-/// How latencies are distributed, in nanoseconds, from a histogram with three significant digits.
+/// A latency distribution in nanoseconds, from a histogram with three significant digits.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Latency {
-    /// How many were recorded.
+    /// The number of recorded values.
     pub count: u64,
-    /// The smallest.
+    /// The smallest value.
     pub min: u64,
-    /// The largest.
+    /// The largest value.
     pub max: u64,
-    /// Their mean.
+    /// The mean value.
     pub mean: f64,
-    /// Every value that occurred (the upper end of its bucket) and how often, in ascending order. Percentiles come from it.
+    /// The non-empty buckets in ascending order, each as its upper bound and its count. Percentiles are computed from
+    /// them.
     pub buckets: Vec<(u64, u64)>,
 }
 
-/// One second of a run.
+/// The statistics of one second of a run.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Second {
-    /// Records that the schedule asked for.
+    /// The number of scheduled records.
     pub offered_records: u64,
-    /// Records done.
+    /// The number of completed records.
     pub records: u64,
-    /// Their bytes.
+    /// The total bytes of the completed records.
     pub bytes: u64,
-    /// Failures.
+    /// The number of failures.
     pub errors: u64,
-    /// Median latency of what was done in this second ("ack", else what the workload measures), 0 without any.
+    /// The median latency of the records completed in this second, or 0 if there are none. This is "ack" unless the
+    /// workload measures another latency.
     pub p50: u64,
-    /// 99th percentile.
+    /// The 99th percentile of the latency.
     pub p99: u64,
-    /// The largest.
+    /// The largest value.
     pub max: u64,
 }
 
-/// One rate of a ramp or a search.
+/// The result of one rate in a ramp or a search.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Step {
-    /// Records a second that were asked for.
+    /// The offered rate, in records per second.
     pub offered_rate: f64,
-    /// Records a second that were done.
+    /// The achieved rate, in records per second.
     pub rate: f64,
-    /// Bytes a second that were done.
+    /// The achieved rate, in bytes per second.
     pub bytes_rate: f64,
-    /// Whether the server (true) kept up with the rate.
+    /// True if the server kept up with the offered rate.
     pub kept_up: bool,
-    /// Latency from the intended start.
+    /// The latency from the scheduled start.
     pub latency: Latency,
 }
 
-/// What a process used during the measured part.
+/// The resource usage of a process during the measurement window.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Use {
-    /// Seconds of processor time, user and system.
+    /// The user and system CPU time, in seconds.
     pub cpu_seconds: f64,
-    /// Share of the busiest of its threads, 0 to 1: near 1 it is a bottleneck.
+    /// The utilization of the busiest thread, from 0 to 1. A value near 1 indicates a bottleneck.
     pub busiest_thread: f64,
-    /// Largest resident set seen, in bytes.
+    /// The largest observed resident set size, in bytes.
     pub rss_bytes_max: u64,
-    /// Context switches, voluntary and not.
+    /// The number of voluntary and involuntary context switches.
     pub context_switches: u64,
 }
 
-/// What a server may hold in memory, in bytes of all its executors together.
+/// A server's memory budget, in bytes summed over all its executors.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemoryBudget {
-    /// Buffers for direct I/O, taken at the start (`memory.io_bytes`).
+    /// The direct I/O buffers, which are allocated at startup (`memory.io_bytes`).
     pub buffers: u64,
     /// Appends in flight (`memory.in_flight_bytes_max`).
     pub in_flight: u64,
-    /// What is acknowledged from memory and not written yet (`memory.unwritten_bytes_max`); zero unless the load is acknowledged so.
+    /// Records acknowledged with `memory` durability but not yet written (`memory.unwritten_bytes_max`). Zero unless
+    /// the load uses that durability.
     #[serde(default)]
     pub unwritten: u64,
-    /// Fetched records on their way, and blocks read ahead (`memory.fetched_bytes_max`).
+    /// Fetched records in flight, and read-ahead blocks (`memory.fetched_bytes_max`).
     pub fetched: u64,
     /// Tail caches (`memory.tail_bytes`).
     pub tails: u64,
-    /// Records of logs in memory.
+    /// The records of in-memory logs.
     pub records: u64,
-    /// No settings: what each open partition and each connection takes at rest, and the process itself.
+    /// The overhead that no setting covers: the idle memory of each open partition and connection, and the process
+    /// itself.
     pub fixed: u64,
 }
 
 impl MemoryBudget {
-    /// All of it: what the resident set must not exceed.
+    /// Returns the total budget, which the resident set must not exceed.
     #[must_use]
     pub fn total(&self) -> u64 {
         let Self { buffers, in_flight, unwritten, fetched, tails, records, fixed } = *self;
@@ -291,11 +300,12 @@ impl MemoryBudget {
 }
 
 impl Run {
-    /// Name of the latency that the run is about, as its series shows it: of the records that its rates count.
+    /// Returns the name of the run's primary latency. It is the latency in the series, and belongs to the records that
+    /// the rates count.
     #[must_use]
     pub fn main_latency(&self) -> Option<&str> {
         let has = |name: &&str| self.latency.contains_key(*name);
-        // Who appends, reads at the tail and reads from the beginning at once counts what is appended.
+        // A mixed workload appends, tails and catches up at once, and its rates count the appended records.
         let order = if has(&"fetch") {
             ["ack", "fetch", "end-to-end", "lookup"]
         } else {
@@ -304,25 +314,26 @@ impl Run {
         order.into_iter().find(has).or_else(|| self.latency.keys().next().map(String::as_str))
     }
 
-    /// Bytes of the server's resident set at most, and of its budget, where both are known.
+    /// Returns the server's peak resident set size and its memory budget in bytes, if both are known.
     #[must_use]
     pub fn memory_of_budget(&self) -> Option<(u64, u64)> {
         Some((self.server.as_ref()?.rss_bytes_max, self.memory.as_ref()?.total()))
     }
 }
 
-/// A result as a share of what the machine allows.
+/// A result relative to one of the machine's ceilings.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Share {
-    /// The ceiling.
+    /// The ceiling that the result is compared with.
     pub ceiling: CeilingName,
-    /// Rate: result / ceiling, 1 is all that is possible. Latency: result / ceiling, 1 is the best possible.
+    /// The ratio result / ceiling. For a rate, 1 is the highest possible value. For a latency, 1 is the lowest possible
+    /// value.
     pub ratio: f64,
 }
 
 impl Latency {
-    /// The value at or below which `quantile` (0 to 1) of all values are; 0 without any.
+    /// Returns the value at `quantile` (0 to 1), or 0 if the distribution is empty.
     #[must_use]
     #[expect(
         clippy::cast_precision_loss,

@@ -1,7 +1,8 @@
-//! Reads a file of results and refuses what cannot be one, before anything is drawn or compared.
+//! Reads and validates a result file before it is rendered or compared.
 //!
-//! Such files travel between machines and people, so nothing in one is believed: its size, its counts and the sums of its
-//! histograms have limits, and every number that a division or a logarithm meets is finite. What is refused is named.
+//! Result files are passed between machines and people, so their content is not trusted. The file size, the counts and
+//! the histogram sums are checked against limits, and every number used in a division or a logarithm must be finite. An
+//! error names the invalid part.
 
 #[cfg(test)]
 mod tests;
@@ -15,23 +16,24 @@ use serde::Deserialize;
 
 use crate::result::{FORMAT, Latency, ResultFile, Run};
 
-/// Bytes of a file. A run of ten minutes has about 100 kB: a latency has at most some thousand buckets of 20 bytes, a second
-/// 100 bytes. This is room for hundreds of them.
+/// The maximum file size in bytes, which allows for hundreds of runs. A ten-minute run needs about 100 kB: a latency
+/// has at most a few thousand buckets of 20 bytes, and each second needs 100 bytes.
 pub const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Runs of a file.
+/// The maximum number of runs in a file.
 pub const RUNS_MAX: usize = 1000;
 
-/// Buckets of a latency. A histogram of three significant digits that counts up to an hour has 2,048 for each of 32 powers of two.
+/// The maximum number of buckets in a latency. A histogram with three significant digits and a range of an hour has
+/// 2,048 buckets for each of 32 powers of two.
 pub const BUCKETS_MAX: usize = 1 << 16;
 
-/// Seconds of a run: two days.
+/// The maximum number of seconds in a run's series: two days.
 pub const SERIES_MAX: usize = 2 * 86_400;
 
-/// Steps of a ramp or a search.
+/// The maximum number of steps in a ramp or a search.
 pub const STEPS_MAX: usize = 1000;
 
-/// Why a file was refused.
+/// The reason why a result file was rejected.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ReadError {
@@ -39,33 +41,33 @@ pub enum ReadError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// It is larger than any result.
+    /// The file exceeds the maximum size of a result.
     TooLarge {
         /// The file.
         path: PathBuf,
     },
-    /// It has another version of the document.
+    /// The file has a different format version.
     Format {
         /// The file.
         path: PathBuf,
-        /// What it says of itself; empty if it says nothing.
+        /// The file's format version, or empty if it has none.
         found: String,
     },
-    /// It is not such a document.
+    /// The file cannot be parsed as a result.
     Malformed {
         /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The parser's error, with its position.
         source: serde_json::Error,
     },
-    /// It is such a document, and contradicts itself.
+    /// The file was parsed, but its content is inconsistent.
     Inconsistent {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         problem: String,
     },
 }
@@ -76,13 +78,13 @@ impl fmt::Display for ReadError {
             Self::Unreadable { path, source } => write!(f, "{}: {source}", path.display()),
             Self::TooLarge { path } => write!(
                 f,
-                "{}: larger than {} MiB, which no result is: is it the right file?",
+                "{}: larger than {} MiB, the limit for a result: is it the right file?",
                 path.display(),
                 FILE_BYTES_MAX >> 20
             ),
             Self::Format { path, found } if found.is_empty() => write!(
                 f,
-                "{}: no file of `pyralog bench`: it has no \"format\"; expected {FORMAT:?}",
+                "{}: not a result of `pyralog bench`: it has no \"format\"; expected {FORMAT:?}",
                 path.display()
             ),
             Self::Format { path, found } => write!(
@@ -95,7 +97,7 @@ impl fmt::Display for ReadError {
                 write!(f, "{}: not a result of this program: {source}", path.display())
             }
             Self::Inconsistent { path, problem } => {
-                write!(f, "{}: contradicts itself: {problem}", path.display())
+                write!(f, "{}: inconsistent result: {problem}", path.display())
             }
         }
     }
@@ -111,7 +113,7 @@ impl std::error::Error for ReadError {
     }
 }
 
-/// What every version of the document begins with.
+/// The field that every format version has.
 #[derive(Deserialize)]
 struct Header {
     #[serde(default)]
@@ -121,12 +123,12 @@ struct Header {
 /// Reads the result that `pyralog bench` wrote to `path`.
 ///
 /// # Errors
-/// If the file cannot be read, is too large, has another version, or is no consistent result.
+/// Fails if the file cannot be read, is too large, has a different format version, or is not a consistent result.
 pub fn read(path: &Path) -> Result<ResultFile, ReadError> {
     let unreadable = |source| ReadError::Unreadable { path: path.to_owned(), source };
     let file = std::fs::OpenOptions::new().read(true).open(path).map_err(unreadable)?;
     let mut bytes = Vec::new();
-    // One more than allowed, so that a pipe or a file that grows is noticed like a large file.
+    // Read one byte beyond the limit, so that an oversized pipe or a growing file is detected like a large file.
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(ReadError::TooLarge { path: path.to_owned() });
@@ -138,7 +140,7 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<ResultFile, ReadError> {
     let malformed = |source| ReadError::Malformed { path: path.to_owned(), source };
     let header: Header = serde_json::from_slice(bytes).map_err(malformed)?;
     if header.format != FORMAT {
-        // A version is short; what is not may be anything.
+        // Truncate the value, because a real version is short and a longer text could be anything.
         let found = header.format.chars().take(64).collect();
         return Err(ReadError::Format { path: path.to_owned(), found });
     }
@@ -149,7 +151,7 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<ResultFile, ReadError> {
     }
 }
 
-/// The first thing that cannot be.
+/// Returns the first inconsistency in `file`, if there is one.
 fn problem(file: &ResultFile) -> Option<String> {
     if file.runs.len() > RUNS_MAX {
         return Some(format!("{} runs, at most {RUNS_MAX}", file.runs.len()));
@@ -157,7 +159,7 @@ fn problem(file: &ResultFile) -> Option<String> {
     let mut seen = BTreeSet::new();
     for ceiling in &file.ceilings {
         if !seen.insert(ceiling.name) {
-            return Some(format!("the ceiling {:?} is there twice", ceiling.name));
+            return Some(format!("the ceiling {:?} appears twice", ceiling.name));
         }
         if !ceiling.samples.iter().all(|sample| positive(*sample)) {
             return Some(format!(
@@ -172,7 +174,7 @@ fn problem(file: &ResultFile) -> Option<String> {
     let mut seen = BTreeSet::new();
     file.runs.iter().find_map(|run| {
         let twice = !seen.insert((&run.scenario, run.repetition));
-        let problem = if twice { Some("is there twice".to_owned()) } else { run_problem(run) };
+        let problem = if twice { Some("appears twice".to_owned()) } else { run_problem(run) };
         problem.map(|problem| {
             format!("scenario {:?}, repetition {}: {problem}", run.scenario, run.repetition)
         })
@@ -191,11 +193,11 @@ fn run_problem(run: &Run) -> Option<String> {
     }
     for used in [Some(&run.generator), run.server.as_ref()].into_iter().flatten() {
         if !finite(used.cpu_seconds) || !finite(used.busiest_thread) {
-            return Some("processor time below 0".to_owned());
+            return Some("negative CPU time".to_owned());
         }
     }
     if !run.steal.is_none_or(|share| (0.0..=1.0).contains(&share)) {
-        return Some("steal is below 0 or above all there is".to_owned());
+        return Some("steal is outside the range 0 to 1".to_owned());
     }
     if !run.shares.iter().all(|share| positive(share.ratio)) {
         return Some("a share of a ceiling is not above 0".to_owned());
@@ -224,7 +226,7 @@ fn latency_problem(latency: &Latency) -> Option<String> {
         return Some(format!("its buckets do not add up to {}", latency.count));
     }
     if latency.min > latency.max || !finite(latency.mean) {
-        return Some(format!("from {} to {}, mean {}", latency.min, latency.max, latency.mean));
+        return Some(format!("invalid summary values: min {}, max {}, mean {}", latency.min, latency.max, latency.mean));
     }
     None
 }

@@ -1,8 +1,8 @@
-//! A run: threads on the CPUs of the load that do what a scenario says, at the same time, and what comes of it.
+//! Executes a scenario concurrently on the load generator's CPUs, and collects the result.
 //!
-//! One thread for each CPU of the load, each with a Tokio runtime of its own: nothing is shared but a few counters. The
-//! calling thread watches: it samples what the processes use, shows the seconds as they pass, and ends the run early if
-//! somebody interrupts it or the server dies.
+//! Each load generator CPU has one thread with its own Tokio runtime, and the threads share only a few counters. The
+//! calling thread monitors the run. It samples the processes' resource usage, displays each second, and ends the run
+//! early on an interrupt or if the server dies.
 
 mod drive;
 mod facts;
@@ -30,21 +30,21 @@ use crate::scenario::{Arrivals, Driver, Scenario, Workload};
 use drive::{Job, drive};
 use outcome::Outcome;
 
-/// Name of the log of a benchmark.
+/// The name of the benchmark's log.
 const LOG: &str = "pyralog-bench";
 
-/// Where a scenario runs.
+/// The server and the CPUs that a scenario runs with.
 #[derive(Clone, Debug)]
 pub(crate) struct Setting {
-    /// The server.
+    /// The server's address.
     pub(crate) address: String,
-    /// How clients connect to it.
+    /// The security settings for client connections.
     pub(crate) security: Security,
-    /// Its process, if that is on this machine.
+    /// The server's process id, if it runs on this machine.
     pub(crate) server_pid: Option<u32>,
-    /// CPUs of the load.
+    /// The load generator's CPUs.
     pub(crate) load_cpus: Vec<u32>,
-    /// Set by a signal.
+    /// A flag that the signal handler sets.
     pub(crate) interrupted: Arc<AtomicBool>,
 }
 
@@ -61,8 +61,8 @@ impl Setting {
 /// Runs one repetition of a scenario and removes its log.
 ///
 /// # Errors
-/// If the server cannot be reached, or the run is interrupted. A run that went wrong is not an error but a result that
-/// says so.
+/// Fails if the server cannot be reached or the run is interrupted. An invalid run is not an error, but a result that
+/// is marked as invalid.
 pub(crate) fn scenario(
     scenario: &Scenario,
     repetition: u32,
@@ -73,10 +73,10 @@ pub(crate) fn scenario(
     Ok(run)
 }
 
-/// As [`scenario`]; before the log is removed, `after` may look at it by its name.
+/// Runs a scenario like [`scenario`], and calls `after` with the log's name before the log is deleted.
 ///
 /// # Errors
-/// As [`scenario`], and what `after` says.
+/// Fails in the same cases as [`scenario`], or if `after` fails.
 pub(crate) fn scenario_then<T>(
     scenario: &Scenario,
     repetition: u32,
@@ -107,7 +107,7 @@ pub(crate) fn scenario_then<T>(
     setting.check()?;
     outcome.judge(scenario);
     let seen = after(LOG)?;
-    // A server that has ended has no log to remove, and the result says that it did.
+    // Ignore errors: a server that has exited has no log to delete, and the result already reports the exit.
     administer(async { remove(&setting.connect().await?, LOG).await }).ok();
     Ok((outcome.into_run(scenario, repetition), seen))
 }
@@ -121,18 +121,18 @@ fn job(scenario: &Scenario, setting: &Setting) -> Job {
     }
 }
 
-/// Runs a few calls of the client on this thread.
+/// Runs a few client calls to completion on this thread.
 pub(crate) fn administer<T>(calls: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut result = None;
-    // Without its type, so that the runtime's loop is compiled once.
+    // Erase the future's type, so that the runtime's loop is compiled only once.
     let calls: Pin<Box<dyn Future<Output = ()> + '_>> =
         Box::pin(async { result = Some(calls.await) });
     runtime.block_on(calls);
-    result.expect("the calls have ended")
+    result.expect("block_on ran the calls to completion")
 }
 
-/// Writes what will be read: as fast as it goes, in large batches.
+/// Fills the log for catch-up consumers, as fast as possible and in large batches.
 fn fill(scenario: &Scenario, setting: &Setting) -> Result<(), Failure> {
     let filling = Scenario {
         driver: Driver::Client,
@@ -157,7 +157,7 @@ fn fill(scenario: &Scenario, setting: &Setting) -> Result<(), Failure> {
     setting.check()
 }
 
-/// Constant rates, one after the other, until one is too much.
+/// Runs increasing constant rates until the server falls behind or exceeds the latency limit.
 fn search(scenario: &Scenario, setting: &Setting, live: &mut Live) -> Result<Outcome, Failure> {
     let Arrivals::Search { from, factor, p99 } = scenario.arrivals else {
         return drive(&job(scenario, setting), live);
@@ -188,12 +188,12 @@ fn search(scenario: &Scenario, setting: &Setting, live: &mut Live) -> Result<Out
             break;
         }
     }
-    all.ok_or_else(|| anyhow::anyhow!("a search has steps").into())
+    all.ok_or_else(|| anyhow::anyhow!("the search ran no steps").into())
 }
 
 fn step_line(step: &Step) -> String {
     format!(
-        "step {}/s: did {}/s, p50 {}, p99 {}{}",
+        "step {}/s: achieved {}/s, p50 {}, p99 {}{}",
         many(step.offered_rate),
         many(step.rate),
         ns_human(to_f64(step.latency.at(0.5))),

@@ -1,4 +1,4 @@
-//! Results that nobody measured, shaped like real ones, for the tests of what draws and compares them.
+//! Synthetic but realistic results, for testing reports and comparisons.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use crate::result::{
     Share, Step, Totals, Use,
 };
 
-/// Seconds of every run.
+/// The duration of every run, in seconds.
 const SECONDS: u32 = 20;
 
-/// How a latency is distributed: most values around `typical`, one in `rare` at up to `tail` times that.
+/// A latency distribution in which most values are near `typical`, and one in `rare` is up to `tail` times as large.
 #[derive(Clone, Copy)]
 struct Shape {
     typical: f64,
@@ -20,7 +20,7 @@ struct Shape {
     rare: usize,
 }
 
-/// What a scenario comes to.
+/// The synthetic measurements of one scenario.
 struct Kind {
     scenario: &'static str,
     latency: &'static str,
@@ -33,12 +33,12 @@ struct Kind {
     shares: &'static [CeilingName],
 }
 
-/// A result with every scenario, each repeated so often; the same for the same arguments.
+/// Returns a result with `repetitions` runs of every scenario. The same arguments always give the same result.
 pub(crate) fn file(seed: u64, repetitions: u32) -> ResultFile {
     faster(seed, repetitions, 1.0)
 }
 
-/// The same from a server that does `factor` times as much.
+/// Returns a result like `file` does, for a server that is `factor` times as fast.
 pub(crate) fn faster(seed: u64, repetitions: u32, factor: f64) -> ResultFile {
     let mut rng = Rng::with_seed(seed);
     let ceilings = ceilings(&mut rng);
@@ -193,7 +193,7 @@ fn ceilings(rng: &mut Rng) -> Vec<Ceiling> {
 )]
 fn run(rng: &mut Rng, kind: &Kind, ceilings: &[Ceiling], repetition: u32, factor: f64) -> Run {
     let noise = 0.98 + 0.04 * rng.f64();
-    // A paced server is as fast as it is asked to be; what changes is how long it takes.
+    // A paced run keeps its configured rate, so only its latency changes.
     let paced = if kind.open_loop { 1.0 } else { factor * noise };
     let shape = Shape { typical: kind.shape.typical / factor / noise, ..kind.shape };
     let rate = kind.records_per_second * paced;
@@ -245,7 +245,7 @@ fn run(rng: &mut Rng, kind: &Kind, ceilings: &[Ceiling], repetition: u32, factor
     }
 }
 
-/// What a server of one executor is told by default.
+/// Returns the default memory budget of a server with one executor.
 fn memory() -> MemoryBudget {
     MemoryBudget {
         buffers: 256 << 20,
@@ -270,7 +270,7 @@ fn toml(kind: &Kind) -> String {
     )
 }
 
-/// A search for the highest rate: latency grows as the queue does, until the server no longer keeps up.
+/// Returns a search for the highest rate, in which latency grows with the queue until the server no longer keeps up.
 fn search(rng: &mut Rng, repetition: u32, factor: f64) -> Run {
     let capacity = (1_600_000.0 * factor * (0.98 + 0.04 * rng.f64())).round();
     let mut steps = Vec::new();
@@ -289,7 +289,7 @@ fn search(rng: &mut Rng, repetition: u32, factor: f64) -> Run {
     run
 }
 
-/// A step whose latencies are all about `typical` nanoseconds.
+/// Returns a step whose latencies are all about `typical` nanoseconds.
 pub(crate) fn step(offered_rate: f64, rate: f64, typical: u64) -> Step {
     let latency = exact(&[typical]);
     Step { offered_rate, ..step_of(rate, latency) }
@@ -336,7 +336,7 @@ fn latency(rng: &mut Rng, shape: Shape, count: usize) -> Latency {
     exact(&values)
 }
 
-/// The histogram of exactly these, to three digits.
+/// Returns the latency distribution of exactly `values`, with three significant digits.
 #[expect(clippy::cast_precision_loss, reason = "a mean")]
 pub(crate) fn exact(values: &[u64]) -> Latency {
     let mut buckets = BTreeMap::new();

@@ -1,8 +1,8 @@
-//! What is measured: one flat table of keys, read from TOML or flags, each with its range.
+//! Benchmark scenarios. A scenario is one flat table of range-checked keys, read from TOML or from flags.
 //!
-//! A value is written the same in a file and on the command line (`arrivals = "poisson:50k"`, `--arrivals poisson:50k`):
-//! flags are laid over the table before it is read, so there is one parser and one set of messages. Printed with
-//! [`Scenario::to_toml`], a scenario has every key: that text and its seed repeat the run.
+//! A value has the same syntax in a file and on the command line (`arrivals = "poisson:50k"`,
+//! `--arrivals poisson:50k`). Flags are merged into the table before it is parsed, so there is one parser and one set
+//! of error messages. [`Scenario::to_toml`] prints every key, including the seed, so its output reproduces the run.
 
 mod arrivals;
 mod builtin;
@@ -20,98 +20,101 @@ pub use words::{Compression, Driver, Level, Partitioner, Proofs, Storage, Worklo
 
 use crate::failure::Failure;
 
-/// A scenario. Invariant, once it comes from [`Scenario::read`]: every value is in its range and they agree.
+/// A benchmark scenario. Invariant after [`Scenario::read`]: every value is in range, and the values are consistent
+/// with each other.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Scenario {
-    /// Its name: letters, digits and `-`.
+    /// The scenario's name, made of letters, digits, `-`, `_` and `.`.
     pub name: String,
-    /// What it shows, in a sentence.
+    /// A one-sentence description of the scenario's purpose.
     pub about: String,
-    /// Decides arrivals, sizes, keys and payloads.
+    /// The random seed for arrivals, sizes, keys and payloads.
     pub seed: u64,
-    /// What speaks to the server.
+    /// The driver that sends the load to the server.
     pub driver: Driver,
-    /// What is done.
+    /// The operations to perform.
     pub workload: Workload,
-    /// When: a process that does not look at the server, or a closed loop.
+    /// The arrival process: an open loop that is independent of the server, or a closed loop.
     #[serde(with = "text::parsed")]
     pub arrivals: Arrivals,
-    /// Records of one arrival: 1 is a caller with single records, 1000 one with batches of its own.
+    /// The number of records per arrival. 1 models a caller that sends single records, and 1000 a caller that does its
+    /// own batching.
     pub per_arrival: u32,
-    /// Bytes of a record's value.
+    /// The size distribution of record values, in bytes.
     #[serde(with = "text::parsed")]
     pub record_size: Sizes,
-    /// Keys of the records.
+    /// The distribution of record keys.
     #[serde(with = "text::parsed")]
     pub keys: Keys,
-    /// What is in the values.
+    /// The content of the values.
     #[serde(with = "text::parsed")]
     pub payload: Payload,
-    /// Producers, over all CPUs of the load; those of `lookup` send keys.
+    /// The total number of producers on all load generator CPUs. In the `lookup` workload, they send keys.
     pub producers: u32,
-    /// Consumers of `tail`, `catch-up` and `mixed`; each reads everything.
+    /// The number of consumers in the `tail`, `catch-up` and `mixed` workloads. Each reads all records.
     pub consumers: u32,
-    /// Client instances that the producers share; 0 is one for each producer.
+    /// The number of client instances that the producers share. 0 means one per producer.
     pub connections: u32,
-    /// Connections of `idle` that do nothing.
+    /// The number of idle connections in the `idle` workload.
     pub idle_connections: u32,
-    /// Partitions of the log.
+    /// The number of partitions in the log.
     pub partitions: u32,
-    /// Where records without a key go.
+    /// The partitioner for records without a key.
     pub partitioner: Partitioner,
-    /// When an append is acknowledged.
+    /// The durability required to acknowledge an append.
     pub durability: Level,
-    /// Where the log lives.
+    /// The storage of the log.
     pub storage: Storage,
-    /// What can be proven of the records.
+    /// The log's integrity level, which determines the available proofs.
     pub integrity: Proofs,
-    /// Size of a segment file.
+    /// The size of a segment file, in bytes.
     #[serde(with = "text::bytes")]
     pub segment_bytes: u64,
-    /// Bytes beyond which a partition lets go of its oldest segments; 0 for none. What has gone leaves blocks that are written
-    /// again, so after a while a log is as it will be for years.
+    /// The size in bytes above which a partition deletes its oldest segments, or 0 for no limit. The blocks of deleted
+    /// segments are reused, so the log eventually reaches its long-term steady state.
     #[serde(with = "text::bytes")]
     pub retention_bytes: u64,
-    /// Budget of each partition of a log in memory.
+    /// The memory budget of each partition of an in-memory log, in bytes.
     #[serde(with = "text::bytes")]
     pub memory_bytes: u64,
-    /// Bytes from which the client's batch is full.
+    /// The size at which a producer's batch is full, in bytes.
     #[serde(with = "text::bytes")]
     pub batch_bytes: u64,
-    /// How long the client's batch waits for company.
+    /// The time that a producer waits for more records before it sends a batch.
     #[serde(with = "text::duration")]
     pub linger: Duration,
-    /// Batches of a partition that the client has in flight; of `lookup`, keys of a producer in an open loop.
+    /// The maximum number of batches in flight per partition. In an open-loop `lookup` workload, the maximum number of
+    /// lookups in flight per producer.
     pub in_flight: u32,
-    /// Bytes without outcome from which the client makes its caller wait.
+    /// The unacknowledged bytes at which a producer blocks its caller.
     #[serde(with = "text::bytes")]
     pub buffer_bytes: u64,
-    /// How the client compresses batches.
+    /// The codec with which the client compresses batches.
     pub codec: Compression,
-    /// Bytes that a consumer's fetch asks for.
+    /// The bytes that a consumer requests per fetch.
     #[serde(with = "text::bytes")]
     pub fetch_bytes: u64,
-    /// Bytes of values written before `catch-up` and `mixed` begin.
+    /// The bytes of values to write before the `catch-up` and `mixed` workloads start.
     #[serde(with = "text::bytes")]
     pub fill: u64,
-    /// Time before counting begins.
+    /// The warm-up time before the measurement starts.
     #[serde(with = "text::duration")]
     pub warm_up: Duration,
-    /// Time that is counted; of each step in a search.
+    /// The duration of the measurement, or of each step in a search.
     #[serde(with = "text::duration")]
     pub measure: Duration,
-    /// Bytes sent after which the measurement ends, if they come before its time is up; 0 for no such end.
+    /// The bytes sent after which the measurement ends early, or 0 for no limit.
     #[serde(with = "text::bytes")]
     pub measure_bytes: u64,
-    /// How often it is run, each time on a log of its own.
+    /// The number of runs, each on a new log.
     pub repetitions: u32,
-    /// Executors of the server that is started for it.
+    /// The number of executors of the server that the benchmark starts.
     pub shards: u32,
-    /// How long an idle executor of that server looks for work.
+    /// The time that an idle executor of the server polls for work.
     #[serde(with = "text::duration")]
     pub spin: Duration,
-    /// Further settings of that server, `section.key=value`.
+    /// Additional server settings, as `section.key=value`.
     pub settings: Vec<String>,
 }
 
@@ -159,12 +162,12 @@ impl Default for Scenario {
 }
 
 impl Scenario {
-    /// Reads `text` (TOML) with `overrides` laid over it.
+    /// Parses a scenario from the TOML in `text`, with `overrides` applied.
     ///
     /// # Errors
     /// [`Failure::Usage`]: an unknown key, a value outside its range, or values that do not agree.
     pub fn read(text: &str, overrides: toml::Table) -> Result<Self, Failure> {
-        let usage = |problem: String| Failure::Usage(format!("the scenario is wrong: {problem}"));
+        let usage = |problem: String| Failure::Usage(format!("invalid scenario: {problem}"));
         let mut table: toml::Table = text.parse().map_err(|error| usage(format!("{error}")))?;
         table.extend(overrides);
         let in_a_line = |error: toml::de::Error| error.to_string().trim_end().replace('\n', " ");
@@ -173,34 +176,34 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// Every key with its value: [`Scenario::read`] gives the same scenario.
+    /// Serializes every key as TOML, from which [`Scenario::read`] restores the same scenario.
     ///
     /// # Panics
-    /// Never: each value of a scenario has a form in TOML.
+    /// Never panics, because every value of a scenario can be represented in TOML.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        toml::to_string(self).expect("numbers, texts and a list of texts can be written as TOML")
+        toml::to_string(self).expect("numbers, strings and a list of strings can be serialized as TOML")
     }
 
-    /// Client instances that carry load.
+    /// Returns the number of client instances that carry load.
     #[must_use]
     pub fn clients(&self) -> u32 {
         if self.connections == 0 { self.producers.max(1) } else { self.connections }
     }
 
-    /// Whether producers append, or look up, while it is measured.
+    /// Returns whether producers send appends or lookups during the measurement.
     #[must_use]
     pub fn sends(&self) -> bool {
         self.workload != Workload::CatchUp && self.producers > 0
     }
 
-    /// Whether latency counts from an intended start.
+    /// Returns whether the scenario is an open loop, whose latency counts from a scheduled start.
     #[must_use]
     pub fn open_loop(&self) -> bool {
         self.sends() && !matches!(self.arrivals, Arrivals::Closed { .. })
     }
 
-    /// Keys that a producer of `lookup` has in flight at most.
+    /// Returns the maximum number of lookups in flight per producer in the `lookup` workload.
     #[must_use]
     pub fn lookups_in_flight(&self) -> u32 {
         match self.arrivals {
@@ -209,13 +212,13 @@ impl Scenario {
         }
     }
 
-    /// Consumers that wait at the tail.
+    /// Returns the number of consumers that read at the tail.
     #[must_use]
     pub fn tailers(&self) -> u32 {
         if matches!(self.workload, Workload::Tail | Workload::Mixed) { self.consumers } else { 0 }
     }
 
-    /// Consumers that read from the beginning.
+    /// Returns the number of consumers that read from the start of the log.
     #[must_use]
     pub fn readers(&self) -> u32 {
         if matches!(self.workload, Workload::CatchUp | Workload::Mixed) {

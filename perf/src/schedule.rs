@@ -1,8 +1,8 @@
-//! When records are due: arrival processes as plain values, decided by a seed and nothing else.
+//! Schedules of arrivals. An arrival process is a plain value whose output depends only on a seed.
 //!
-//! An open loop does not look at the server, so its schedule is known before it begins. A record that is late, because
-//! the server, the client's buffer or the generator was slow, keeps the start that it was given here: what it waited is
-//! part of its latency ("coordinated omission", Gil Tene, `HdrHistogram`).
+//! An open loop is independent of the server, so its schedule is known before the run starts. A record that is delayed
+//! by the server, the client's buffer or the load generator keeps its scheduled start time. Its wait is therefore part
+//! of its latency, which avoids "coordinated omission" (Gil Tene, `HdrHistogram`).
 
 use std::time::Duration;
 
@@ -11,60 +11,60 @@ use fastrand::Rng;
 use crate::quantity::{nanoseconds, to_f64};
 use crate::scenario::Arrivals;
 
-/// Records that are due at one moment.
+/// A set of records that are scheduled for the same instant.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Arrival {
-    /// When, in nanoseconds after the beginning.
+    /// The scheduled time, in nanoseconds since the start of the run.
     pub due_ns: u64,
-    /// How many records.
+    /// The number of records.
     pub records: u32,
 }
 
-/// One producer's part of a process.
+/// One producer's share of an arrival process.
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
-    /// Which, from 0.
+    /// The index of the producer, from 0.
     pub index: u32,
-    /// Of how many.
+    /// The total number of producers.
     pub of: u32,
 }
 
-/// The arrivals of one producer, in order. Endless.
+/// An endless iterator over one producer's arrivals, in time order.
 #[derive(Clone, Debug)]
 pub struct Schedule {
-    /// Independent streams; the earliest is next.
+    /// Independent streams of arrivals. The one with the earliest arrival supplies the next item.
     streams: [Option<Stream>; 2],
     rng: Rng,
 }
 
-/// One sequence of arrivals, and its next one.
+/// One sequence of arrivals, with the time of its next arrival.
 #[derive(Clone, Debug)]
 struct Stream {
     rule: Rule,
     records: u32,
-    /// Arrivals so far.
+    /// The number of arrivals so far.
     count: u64,
     due_ns: u64,
 }
 
-/// How the next arrival follows.
+/// The rule that determines the time of the next arrival.
 #[derive(Clone, Copy, Debug)]
 enum Rule {
-    /// Arrival k at `(k + phase) * every`.
+    /// Arrival k is at `(k + phase) * every`.
     Even { every_ns: f64, phase: f64 },
-    /// At exponential distances.
+    /// The intervals are exponentially distributed.
     Random { mean_ns: f64 },
-    /// `arrivals` at once at the end of every period.
+    /// `arrivals` simultaneous arrivals occur at the end of every period.
     Burst { arrivals: u64, period_ns: f64 },
-    /// At a rate (arrivals a nanosecond) that goes from one value to the other.
+    /// The rate, in arrivals per nanosecond, changes linearly from `from` to `to`.
     Ramp { from: f64, to: f64, over_ns: f64, phase: f64 },
 }
 
 impl Schedule {
-    /// The part of `arrivals` that one of several producers makes, in arrivals of `per_arrival` records. A ramp takes
-    /// `over`; what is searched for is a sequence of constant rates, so a search begins with its first.
+    /// Creates one producer's share of `arrivals`, with `per_arrival` records per arrival. A ramp lasts for `over`. A
+    /// search is a sequence of constant rates, so its schedule uses the first rate.
     ///
-    /// `None` for a closed loop: it has no schedule.
+    /// Returns `None` for a closed loop, which has no schedule.
     #[must_use]
     pub fn new(
         arrivals: Arrivals,
@@ -74,7 +74,7 @@ impl Schedule {
         seed: u64,
     ) -> Option<Self> {
         let records = f64::from(per_arrival) * f64::from(part.of);
-        // Producers take turns, so that together they are even.
+        // Stagger the producers, so that their combined arrivals are evenly spaced.
         let phase = f64::from(part.index) / f64::from(part.of);
         let even = |rate: f64| Rule::Even { every_ns: 1e9 * records / rate, phase };
         let (first, second) = match arrivals {
@@ -123,11 +123,11 @@ impl Stream {
 
     fn advance(&mut self, rng: &mut Rng) {
         self.count += 1;
-        // Rounding must not turn time back.
+        // Rounding must not make the time decrease.
         self.due_ns = self.due(rng).max(self.due_ns);
     }
 
-    /// When arrival number `count` is due.
+    /// Returns the scheduled time of arrival number `count`.
     fn due(&self, rng: &mut Rng) -> u64 {
         let number = to_f64(self.count);
         match self.rule {
@@ -141,13 +141,13 @@ impl Stream {
                 rounded(to_f64(self.count / arrivals + 1) * period_ns)
             }
             Rule::Ramp { from, to, over_ns, phase } => {
-                // The number of arrivals until t is from*t + (to-from)*t^2/(2*over): solved for t.
+                // The number of arrivals until t is from*t + (to-from)*t^2/(2*over). Solve that for t.
                 let (number, slope) = (number + phase, (to - from) / over_ns);
                 let until_end = f64::midpoint(from, to) * over_ns;
                 if number >= until_end {
                     return rounded(over_ns + (number - until_end) / to);
                 }
-                // This form of the root has no difference of almost equal numbers.
+                // This form of the quadratic formula avoids subtracting nearly equal numbers.
                 let root = (from * from + 2.0 * slope * number).max(0.0).sqrt();
                 rounded(2.0 * number / (from + root))
             }

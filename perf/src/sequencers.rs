@@ -1,8 +1,9 @@
-//! `pyralog bench seq`: what ids and counters cost, beside what the disk and a ping cost in the same minute.
+//! `pyralog bench seq`: measures the cost of ids and counters, against disk and ping baselines from the same minute.
 //!
-//! Figures come in rounds, each subject right after what it is compared with, so that a drift of the machine meets both.
-//! On a core, without a server: dealing from memory, and what is durable against plain `ftruncate` and `fdatasync` on a
-//! thread. Over a connection, with a server of its own: requests answered in turn against pings sent in the same way.
+//! Figures are measured in rounds, each subject right after its baseline, so that drift of the machine affects both. On
+//! a core without a server, the benchmark measures issuing from memory, and compares the durable modes with plain
+//! `ftruncate` and `fdatasync` on a thread. Over a connection to a dedicated server, it compares requests with pings
+//! that are sent in the same way.
 
 mod local;
 mod served;
@@ -18,7 +19,7 @@ use crate::server::{Place, Server};
 /// Runs `bench seq`.
 ///
 /// # Errors
-/// If the machine, the directory or the server does not do.
+/// Fails if the machine or the directory is unsuitable, or if the server fails.
 pub(crate) fn run(args: &SeqArgs, form: Form) -> Result<(), Failure> {
     let grounds = Grounds::new(&args.place, 1)?;
     let mut live = Live::new(form == Form::Json);
@@ -39,7 +40,7 @@ pub(crate) fn run(args: &SeqArgs, form: Form) -> Result<(), Failure> {
     figures.show(&grounds.parent, form)
 }
 
-/// What is aimed at.
+/// Sets the baselines and performance targets of the figures.
 fn judge(figures: &mut Figures) {
     figures.judge(local::NUMBER, None, Some("below 5 ns"));
     figures.judge(local::THOUSAND, None, Some("below 1000 ns"));

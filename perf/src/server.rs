@@ -1,4 +1,5 @@
-//! The server under test: a child process on free ports and a directory of its own, gone on every way out.
+//! The server under test: a child process with free ports and its own directory. Both are cleaned up on every exit
+//! path.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::os::unix::process::CommandExt as _;
@@ -20,22 +21,22 @@ use crate::scenario::{Scenario, Storage};
 /// `TMPFS_MAGIC` and `RAMFS_MAGIC` of `linux/magic.h`.
 const MEMORY_FILE_SYSTEMS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// Where and on what to start it.
+/// The directory and the CPUs with which a server is started.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
-    /// The directory in which it gets one of its own.
+    /// The directory in which the server's temporary directory is created.
     pub(crate) parent: PathBuf,
-    /// Its CPUs.
+    /// The server's CPUs.
     pub(crate) cpus: Vec<u32>,
 }
 
-/// What `serve --json` prints when it is ready.
+/// The line that `serve --json` prints when it is ready.
 #[derive(Deserialize)]
 struct Ready {
     listen: String,
 }
 
-/// What `serve --json` prints last when it cannot start.
+/// The last line that `serve --json` prints when it cannot start.
 #[derive(Deserialize)]
 struct Last {
     error: Said,
@@ -47,27 +48,27 @@ struct Said {
     message: String,
 }
 
-/// A running server. Dropped, it is killed and its directory removed.
+/// A running server. Dropping it kills the process and removes its directory.
 pub(crate) struct Server {
     child: Child,
     address: String,
-    /// Its data; gone when this is dropped.
+    /// The server's data directory, which is removed on drop.
     _directory: TempDir,
 }
 
-/// The directory for data: the one given, or else the system's temporary one, or the current one. In memory only if
-/// that is allowed.
+/// Chooses the directory for data: the given one, or else the system's temporary directory, or else the current
+/// directory. An in-memory file system requires `allow_tmpfs`.
 ///
 /// # Errors
-/// If it lies in memory, or is none.
+/// Fails if the directory is on an in-memory file system that is not allowed, or if it cannot be created.
 pub(crate) fn parent(given: Option<&Path>, allow_tmpfs: bool) -> Result<PathBuf, Failure> {
     if let Some(given) = given {
         std::fs::create_dir_all(given)
             .map_err(|error| Failure::Usage(format!("cannot use {}: {error}", given.display())))?;
         if in_memory(given) && !allow_tmpfs {
             return Err(Failure::Usage(format!(
-                "{} lies in memory (tmpfs), where a synced write costs nothing: give --data-dir on a disk, \
-                 or --allow-tmpfs if that is what you want to measure",
+                "{} is in memory (tmpfs), where a synced write costs nothing: set --data-dir to a \
+                 directory on a disk, or pass --allow-tmpfs to measure it anyway",
                 given.display()
             )));
         }
@@ -77,7 +78,7 @@ pub(crate) fn parent(given: Option<&Path>, allow_tmpfs: bool) -> Result<PathBuf,
     let found = candidates.iter().find(|path| allow_tmpfs || !in_memory(path));
     found.cloned().ok_or_else(|| {
         Failure::Usage(format!(
-            "{} lies in memory (tmpfs), where a synced write costs nothing: give --data-dir on a disk",
+            "{} is in memory (tmpfs), where a synced write costs nothing: set --data-dir to a directory on a disk",
             candidates[0].display()
         ))
     })
@@ -89,7 +90,7 @@ fn in_memory(path: &Path) -> bool {
     u64::try_from(stat.f_type).is_ok_and(|kind| MEMORY_FILE_SYSTEMS.contains(&(kind & 0xffff_ffff)))
 }
 
-/// The settings that a server of `scenario` is given, beside places and names.
+/// Returns the server settings for `scenario`, other than paths, addresses and names.
 pub(crate) fn settings(scenario: &Scenario) -> Vec<String> {
     let mut settings = vec![format!("server.spin={}", duration_exact(scenario.spin))];
     if scenario.storage == Storage::Memory {
@@ -102,13 +103,13 @@ pub(crate) fn settings(scenario: &Scenario) -> Vec<String> {
 }
 
 impl Server {
-    /// Starts the binary that runs now, as a server, and waits until it is ready.
+    /// Starts the current executable as a server, and waits until it is ready.
     pub(crate) fn start(scenario: &Scenario, place: &Place) -> Result<Self, Failure> {
         let directory = tempfile::Builder::new()
             .prefix("pyralog-bench-")
             .tempdir_in(&place.parent)
-            .with_context(|| format!("cannot make a directory in {}", place.parent.display()))?;
-        let program = std::env::current_exe().context("cannot find this program")?;
+            .with_context(|| format!("cannot create a directory in {}", place.parent.display()))?;
+        let program = std::env::current_exe().context("cannot find the current executable")?;
         let mut command = Command::new(program);
         command.args(["serve", "--json", "--listen", "127.0.0.1:0", "--http", "off"]);
         command.args(["--log-level", "warn", "--name", "bench"]);
@@ -119,7 +120,8 @@ impl Server {
         }
         let log = directory.path().join("server.log");
         let said = std::fs::OpenOptions::new().create(true).append(true).open(&log)?;
-        // A group of its own: Ctrl-C in a terminal is for the benchmark, which then stops it.
+        // Use a separate process group, so that Ctrl-C in a terminal reaches only the benchmark, which then stops the
+        // server.
         command.env_clear().process_group(0);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(said);
         let mut child = on_cpus(&place.cpus, || command.spawn())
@@ -128,7 +130,7 @@ impl Server {
         let address = match ready(&mut child, &log) {
             Ok(address) => address,
             Err(error) => {
-                // It is of no use; if it has ended already, so much the better.
+                // The server is unusable. Ignore errors, because it may already have exited.
                 child.kill().ok();
                 child.wait().ok();
                 return Err(error);
@@ -137,23 +139,23 @@ impl Server {
         Ok(Self { child, address, _directory: directory })
     }
 
-    /// Where it listens.
+    /// Returns the server's listen address.
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
-    /// Its process.
+    /// Returns the server's process id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Whether it has ended by itself, and how.
+    /// Returns a message with the exit status if the server has exited unexpectedly.
     pub(crate) fn ended(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok()??;
-        Some(format!("the server ended by itself ({status})"))
+        Some(format!("the server exited unexpectedly ({status})"))
     }
 
-    /// Asks it to stop, waits, and removes its directory.
+    /// Sends SIGTERM to the server, waits for it to exit, and removes its directory.
     pub(crate) fn stop(mut self) -> anyhow::Result<()> {
         kill_process(Pid::from_child(&self.child), Signal::TERM)
             .context("cannot stop the server")?;
@@ -165,14 +167,15 @@ impl Server {
             pause(std::time::Duration::from_millis(10));
         }
         let status = self.child.wait()?;
-        anyhow::ensure!(status.success(), "the server ended with {status}");
+        anyhow::ensure!(status.success(), "the server exited with {status}");
         Ok(())
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Both fail if it has ended, which is what is wanted. The directory goes when it is dropped, after this.
+        // Ignore errors, which only mean that the server has already exited. The directory is removed afterwards, when
+        // its field is dropped.
         self.child.kill().ok();
         self.child.wait().ok();
     }
@@ -180,7 +183,7 @@ impl Drop for Server {
 
 /// Reads the line that a server prints when it is ready.
 fn ready(child: &mut Child, log: &Path) -> Result<String, Failure> {
-    let stdout = child.stdout.take().context("the server has no output")?;
+    let stdout = child.stdout.take().context("the server's standard output is not available")?;
     let mut output = BufReader::new(stdout);
     let mut line = String::new();
     output.read_line(&mut line)?;
@@ -189,24 +192,24 @@ fn ready(child: &mut Child, log: &Path) -> Result<String, Failure> {
         return Err(not_started(status, &std::fs::read_to_string(log).unwrap_or_default()));
     }
     let ready: Ready =
-        serde_json::from_str(&line).with_context(|| format!("the server said {line:?}"))?;
-    // It says no more; whatever it says must not fill the pipe.
+        serde_json::from_str(&line).with_context(|| format!("unexpected output from the server: {line:?}"))?;
+    // No more output is expected, but drain the pipe so that it can never fill up.
     std::thread::spawn(move || output.read_to_end(&mut Vec::new()));
     Ok(ready.listen)
 }
 
-/// Why a server ended before it was ready: its own words, which are the last line of its log.
+/// Builds the error for a server that exited before it was ready, from the last line of its log.
 fn not_started(status: ExitStatus, log: &str) -> Failure {
     let last = log.trim().lines().last().unwrap_or_default();
     let Ok(Last { error }) = serde_json::from_str(last) else {
         return anyhow!("the server did not start ({status}): {}", log.trim()).into();
     };
     let message = format!("the server did not start: {}", error.message);
-    // Its settings come from the scenario.
+    // The server's settings come from the scenario, so its usage error is also a usage error of the benchmark.
     if error.status == "usage" { Failure::Usage(message) } else { anyhow!(message).into() }
 }
 
-/// Does something on these CPUs: what it starts inherits them from this thread.
+/// Runs `start` with this thread pinned to `cpus`, so that the threads and processes that it spawns inherit them.
 pub(crate) fn on_cpus<T>(cpus: &[u32], start: impl FnOnce() -> T) -> std::io::Result<T> {
     let before = sched_getaffinity(None)?;
     pin(cpus)?;
@@ -215,7 +218,7 @@ pub(crate) fn on_cpus<T>(cpus: &[u32], start: impl FnOnce() -> T) -> std::io::Re
     Ok(started)
 }
 
-/// Binds this thread, and those that it starts from now on, to these CPUs.
+/// Pins this thread, and the threads that it spawns later, to `cpus`.
 pub(crate) fn pin(cpus: &[u32]) -> std::io::Result<()> {
     let mut set = CpuSet::new();
     for cpu in cpus {
@@ -224,9 +227,9 @@ pub(crate) fn pin(cpus: &[u32]) -> std::io::Result<()> {
     sched_setaffinity(None, &set).map_err(Into::into)
 }
 
-/// The CPUs that this process may use, in ascending order.
+/// Returns the CPUs that this process may use, in ascending order.
 pub(crate) fn cpus() -> anyhow::Result<Vec<u32>> {
-    let set = sched_getaffinity(None).context("cannot see the CPUs of this process")?;
+    let set = sched_getaffinity(None).context("cannot read the CPU affinity of this process")?;
     let all = 0..u32::try_from(CpuSet::MAX_CPU).unwrap_or(u32::MAX);
     Ok(all.filter(|cpu| set.is_set(*cpu as usize)).collect())
 }

@@ -1,11 +1,11 @@
-//! A result beside what the machine allows.
+//! Computes a result's share of the machine's ceilings.
 
 use crate::quantity::to_f64;
 use crate::result::{Ceiling, CeilingName, Run, Share, Unit};
 use crate::scenario::{Arrivals, Level, Scenario, Storage, Workload};
 use crate::statistics::median;
 
-/// The shares of a run, the lowest ceiling first: that is the one it cannot pass.
+/// Returns a run's shares of the ceilings, starting with the lowest ceiling, which is the one that limits the run.
 pub(crate) fn shares(run: &Run, ceilings: &[Ceiling]) -> Vec<Share> {
     let Ok(scenario) = Scenario::read(&run.toml, toml::Table::new()) else { return Vec::new() };
     let value = |name: CeilingName| {
@@ -15,12 +15,12 @@ pub(crate) fn shares(run: &Run, ceilings: &[Ceiling]) -> Vec<Share> {
     let Some((names, result)) = compared(run, &scenario) else { return Vec::new() };
     let mut known: Vec<(CeilingName, f64)> =
         names.iter().filter_map(|name| Some((*name, value(*name)?))).collect();
-    // Rates only: of latencies there is one.
+    // The order matters only for rates, because a run has at most one latency ceiling.
     known.sort_by(|one, other| one.1.total_cmp(&other.1));
     known.into_iter().map(|(ceiling, value)| Share { ceiling, ratio: result / value }).collect()
 }
 
-/// What a run is compared with, and its value in that unit.
+/// Returns the ceilings that apply to a run, and the run's value in their unit.
 fn compared(run: &Run, scenario: &Scenario) -> Option<(&'static [CeilingName], f64)> {
     use CeilingName::{
         DiskRead, DiskSync, DiskWriteFresh, DiskWriteInitialised, DiskWriteSynced,
@@ -39,8 +39,8 @@ fn compared(run: &Run, scenario: &Scenario) -> Option<(&'static [CeilingName], f
         },
         Workload::Append if !run.open_loop => match (scenario.storage, scenario.durability) {
             (Storage::Memory, _) => &[TcpReceive],
-            // Where a sync costs the device more than the write, no plain rate is a ceiling. A log that grows writes fresh
-            // blocks, one at its retention those of segments that went.
+            // If a sync costs the device more than the write, unsynced write rates are not the limit. A growing log
+            // writes to fresh blocks, and a log at its retention limit reuses the blocks of deleted segments.
             (Storage::Durable, Level::Synced) => {
                 &[TcpReceive, DiskWriteFresh, DiskWriteSynced, DiskWriteSyncedFresh]
             }
@@ -55,7 +55,7 @@ fn compared(run: &Run, scenario: &Scenario) -> Option<(&'static [CeilingName], f
     Some((names, rate))
 }
 
-/// Whether one record is on its way at a time.
+/// Returns whether the scenario has only one record in flight at a time.
 fn single(scenario: &Scenario) -> bool {
     let alone = scenario.producers == 1 && scenario.per_arrival == 1;
     alone && scenario.arrivals == Arrivals::Closed { in_flight: 1 }

@@ -1,17 +1,18 @@
-//! Medians, spreads, and what pairs of measurements show about a ratio.
+//! Medians, spreads, and statistics for the ratio of paired measurements.
 //!
-//! Machines are noisy and noise of a machine is not normal: a neighbour wakes up and a minute is lost. So everything here
-//! goes by rank. Two programs are compared pair by pair, where a pair was measured under the same conditions, and by the
-//! logarithms of the ratios, so that twice as fast and half as fast are equally far from the same: exchanging the sides
-//! gives the reciprocal of every number.
+//! Noise on a machine is not normally distributed: a busy neighbour can spoil a whole minute. All statistics here are
+//! therefore based on ranks. Two programs are compared in pairs that were measured under the same conditions. The
+//! comparison uses the logarithms of the ratios, so twice as fast and half as fast are equally far from no change, and
+//! swapping the sides gives the reciprocal of every number.
 //!
-//! | what | how |
+//! | statistic | method |
 //! |---|---|
 //! | ratio | median of the pairs' ratios |
-//! | interval | 95 %, percentiles of the medians of [`RESAMPLES`] bootstrap samples of the pairs, seeded |
-//! | p | exact two-sided Wilcoxon signed-rank test of the logarithms (Wilcoxon 1945), ties by their mean rank |
+//! | interval | 95 % percentile interval of the medians of [`RESAMPLES`] seeded bootstrap samples of the pairs |
+//! | p | exact two-sided Wilcoxon signed-rank test of the logarithms (Wilcoxon 1945), with mean ranks for ties |
 //!
-//! Few pairs cannot show much: five that all agree have p = 1/16. [`Paired::shows`] asks for that and no less.
+//! A few pairs give only weak evidence: five pairs that all agree have p = 1/16. [`Paired::shows`] requires at least
+//! that much.
 
 #[cfg(test)]
 mod tests;
@@ -20,56 +21,56 @@ use std::cmp::Ordering;
 
 use serde::Serialize;
 
-/// Fewer pairs than this show nothing: four that all agree happen by chance in one case of eight.
+/// The minimum number of pairs for a verdict. Four pairs all agree by chance in one case out of eight.
 pub const PAIRS_MIN: usize = 5;
 
-/// Pairs that are looked at; the exact test takes time that grows with the cube of their number.
+/// The maximum number of pairs that are analysed. The time of the exact test grows with the cube of their number.
 pub const PAIRS_MAX: usize = 200;
 
-/// Bootstrap samples. With one less than 2,000 the 2.5 % and 97.5 % points are whole ranks. A median of few
-/// pairs takes few values, so more samples change nothing that is shown.
+/// The number of bootstrap samples. With 1,999, the 2.5 % and 97.5 % points are whole ranks. The median of a few pairs
+/// has few possible values, so more samples would not change the output.
 const RESAMPLES: usize = 1_999;
 
-/// Rank, from 0, of the lower end of the interval among the [`RESAMPLES`] medians: 2.5 % of 2,000, less one.
+/// The zero-based rank of the interval's lower bound among the [`RESAMPLES`] medians: 2.5 % of 2,000, minus one.
 const LOW_RANK: usize = 49;
 
-/// The same pairs give the same interval, whoever asks.
+/// A fixed seed, so that the same pairs always give the same interval.
 const SEED: u64 = 0x5079_7261_6c6f_6721;
 
-/// Chance of a false claim that is accepted, where the number of pairs can go below it.
+/// The significance level, used when there are enough pairs to reach it.
 const LEVEL: f64 = 0.05;
 
-/// What pairs of measurements say about the ratio of their second to their first.
+/// The statistics for the ratio second / first of paired measurements.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Paired {
-    /// How many.
+    /// The number of pairs.
     pub pairs: usize,
-    /// Median of second / first.
+    /// The median of second / first.
     pub ratio: f64,
-    /// Lower end of the 95 % interval of `ratio`. Invariant: `low <= ratio <= high`.
+    /// The lower bound of the 95 % confidence interval of `ratio`. Invariant: `low <= ratio <= high`.
     pub low: f64,
-    /// Upper end of it.
+    /// The upper bound of the 95 % confidence interval.
     pub high: f64,
-    /// Chance of ranks this far apart, or farther, if there were no difference.
+    /// The p-value: the probability of ranks at least this extreme if there were no difference.
     pub p: f64,
 }
 
-/// What a comparison shows.
+/// The conclusion of a paired comparison.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Shown {
     /// There are fewer than [`PAIRS_MIN`] pairs.
     TooFew,
-    /// Nothing: there may be a difference, these pairs do not show it.
+    /// The pairs show no significant difference, although one may exist.
     Nothing,
-    /// The second is smaller.
+    /// The second value is significantly smaller.
     Smaller,
-    /// The second is larger.
+    /// The second value is significantly larger.
     Larger,
 }
 
 impl Paired {
-    /// Compares pairs of positive numbers, at most the first [`PAIRS_MAX`]. `None` without any, or if one is not positive
-    /// and finite.
+    /// Compares pairs of positive numbers, using at most the first [`PAIRS_MAX`]. Returns `None` if there are no pairs,
+    /// or if a value is not positive and finite.
     #[must_use]
     pub fn of(pairs: &[(f64, f64)]) -> Option<Self> {
         let pairs = &pairs[..pairs.len().min(PAIRS_MAX)];
@@ -90,7 +91,7 @@ impl Paired {
         })
     }
 
-    /// What may be said: a difference only if the interval leaves out 1 and the test agrees.
+    /// Returns the conclusion. A difference is reported only if the interval excludes 1 and the test is significant.
     #[must_use]
     pub fn shows(&self) -> Shown {
         if self.pairs < PAIRS_MIN {
@@ -107,27 +108,28 @@ impl Paired {
     }
 }
 
-/// Chance of a false claim that is accepted with so many pairs: one in twenty, or if they cannot reach that, the least that
-/// they can show, which is that all of them agree.
+/// Returns the significance level for `pairs` pairs. It is 0.05, or the p-value of all pairs agreeing if they are too
+/// few to reach 0.05.
 #[must_use]
 pub fn level(pairs: usize) -> f64 {
     LEVEL.max(2.0 * 0.5_f64.powi(i32::try_from(pairs).unwrap_or(i32::MAX)))
 }
 
-/// The middle one, the mean of the middle two; `None` without any.
+/// Returns the median, which is the mean of the two middle values for an even count. Returns `None` if `values` is
+/// empty.
 #[must_use]
 pub fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     middle_of(&mut sorted)
 }
 
-/// First and third quartile, between neighbours by their distance; `None` without any.
+/// Returns the first and third quartile, with linear interpolation. Returns `None` if `values` is empty.
 #[must_use]
 pub fn quartiles(values: &[f64]) -> Option<(f64, f64)> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
     let last = sorted.len().checked_sub(1)?;
-    // The place of a quarter is a whole number of quarters of a step.
+    // A quartile's position is always a multiple of a quarter of an index.
     let place = |quarters: usize| {
         let (index, rest) = (quarters / 4, [0.0, 0.25, 0.5, 0.75][quarters % 4]);
         let next = sorted[(index + 1).min(last)];
@@ -136,8 +138,8 @@ pub fn quartiles(values: &[f64]) -> Option<(f64, f64)> {
     Some((place(last), place(3 * last)))
 }
 
-/// Half the distance of the quartiles as a share of the median: how far a value may be from the next by noise alone.
-/// `None` with fewer than two values, or around 0.
+/// Returns half the interquartile range relative to the median, which estimates how much values differ by noise alone.
+/// Returns `None` if there are fewer than two values or the median is 0.
 #[must_use]
 pub fn spread(values: &[f64]) -> Option<f64> {
     let (low, high) = quartiles(values).filter(|_| values.len() > 1)?;
@@ -158,7 +160,7 @@ fn middle_of(values: &mut [f64]) -> Option<f64> {
     Some(f64::midpoint(lower, upper))
 }
 
-/// The interval of the median of `logs`, which is `middle`.
+/// Returns the bootstrap confidence interval for the median of `logs`. `middle` is that median.
 fn interval(logs: &[f64], middle: f64) -> (f64, f64) {
     let mut rng = fastrand::Rng::with_seed(SEED);
     let mut sample = vec![0.0; logs.len()];
@@ -170,15 +172,15 @@ fn interval(logs: &[f64], middle: f64) -> (f64, f64) {
         .collect();
     medians.sort_unstable_by(f64::total_cmp);
     let (low, high) = (medians[LOW_RANK], medians[RESAMPLES - 1 - LOW_RANK]);
-    // A bootstrap sample leaves values out, so nothing but chance puts the median of all inside.
+    // Bootstrap samples omit values, so the interval is not guaranteed to contain the overall median.
     (low.min(middle), high.max(middle))
 }
 
-/// Exact two-sided p of the signed-rank test. Zeros say nothing and are left out, as Wilcoxon does.
+/// Returns the exact two-sided p-value of the signed-rank test. Zeros are dropped, as in Wilcoxon's method.
 fn signed_rank(differences: &[f64]) -> f64 {
     let mut sorted: Vec<f64> = differences.iter().copied().filter(|value| *value != 0.0).collect();
     sorted.sort_unstable_by(|a, b| a.abs().total_cmp(&b.abs()));
-    // Twice the rank, from 1: the mean rank of equal ones is then whole.
+    // Store twice the one-based rank, so that the mean rank of ties is a whole number.
     let mut ranks = Vec::with_capacity(sorted.len());
     for equals in sorted.chunk_by(|a, b| a.abs().total_cmp(&b.abs()) == Ordering::Equal) {
         let before = ranks.len();
@@ -187,7 +189,7 @@ fn signed_rank(differences: &[f64]) -> f64 {
     let total: usize = ranks.iter().sum();
     let positive: usize =
         ranks.iter().zip(&sorted).filter(|(_, value)| **value > 0.0).map(|(rank, _)| rank).sum();
-    // chance[sum]: that the ranks which fell on the positive side have this sum, if each falls there as by a coin.
+    // `chance[sum]` is the probability that the positive ranks add up to `sum`, if each sign is a fair coin toss.
     let mut chance = vec![0.0_f64; total + 1];
     chance[0] = 1.0;
     let mut reached = 0;

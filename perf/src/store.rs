@@ -1,25 +1,28 @@
-//! Results to be kept: the same document without what only a picture needs, and without anything of the machine's owner.
+//! Compact results for archiving. They have the same format, but omit the data that only charts need and anything that
+//! identifies the machine's owner.
 //!
-//! A result has every value of every histogram and every second, some megabytes for a picture of everything. What is
-//! compared, quoted and put beside the next result is percentiles, rates, counts, ceilings and shares. A stored result
-//! has those exactly, is read by `bench compare` and `bench report` as any other, and fits a repository.
+//! A full result has every histogram bucket and every second, which is several megabytes for the whole suite.
+//! Comparisons and quotations need only percentiles, rates, counts, ceilings and shares. A compact result
+//! preserves those, works with `bench compare` and `bench report` like any other result, and is small enough for a
+//! repository.
 
 use crate::result::{Latency, ResultFile, Run};
 
-/// Bytes that a stored picture of everything may have.
+/// The maximum size of a compact result of the whole suite, in bytes.
 #[cfg(test)]
 const STORED_BYTES_MAX: usize = 30_000;
 
-/// Quantiles that stay exact: those that are shown and compared, and some between for the shape.
+/// The quantiles that are preserved exactly: those that are displayed and compared, and a few more for the shape of the
+/// distribution.
 const QUANTILES: [f64; 15] = [
     0.01, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.995, 0.999, 0.9995, 0.9999, 0.99999, 0.999_999,
     1.0,
 ];
 
-/// Flags whose value is a place of this machine.
+/// The flags whose value is a local path.
 const PLACES: [&str; 4] = ["--out", "-o", "--data-dir", "--store"];
 
-/// The part of `file` that is worth keeping.
+/// Returns the compact form of `file`.
 #[must_use]
 pub fn compact(file: &ResultFile) -> ResultFile {
     let mut kept = ResultFile { command: command(&file.command), ..file.clone() };
@@ -51,10 +54,10 @@ fn compact_run(run: &mut Run) {
     }
 }
 
-/// The same counts in one bucket for each of [`QUANTILES`], which stay what they are.
+/// Merges the buckets into one for each of [`QUANTILES`]. The total count and those quantiles are unchanged.
 fn thinned(latency: &Latency) -> Latency {
     let mut ends: Vec<u64> = QUANTILES.iter().map(|quantile| latency.at(*quantile)).collect();
-    // `at` says at most the largest value, a bucket ends at or above it.
+    // `at` never returns more than the maximum value, but the last bucket may end above it.
     ends.extend(latency.buckets.last().map(|(value, _)| *value));
     ends.dedup();
     let mut buckets: Vec<(u64, u64)> = Vec::with_capacity(ends.len());
@@ -71,12 +74,12 @@ fn thinned(latency: &Latency) -> Latency {
     Latency { buckets, mean: rounded(latency.mean), ..*latency }
 }
 
-/// Five digits of a number: more than its spread.
+/// Rounds to five significant digits, which is finer than the spread of any measurement.
 fn rounded(value: f64) -> f64 {
     format!("{value:.4e}").parse().unwrap_or(value)
 }
 
-/// A command line that repeats the measurement anywhere: without places of this machine.
+/// Removes local paths from a command line, so that it repeats the measurement on any machine.
 fn command(line: &str) -> String {
     let mut words = line.split(' ');
     let mut kept = Vec::new();

@@ -1,7 +1,7 @@
-//! `pyralog bench` without a command: a picture of everything in about two minutes.
+//! `pyralog bench` without a command: a suite that gives an overview in about two minutes.
 //!
-//! Ceilings first, then each scenario in a short form, on a server and a directory of its own. The rate of the open loop
-//! is half of what the first scenario reached.
+//! The suite measures the ceilings, and then runs a short form of each scenario on its own server and directory. The
+//! open-loop scenario runs at half the rate that the first scenario reached.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use crate::scenario::{Arrivals, Scenario, built_in};
 use crate::server::pin;
 use crate::summary;
 
-/// Time for all ceilings within the two minutes.
+/// The part of the two minutes that is spent on the ceilings.
 pub(crate) const CEILINGS: Duration = Duration::from_secs(20);
 
-/// A scenario in its short form: seconds of warm-up and measurement.
+/// The short form of a scenario, with its warm-up and measurement times in seconds.
 struct Short {
     name: &'static str,
     warm_up: u64,
@@ -30,7 +30,7 @@ struct Short {
 
 const HALF_RATE: &str = "half-rate-synced";
 
-/// In the order in which they run; together 80 seconds, and about a second for each server.
+/// The suite's scenarios in run order. Together they take about 80 seconds, plus about a second for each server.
 const PICTURE: [Short; 9] = [
     Short { name: "ingest-1k-synced", warm_up: 2, measure: 8 },
     Short { name: "ingest-100b-synced", warm_up: 1, measure: 6 },
@@ -43,10 +43,10 @@ const PICTURE: [Short; 9] = [
     Short { name: "single-memory", warm_up: 1, measure: 4 },
 ];
 
-/// Bytes that the short form reads: twice what the server's caches hold.
+/// The bytes that a short catch-up scenario reads, which is twice the size of the server's caches.
 const FILL_BYTES: u64 = 2 << 30;
 
-/// Runs it.
+/// Runs the suite.
 pub(crate) fn run(place: &PlaceArgs, form: Form) -> Result<(), Failure> {
     let grounds = Grounds::new(place, 1)?;
     let mut live = Live::new(form == Form::Json);
@@ -55,7 +55,7 @@ pub(crate) fn run(place: &PlaceArgs, form: Form) -> Result<(), Failure> {
         live.note(&warning);
     }
     let began_us = unix_us();
-    live.note("measuring what the machine allows (20 s)");
+    live.note("measuring the machine's ceilings (20 s)");
     let ceilings = ceilings(&grounds, CEILINGS)?;
     let mut runs: Vec<Run> = Vec::new();
     for short in &PICTURE {
@@ -67,10 +67,10 @@ pub(crate) fn run(place: &PlaceArgs, form: Form) -> Result<(), Failure> {
 }
 
 impl Short {
-    /// The scenario, given the first run of the picture.
+    /// Builds the short scenario. `first` is the suite's first run, which determines the open-loop rate.
     fn scenario(&self, first: Option<&Run>) -> Result<Scenario, Failure> {
         let full =
-            built_in(self.name).ok_or_else(|| anyhow::anyhow!("no scenario {}", self.name))??;
+            built_in(self.name).ok_or_else(|| anyhow::anyhow!("no built-in scenario is named {}", self.name))??;
         let mut scenario = Scenario {
             warm_up: Duration::from_secs(self.warm_up),
             measure: Duration::from_secs(self.measure),
@@ -86,10 +86,10 @@ impl Short {
     }
 }
 
-/// The ceilings of the machine, on the CPUs that server and load will have.
+/// Measures the machine's ceilings on the CPUs that the server and the load generator will use.
 pub(crate) fn ceilings(grounds: &Grounds, budget: Duration) -> Result<Vec<Ceiling>, Failure> {
     grounds.check()?;
-    // What the watching thread was bound to for a run is too little here.
+    // An earlier run may have pinned this thread to fewer CPUs than the measurement needs.
     pin(grounds.all_cpus())?;
     let first = |cpus: &[u32]| cpus.first().map_or(0, |cpu| *cpu as usize);
     let options = CeilingOptions {
@@ -102,7 +102,7 @@ pub(crate) fn ceilings(grounds: &Grounds, budget: Duration) -> Result<Vec<Ceilin
     Ok(ceilings)
 }
 
-/// `bench ceiling`.
+/// Runs `bench ceiling`.
 pub(crate) fn ceilings_alone(args: &CeilingArgs, form: Form) -> Result<(), Failure> {
     let grounds = Grounds::new(&args.place, 1)?;
     let began_us = unix_us();
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn the_picture_takes_two_minutes() {
         let seconds: u64 = PICTURE.iter().map(|short| short.warm_up + short.measure).sum();
-        // A server starts and stops within a second, and the log is filled at 0.5 GB/s at least.
+        // A server starts and stops within a second, and the log is filled at 0.5 GB/s or more.
         let all =
             seconds + PICTURE.len() as u64 * 2 + FILL_BYTES / 500_000_000 + CEILINGS.as_secs();
         assert!((90..=130).contains(&all), "{all} s");

@@ -1,4 +1,4 @@
-//! What is printed and written at the end: a table for people, `result.json`, `report.html`.
+//! The final output of a benchmark: a summary table, `result.json` and `report.html`.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -14,10 +14,10 @@ use crate::result::{ResultFile, Run, Share, Unit, Use};
 use crate::table::Table;
 use crate::{bottleneck, ceiling, compare, page, result_file, store, words};
 
-/// Folder of results that were not given one.
+/// The default parent directory for results.
 const RESULTS: &str = "pyralog-bench-results";
 
-/// Prints to standard output. A reader that went away, as `head` does, is no error.
+/// Prints to standard output. A closed pipe, as caused by `head`, is not an error.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     match writeln!(out, "{text}").and_then(|()| out.flush()) {
@@ -26,15 +26,15 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Writes a result and says where; prints its summary.
+/// Writes the result files, and prints the summary and their paths.
 ///
 /// # Errors
-/// If it cannot be written, or the numbers of a run must not be used.
+/// Fails if a file cannot be written or if a run is invalid.
 pub(crate) fn write(file: &ResultFile, place: &PlaceArgs, form: Form) -> Result<(), Failure> {
     let folder = place.out.clone().unwrap_or_else(|| default_folder(file.began_us));
     std::fs::create_dir_all(&folder)
-        .with_context(|| format!("cannot make the directory {}", folder.display()))?;
-    let json = serde_json::to_string(file).context("a result can be written as JSON")?;
+        .with_context(|| format!("cannot create the directory {}", folder.display()))?;
+    let json = serde_json::to_string(file).context("cannot serialize the result as JSON")?;
     let result = folder.join("result.json");
     std::fs::write(&result, &json).with_context(|| format!("cannot write {}", result.display()))?;
     let page = folder.join("report.html");
@@ -59,27 +59,27 @@ pub(crate) fn write(file: &ResultFile, place: &PlaceArgs, form: Form) -> Result<
     if invalid.is_empty() {
         return Ok(());
     }
-    Err(Failure::Failed(anyhow::anyhow!("not every number may be used: {}", invalid.join("; "))))
+    Err(Failure::Failed(anyhow::anyhow!("some runs are invalid: {}", invalid.join("; "))))
 }
 
-/// Writes the form of a result that is kept.
+/// Writes the compact form of a result to `path`.
 fn keep(file: &ResultFile, path: &Path) -> anyhow::Result<()> {
-    let json = serde_json::to_string(&store::compact(file)).context("a result is JSON")?;
+    let json = serde_json::to_string(&store::compact(file)).context("cannot serialize the compact result as JSON")?;
     std::fs::write(path, json + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// `bench compare`.
+/// Runs `bench compare`.
 pub(crate) fn compare(args: &CompareArgs, form: Form) -> Result<(), Failure> {
     let comparison = compare::compare(&read(&args.first)?, &read(&args.second)?);
     match form {
         Form::Text => print(comparison.to_string().trim_end()),
         Form::Json => print(
-            &serde_json::to_string(&comparison).context("a comparison can be written as JSON")?,
+            &serde_json::to_string(&comparison).context("cannot serialize the comparison as JSON")?,
         ),
     }
 }
 
-/// `bench report`.
+/// Runs `bench report`.
 pub(crate) fn report(args: &ReportArgs, form: Form) -> Result<(), Failure> {
     if args.files.len() > page::FILES_MAX {
         let most = page::FILES_MAX;
@@ -100,12 +100,12 @@ fn read(path: &Path) -> Result<ResultFile, Failure> {
     result_file::read(path).map_err(|error| Failure::Usage(error.to_string()))
 }
 
-/// A folder of its own for each call.
+/// Returns a separate result directory for each invocation, named after its start time.
 fn default_folder(began_us: i64) -> PathBuf {
     Path::new(RESULTS).join(words::date_as(began_us, "%Y-%m-%dT%H%M%SZ"))
 }
 
-/// The summary.
+/// Formats the summary of a result.
 fn text(file: &ResultFile) -> String {
     let tables = [ceiling::table(&file.ceilings), runs(&file.runs)];
     let tables = tables.iter().filter(|table| !table.is_empty()).map(Table::to_string);
@@ -113,7 +113,7 @@ fn text(file: &ResultFile) -> String {
     format!("{}\n{}", parts.collect::<Vec<_>>().join("\n\n"), remarks(&file.runs).join("\n"))
 }
 
-/// The program and the machine.
+/// Describes the build and the machine in one line.
 pub(crate) fn place(file: &ResultFile) -> String {
     let environment = &file.environment;
     format!(
@@ -128,7 +128,7 @@ pub(crate) fn place(file: &ResultFile) -> String {
     )
 }
 
-/// The main figures of each run.
+/// Returns a table with the main figures of each run.
 pub(crate) fn runs(runs: &[Run]) -> Table {
     Table::new(&[
         "SCENARIO",
@@ -174,7 +174,7 @@ fn row(run: &Run) -> [String; 10] {
     ]
 }
 
-/// What limits the server in each scenario, and what went wrong.
+/// Returns remarks on each scenario's bottleneck and problems.
 pub(crate) fn remarks(runs: &[Run]) -> Vec<String> {
     let mut remarks = Vec::new();
     for name in scenarios(runs.iter()) {
@@ -184,13 +184,13 @@ pub(crate) fn remarks(runs: &[Run]) -> Vec<String> {
         let retries: u64 = runs.iter().map(|run| run.totals.retries).sum();
         let waits: u64 = runs.iter().map(|run| run.totals.waits).sum();
         if retries > 0 || waits > 0 {
-            remarks.push(format!("{name}: {retries} batches sent again, {waits} waits for room"));
+            remarks.push(format!("{name}: {retries} batch retries, {waits} waits for a full buffer"));
         }
     }
     remarks
 }
 
-/// Names of scenarios in the order in which they ran.
+/// Returns the names of the scenarios, in the order in which they ran.
 pub(crate) fn scenarios<'a>(runs: impl Iterator<Item = &'a Run>) -> Vec<&'a str> {
     let mut names: Vec<&str> = Vec::new();
     for run in runs {
@@ -201,7 +201,7 @@ pub(crate) fn scenarios<'a>(runs: impl Iterator<Item = &'a Run>) -> Vec<&'a str>
     names
 }
 
-/// What went wrong in a run.
+/// Describes the problems of a run: errors, an exceeded memory budget, and CPU steal.
 fn trouble(run: &Run) -> Vec<String> {
     let (name, totals) = (&run.scenario, &run.totals);
     let mut lines = Vec::new();
@@ -211,7 +211,7 @@ fn trouble(run: &Run) -> Vec<String> {
     }
     if run.memory_of_budget().is_some_and(|(used, budget)| used > budget) {
         let memory = words::memory(run);
-        lines.push(format!("{name}: the server held more memory than it may: {memory}"));
+        lines.push(format!("{name}: the server exceeded its memory budget: {memory}"));
     }
     lines.extend(words::steal(run));
     lines

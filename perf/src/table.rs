@@ -1,30 +1,31 @@
-//! Results in rows: aligned for a terminal, or as HTML.
+//! Tables of results, rendered as aligned text or as HTML.
 
 use std::fmt::{self, Write as _};
 
-/// Rows of equal length below a head. The first column and the last are text, at the left; numbers between them are at the right.
+/// A header and rows of equal length. The first and last columns are left-aligned text, and the columns between them
+/// are right-aligned numbers.
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// One with these names of columns.
+    /// Creates a table with the given column names.
     pub(crate) fn new(head: &[&str]) -> Self {
         Self { rows: vec![head.iter().map(ToString::to_string).collect()] }
     }
 
-    /// With these rows as well.
+    /// Returns the table with `rows` appended.
     pub(crate) fn with<const N: usize>(mut self, rows: impl Iterator<Item = [String; N]>) -> Self {
         self.rows.extend(rows.map(Vec::from));
         self
     }
 
-    /// Whether there is nothing below the head.
+    /// Returns whether the table has no rows below its header.
     pub(crate) fn is_empty(&self) -> bool {
         self.rows.len() < 2
     }
 
-    /// As an element of a page; empty without rows.
+    /// Renders the table as HTML, or returns an empty string if it has no rows.
     pub(crate) fn html(&self) -> String {
         if self.is_empty() {
             return String::new();
@@ -59,8 +60,8 @@ impl fmt::Display for Table {
     }
 }
 
-/// `text` for the content of an element or a quoted attribute. Control characters and those that turn the direction of writing
-/// could hide something and are replaced.
+/// Escapes `text` for use as element content or in a quoted attribute. Control characters and bidirectional formatting
+/// characters are replaced, because they could hide content.
 pub(crate) fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for letter in text.chars() {

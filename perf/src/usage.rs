@@ -1,8 +1,8 @@
-//! What a process uses, from `/proc`: processor time by thread, memory, context switches. And what the machine had of
-//! its processors.
+//! Reads resource usage from `/proc`: a process's per-thread CPU time, memory and context switches, and the machine's
+//! CPU steal.
 //!
-//! A thread's time is the first number of its `schedstat` (nanoseconds on a processor); where the kernel does not keep
-//! that, user and system time of its `stat` in clock ticks.
+//! A thread's CPU time is the first field of its `schedstat`, in nanoseconds. If the kernel does not provide that, the
+//! user and system time from `stat` is used, in clock ticks.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,24 +10,24 @@ use std::fs;
 use crate::quantity::to_f64;
 use crate::result::Use;
 
-/// Counters of a process at one moment.
+/// A snapshot of a process's resource counters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshot {
-    /// Nanoseconds of each thread by its id.
+    /// The CPU time of each thread in nanoseconds, by thread id.
     threads: BTreeMap<u32, u64>,
     switches: u64,
     rss_bytes: u64,
 }
 
 impl Snapshot {
-    /// Those of process `pid`; `None` if it has ended or cannot be seen.
+    /// Takes a snapshot of process `pid`. Returns `None` if the process has exited or is not visible.
     pub(crate) fn of(pid: u32) -> Option<Self> {
         let mut snapshot = Self { rss_bytes: rss_bytes(pid)?, ..Self::default() };
         for entry in fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten() {
             let Some(thread) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
                 continue;
             };
-            // A thread may end between the listing and the reading.
+            // A thread may exit between listing it and reading its files.
             let path = entry.path();
             if let Some(ns) = thread_ns(&path) {
                 snapshot.threads.insert(thread, ns);
@@ -39,12 +39,12 @@ impl Snapshot {
         Some(snapshot)
     }
 
-    /// Bytes of its resident set.
+    /// Returns the resident set size, in bytes.
     pub(crate) fn rss_bytes(&self) -> u64 {
         self.rss_bytes
     }
 
-    /// What was used from `self` to `later`, which are `seconds` apart.
+    /// Returns the usage between this snapshot and `later`, which are `seconds` apart.
     pub(crate) fn until(&self, later: &Self, seconds: f64) -> Use {
         let used =
             |(thread, ns): (&u32, &u64)| ns.saturating_sub(*self.threads.get(thread).unwrap_or(&0));
@@ -66,42 +66,43 @@ impl Snapshot {
     }
 }
 
-/// What the machine's processors did since it started, in clock ticks of all of them.
+/// The machine's CPU time since boot, in clock ticks summed over all CPUs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ticks {
-    /// Time that passed, whatever they did.
+    /// The total time in all CPU states.
     all: u64,
-    /// Time for which somebody was to run and the host ran others: "steal" in `top`.
+    /// The time in which a task was runnable but the hypervisor ran other guests ("steal" in `top`).
     steal: u64,
 }
 
 impl Ticks {
-    /// Until now; `None` if the kernel does not say.
+    /// Reads the current counters. Returns `None` if the kernel does not provide them.
     pub(crate) fn now() -> Option<Self> {
         Self::of(&fs::read_to_string("/proc/stat").ok()?)
     }
 
-    /// The first line: user, nice, system, idle, iowait, irq, softirq, steal, and what user and nice hold already.
+    /// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq and steal. The later
+    /// fields are already included in user and nice.
     fn of(stat: &str) -> Option<Self> {
         let numbers = stat.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace().take(8);
         let ticks: Vec<u64> = numbers.map(str::parse).collect::<Result<_, _>>().ok()?;
         (ticks.len() == 8).then(|| Self { all: ticks.iter().sum(), steal: ticks[7] })
     }
 
-    /// Share of the time from `self` to `later` that the host withheld, 0 to 1.
+    /// Returns the fraction of time stolen by the hypervisor between `self` and `later`, from 0 to 1.
     pub(crate) fn steal_until(self, later: Self) -> f64 {
         let all = later.all.saturating_sub(self.all).max(1);
         (to_f64(later.steal.saturating_sub(self.steal)) / to_f64(all)).min(1.0)
     }
 }
 
-/// Bytes that process `pid` had from the disk since it began.
+/// Returns the bytes that process `pid` has read from disk since it started.
 pub(crate) fn disk_read_bytes(pid: u32) -> u64 {
     let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
     field(&io, "read_bytes:").unwrap_or_default()
 }
 
-/// Resident set of process `pid`.
+/// Returns the resident set size of process `pid`, in bytes.
 fn rss_bytes(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     field(&status, "VmRSS:").map(|kib| kib * 1024)
@@ -117,7 +118,8 @@ fn thread_ns(task: &std::path::Path) -> Option<u64> {
     Some(ticks.saturating_mul(1_000_000_000 / per_second))
 }
 
-/// User and system time (fields 14 and 15). The name before them may hold spaces, so count behind its bracket.
+/// Returns the sum of user and system time (fields 14 and 15). The process name may contain spaces, so fields are
+/// counted from its closing parenthesis.
 fn stat_ticks(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
@@ -125,7 +127,7 @@ fn stat_ticks(stat: &str) -> Option<u64> {
     Some(user + system)
 }
 
-/// The number behind `name` at the beginning of a line.
+/// Returns the number that follows `name` at the start of a line.
 fn field(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_ascii_whitespace().next()?.parse().ok()

@@ -1,11 +1,11 @@
-//! What a result holds, in words.
+//! Formats the values of a result for display.
 
 use chrono::DateTime;
 
 use crate::quantity::{bytes, bytes_human, many, ns_human, percent};
 use crate::result::{CeilingName, Run, Unit};
 
-/// "287 MB of 711 MB": the server's resident set, and what it may be, where that is known.
+/// Formats the server's peak resident set size and, if known, its memory budget: "287 MB of 711 MB".
 #[must_use]
 pub fn memory(run: &Run) -> String {
     match (&run.server, run.memory_of_budget()) {
@@ -15,26 +15,25 @@ pub fn memory(run: &Run) -> String {
     }
 }
 
-/// What to say of a run whose machine did not get all of its processors' time, from a hundredth of it on: that is where it can
-/// be the last percentile.
+/// Returns a warning if CPU steal was at least 1 % during a run, which is enough to affect the 99th percentile.
 #[must_use]
 pub fn steal(run: &Run) -> Option<String> {
     let share = run.steal.filter(|share| *share >= 0.01)?;
     Some(format!(
-        "{}: steal was {} of the processors' time: the host ran others, so stalls and lost throughput may be its doing",
+        "{}: steal was {} of CPU time: the host ran other guests, which may explain stalls and lost throughput",
         run.scenario,
         percent(share)
     ))
 }
 
-/// "+12 %" or "-3.0 %" of a ratio to what was before.
+/// Formats a ratio as a relative change, such as "+12 %" or "-3.0 %".
 #[must_use]
 pub fn change(ratio: f64) -> String {
     let sign = if ratio < 1.0 { "-" } else { "+" };
     format!("{sign}{}", percent((ratio - 1.0).abs()))
 }
 
-/// What a ceiling is called.
+/// Returns the display name of a ceiling.
 #[must_use]
 pub fn ceiling(name: CeilingName) -> &'static str {
     match name {
@@ -55,7 +54,7 @@ pub fn ceiling(name: CeilingName) -> &'static str {
     }
 }
 
-/// A number of a unit.
+/// Formats a value with its unit.
 #[must_use]
 pub fn quantity(value: f64, unit: Unit) -> String {
     match unit {
@@ -65,16 +64,16 @@ pub fn quantity(value: f64, unit: Unit) -> String {
     }
 }
 
-/// "2026-11-22 14:20 UTC" of microseconds since the Unix epoch.
+/// Formats microseconds since the Unix epoch as a date, such as "2026-11-22 14:20 UTC".
 #[must_use]
 pub fn date(time_us: i64) -> String {
     date_as(time_us, "%Y-%m-%d %H:%M UTC")
 }
 
-/// The same by a pattern of `strftime`.
+/// Formats microseconds since the Unix epoch with a `strftime` pattern.
 #[must_use]
 pub fn date_as(time_us: i64, pattern: &str) -> String {
-    // No result is from a year that the calendar does not have.
+    // No real result has a timestamp outside the calendar's range.
     let time = DateTime::from_timestamp_micros(time_us).unwrap_or_default();
     time.format(pattern).to_string()
 }

@@ -1,16 +1,16 @@
-//! How far the numbers of counters are reserved: part of what group 0 agrees on.
+//! Counter reservations, which are part of the global Raft group's replicated state.
 //!
-//! The node that leads the group issues the numbers, from its memory. Before it does, it reserves them here, behind what was
-//! reserved when it looked last:
+//! The group's leader issues numbers from memory. It first reserves them here, starting at the end of the last
+//! reservation that it has seen:
 //!
 //! ```text
 //!   issued, skipped, or of the node that reserved them   | of no node yet
 //!   0 .................................................. | value ..........
 //! ```
 //!
-//! A node that was the leader and does not know yet that another one has followed it can go on with what it had reserved, but gets
-//! nothing more: its next reservation does not begin where the others are by then. So no number is issued twice, whatever
-//! clocks, pauses and elections do.
+//! A deposed leader that has not yet learned of its successor can keep issuing the numbers that it had reserved. It
+//! cannot reserve more, because its next reservation no longer starts at the counter's current value. No number is
+//! therefore issued twice, regardless of clocks, pauses and elections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,56 +21,58 @@ use crate::limits::COUNTERS_MAX;
 use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_fields, encode_variants, read_tag};
 
-/// What is agreed on about a counter.
+/// The replicated state of one counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reserved {
-    /// How its numbers are issued.
+    /// The mode in which the counter's numbers are issued.
     pub mode: Mode,
-    /// The numbers from here on belong to no node yet.
+    /// The first number that no node has reserved yet.
     pub value: u64,
-    /// Numbers above `value` may have been issued before there was a cluster: nothing is reserved before an operator raises it.
+    /// True if numbers above `value` may already have been issued, for example before the cluster was formed. Nothing
+    /// can be reserved until an operator raises the counter.
     pub is_behind: bool,
 }
 
-/// A change of [`Counters`].
+/// A command that changes [`Counters`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Makes counters. Those that are there stay as they are.
+    /// Creates counters. Existing counters are unchanged.
     Create {
         /// The counters by name.
         counters: BTreeMap<String, Reserved>,
     },
-    /// Reserves the numbers from `from` to `to`, if `from` is the value of the counter. With `to` below `from`, gives back the rest
-    /// of a reservation: the node has issued no number from `to` on, and will issue none. To be proposed once.
+    /// Reserves the numbers from `from` to `to`, if `from` is the counter's current value. If `to` is below `from`,
+    /// returns the rest of a reservation: the node has not issued and will not issue any number from `to` on. This
+    /// command must be proposed only once.
     Reserve {
-        /// The counter.
+        /// The name of the counter.
         name: String,
-        /// Its value, as the node knows it.
+        /// The counter's value as the proposing node last saw it.
         from: u64,
-        /// Its value from now on.
+        /// The counter's new value.
         to: u64,
     },
-    /// An operator vouches that no number at or above `to` was issued.
+    /// Raises a counter. The operator guarantees that no number at or above `to` was issued.
     Raise {
-        /// The counter.
+        /// The name of the counter.
         name: String,
-        /// Its value from now on, at least.
+        /// The minimum new value of the counter.
         to: u64,
     },
 }
 
-/// What came of a [`Command`].
+/// The result of applying a [`Command`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is done.
+    /// The command was applied.
     Done,
-    /// There would be more than [`COUNTERS_MAX`] counters. Nothing has changed.
+    /// The command would exceed [`COUNTERS_MAX`] counters. The state is unchanged.
     TooMany,
-    /// Others have changed the counter since the node looked at it. Nothing has changed.
+    /// The counter has changed since the proposing node read it. The state is unchanged.
     Superseded,
 }
 
-/// The state. The same on all nodes after the same commands.
+/// The state machine of all counters. Nodes that have applied the same commands have the same state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     counters: BTreeMap<String, Reserved>,
@@ -96,7 +98,7 @@ impl Encoded for Mode {
             }
             Self::UnsafeInterval { interval } => {
                 bytes.push(4);
-                u32::try_from(interval.as_millis()).expect("at most a minute").put(bytes);
+                u32::try_from(interval.as_millis()).expect("the interval is at most a minute").put(bytes);
             }
             Self::Memory => bytes.push(5),
         }
@@ -119,7 +121,7 @@ impl Encoded for Mode {
 }
 
 impl Command {
-    /// What goes through group 0.
+    /// Encodes the command as a proposal for the global Raft group.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
@@ -127,7 +129,7 @@ impl Command {
 }
 
 impl Counters {
-    /// Stops every counter until an operator raises it, because reservations may have been lost.
+    /// Blocks every counter until an operator raises it, because reservations may have been lost.
     pub fn mark_behind(&mut self) {
         for reserved in self.counters.values_mut() {
             reserved.is_behind = true;
@@ -137,8 +139,8 @@ impl Counters {
     /// Applies a command.
     ///
     /// # Errors
-    /// If the bytes are no command that this release knows. Nothing has changed, and this node must not go on: the others have
-    /// applied it.
+    /// Fails if the bytes are not a command that this release supports. The state is unchanged, and this node must
+    /// stop, because the other nodes have applied the command.
     pub fn apply(&mut self, command: &[u8]) -> Result<Outcome, Malformed> {
         match decode(command)? {
             Command::Create { counters } => {
@@ -167,27 +169,27 @@ impl Counters {
         Ok(Outcome::Done)
     }
 
-    /// The counter of this name.
+    /// Returns the state of the counter `name`.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<Reserved> {
         self.counters.get(name).copied()
     }
 
-    /// The names of all counters, in order.
+    /// Returns the names of all counters, in sorted order.
     pub fn names(&self) -> impl ExactSizeIterator<Item = &str> {
         self.counters.keys().map(String::as_str)
     }
 
-    /// The whole state, for a snapshot.
+    /// Encodes the whole state for a snapshot.
     #[must_use]
     pub fn save(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// The state of a snapshot.
+    /// Decodes the state from a snapshot.
     ///
     /// # Errors
-    /// If the bytes are none that this release knows.
+    /// Fails if the bytes are not a snapshot that this release supports.
     pub fn restore(state: &[u8]) -> Result<Self, Malformed> {
         decode(state)
     }
@@ -272,7 +274,7 @@ mod tests {
         assert_eq!(crate::raft::encoding::tests::hex_of(&reserve(1, 2).encode()), hex);
     }
 
-    /// What one of three nodes does next.
+    /// The next action of one of three nodes.
     #[derive(Clone, Copy, Debug)]
     struct Step {
         node: usize,
@@ -288,7 +290,8 @@ mod tests {
     }
 
     quickcheck! {
-        /// All three believe to lead, whenever they like, and go on with what they have reserved.
+        /// Each of three nodes may believe that it is the leader at any time, and keeps issuing the numbers that it has
+        /// reserved.
         fn no_number_is_issued_twice(steps: Vec<Step>) -> bool {
             let mut counters = Counters::default();
             apply(&mut counters, &create("a", NEW));
@@ -297,7 +300,7 @@ mod tests {
             for Step { node, action, count } in steps {
                 let own = &mut nodes[node];
                 match action {
-                    // Takes the lead, and begins with what is agreed on.
+                    // The node becomes leader and starts from the replicated value.
                     0 => *own = counters.get("a").map_or(0..0, |it| it.value..it.value),
                     1 | 2 => {
                         let to = own.end + count;
@@ -305,7 +308,7 @@ mod tests {
                             own.end = to;
                         }
                     }
-                    // Closes the counter, and gives back what is left.
+                    // The node closes the counter and returns its unused numbers.
                     3 => {
                         apply(&mut counters, &reserve(own.end, own.start));
                         *own = 0..0;

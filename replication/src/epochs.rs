@@ -1,12 +1,14 @@
-//! Who leads which partition: what the nodes of a group agree on.
+//! Partition leadership, which is the replicated state of a copyset's Raft group.
 //!
-//! Every partition of the group has an epoch, which has one leader. The next epoch begins with a command that names its number, and
-//! it counts only behind the epoch that counts now: so of two nodes that both believe to coordinate the group, only one can begin
-//! an epoch, and no epoch has two leaders. The records of an epoch are not in here; its leader sends them to the replicas.
+//! Every partition of the group has an epoch, and each epoch has one leader. A new epoch starts with a command that
+//! names its number, and the command takes effect only if that number directly follows the current epoch. If two nodes
+//! both believe that they are the coordinator, only one can start the epoch, so no epoch has two leaders. An epoch's
+//! records are not part of this state: its leader sends them to the replicas directly.
 //!
-//! An epoch has a list of quorum sets. Usually it is one. When replicas or their write quorum change, the sets of before stay in
-//! the list until the new replicas have what was final: as long as a set is in the list, records may be final because a write
-//! quorum of that set has them, so the next leader is chosen only when replicas of each set have been asked.
+//! An epoch has a list of quorum sets, usually with one entry. When the replicas or their write quorum change, the
+//! previous sets stay in the list until the new replicas have all committed records. While a set is in the list,
+//! records may be committed because a write quorum of that set has them. The next leader is therefore chosen only after
+//! replicas of every set have been queried.
 
 mod objects;
 
@@ -23,74 +25,76 @@ use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_variants};
 use objects::Objects;
 
-/// Epochs that a recovery skips. A replica may have followed epochs that its node's member of the group has not received, and rejects
-/// older ones. At the fastest lasting rate of failovers, one in five seconds, this covers days.
+/// The number of epochs that a recovery skips. A replica may have followed epochs that its node's Raft member has not
+/// received, and it rejects older epochs. At the fastest sustained failover rate, one every five seconds, this number
+/// covers several days.
 const RECOVERY_EPOCHS: u64 = 1 << 16;
 
-/// Who leads an epoch of a partition.
+/// The leader and the quorum sets of one epoch of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leadership {
-    /// The epoch. Zero: no node has led the partition yet.
+    /// The epoch, or zero if the partition has never had a leader.
     pub epoch: Epoch,
-    /// The node that leads it.
+    /// The node that leads the epoch.
     pub leader: NodeId,
-    /// The life of that node: a process that was started later does not lead this epoch.
+    /// The leader's incarnation. A later run of the same node's process does not lead this epoch.
     pub life: u64,
-    /// The sets of replicas that may hold what is final: at least one, the newest last. It is the one that counts once the epoch is
-    /// established.
+    /// The quorum sets that may hold committed records: at least one, with the newest last. Only the newest applies
+    /// once the epoch is established.
     pub quorums: Vec<Quorum>,
-    /// Records before it were removed, which the leader did not know when the epoch began; zero if it did.
+    /// The offset below which records were removed, if the leader did not know of the removal when the epoch started.
+    /// Otherwise zero.
     pub low: Offset,
 }
 
-/// A change of [`Epochs`].
+/// A command that changes [`Epochs`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Begins epochs. Each counts only if it is the one after the epoch that counts now. Its quorum sets are added to those of
-    /// that epoch.
+    /// Starts new epochs. Each takes effect only if it directly follows the partition's current epoch. Its quorum sets
+    /// are added to those of the current epoch.
     Begin {
-        /// The partitions and who leads them.
+        /// The partitions and their new leaders.
         leaders: Leaders,
     },
-    /// Of these epochs, the newest quorum set has everything that is final, and the leader counts no other: the earlier sets are
-    /// dropped.
+    /// Drops the earlier quorum sets of these epochs. The newest set of each has all committed records, and the leader
+    /// no longer relies on any other set.
     Establish {
-        /// The epochs.
+        /// The epoch to establish for each partition.
         epochs: BTreeMap<PartitionKey, Epoch>,
     },
-    /// Forgets the partitions of a log that was deleted.
+    /// Removes the partitions of a deleted log.
     Forget {
-        /// The log.
+        /// The id of the log.
         log: LogId,
     },
-    /// Changes what a partition has in the object store, if the epoch counts now.
+    /// Updates a partition's list of objects in the object store, if `epoch` is its current epoch.
     Store {
         /// The partition.
         partition: PartitionKey,
-        /// The epoch of the leader that wants it.
+        /// The epoch of the leader that proposed the change.
         epoch: Epoch,
-        /// The records before it are removed.
+        /// The offset below which records are removed.
         low: Offset,
-        /// Objects that were uploaded.
+        /// The newly uploaded objects.
         objects: Vec<RemoteSegment>,
     },
 }
 
-/// What a command has changed.
+/// The changes that applying a command made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changed {
-    /// Partitions whose [`Leadership`] is another one.
+    /// The partitions whose [`Leadership`] changed.
     pub leaders: Vec<PartitionKey>,
-    /// A partition that has other objects.
+    /// The partition whose list of objects changed, if any.
     pub objects: Option<PartitionKey>,
 }
 
-/// Partitions and who leads them. Its encoding names each distinct leader and list of quorum sets once, and no low watermark that is
-/// zero.
+/// The leadership of each partition. The encoding stores each distinct combination of leader and quorum sets once, and
+/// omits low watermarks that are zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leaders(pub BTreeMap<PartitionKey, Leadership>);
 
-/// The state of a group. The same on all its nodes after the same commands.
+/// The state machine of a copyset's Raft group. Nodes that have applied the same commands have the same state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Epochs {
     leaders: Leaders,
@@ -104,7 +108,7 @@ encode_variants!(Command {
     4 => Store { partition, epoch, low, objects }
 });
 
-/// Objects are left out where there are none.
+/// The encoding omits the objects if there are none.
 impl Encoded for Epochs {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.leaders.put(bytes);
@@ -121,7 +125,7 @@ impl Encoded for Epochs {
 }
 
 impl Command {
-    /// What goes through the Raft group.
+    /// Encodes the command as a proposal for the Raft group.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
@@ -132,8 +136,8 @@ impl Epochs {
     /// Applies a command.
     ///
     /// # Errors
-    /// If the bytes are no command that this release knows. Nothing has changed, and this node must not go on: the others have
-    /// applied it.
+    /// Fails if the bytes are not a command that this release supports. The state is unchanged, and this node must
+    /// stop, because the other nodes have applied the command.
     pub fn apply(&mut self, command: &[u8]) -> Result<Changed, Malformed> {
         let leaders = match decode(command)? {
             Command::Begin { leaders } => {
@@ -161,7 +165,7 @@ impl Epochs {
         Ok(Changed { leaders, objects: None })
     }
 
-    /// Begins an epoch, if it is the next one.
+    /// Starts an epoch if it directly follows the current one. Returns whether it was started.
     fn begin(&mut self, key: PartitionKey, next: &Leadership) -> bool {
         let current = self.leaders.0.get(&key);
         let (epoch, mut quorums) = current
@@ -175,7 +179,7 @@ impl Epochs {
         counts
     }
 
-    /// Drops the quorum sets of before, if the epoch still counts.
+    /// Drops the earlier quorum sets if `epoch` is still current. Returns whether any were dropped.
     fn establish(&mut self, key: PartitionKey, epoch: Epoch) -> bool {
         let current = self.leaders.0.get_mut(&key).filter(|current| current.epoch == epoch);
         let earlier = current.map_or(0, |current| {
@@ -185,9 +189,11 @@ impl Epochs {
         earlier > 0
     }
 
-    /// Makes `survivor` the only replica of every partition, after the other nodes were lost for good. The epochs have no living leader.
+    /// Makes `survivor` the only replica of every partition, after the other nodes were permanently lost. The resulting
+    /// epochs have no live leader.
     ///
-    /// `placed` are all partitions of the group. The survivor may have followed the first epoch of one without having received it here.
+    /// `placed` lists all partitions of the group, because the survivor may have followed a partition's first epoch
+    /// that this state never received.
     pub fn keep_only(&mut self, survivor: NodeId, placed: impl IntoIterator<Item = PartitionKey>) {
         for key in placed {
             let (epoch, low) = (Epoch::ZERO, Offset::ZERO);
@@ -201,44 +207,44 @@ impl Epochs {
         }
     }
 
-    /// Who leads a partition; `None` if no node ever did.
+    /// Returns the leadership of a partition, or `None` if it has never had a leader.
     #[must_use]
     pub fn get(&self, partition: PartitionKey) -> Option<&Leadership> {
         self.leaders.0.get(&partition)
     }
 
-    /// What a partition has in the object store; `None` if its replicas never agreed on anything.
+    /// Returns a partition's objects in the object store, or `None` if its replicas have never agreed on any.
     #[must_use]
     pub fn objects(&self, partition: PartitionKey) -> Option<&AgreedObjects> {
         self.objects.get(partition)
     }
 
-    /// The partitions that have or had something in the object store, in order.
+    /// Returns the partitions that have or had objects in the object store, in sorted order.
     pub fn stored(&self) -> impl Iterator<Item = (PartitionKey, &AgreedObjects)> {
         self.objects.iter()
     }
 
-    /// All partitions that a node leads or led, in order.
+    /// Returns all partitions that have or had a leader, in sorted order.
     pub fn iter(&self) -> impl Iterator<Item = (PartitionKey, &Leadership)> {
         self.leaders.0.iter().map(|(key, leadership)| (*key, leadership))
     }
 
-    /// The whole state, for a snapshot.
+    /// Encodes the whole state for a snapshot.
     #[must_use]
     pub fn save(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// The state of a snapshot.
+    /// Decodes the state from a snapshot.
     ///
     /// # Errors
-    /// If the bytes are none that this release knows.
+    /// Fails if the bytes are not a snapshot that this release supports.
     pub fn restore(state: &[u8]) -> Result<Self, Malformed> {
         decode(state)
     }
 }
 
-/// Who leads, and the quorum sets: what many partitions have in common.
+/// The leader, its incarnation and the quorum sets, which many partitions share.
 type Terms = (NodeId, u64, Vec<Quorum>);
 
 impl Encoded for Leaders {
@@ -250,7 +256,7 @@ impl Encoded for Leaders {
             terms.entry((*leader, *life, quorums)).or_default().insert(*key, *epoch);
             lows.extend((*low > Offset::ZERO).then_some((*key, *low)));
         }
-        u32::try_from(terms.len()).expect("fewer than partitions").put(bytes);
+        u32::try_from(terms.len()).expect("there are no more distinct terms than partitions").put(bytes);
         for ((leader, life, quorums), epochs) in terms {
             leader.put(bytes);
             life.put(bytes);
@@ -285,7 +291,7 @@ impl Encoded for Leaders {
 impl Encoded for Quorum {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.replicas.put(bytes);
-        u32::try_from(self.writes).expect("at most as many as replicas").put(bytes);
+        u32::try_from(self.writes).expect("the write quorum is at most the number of replicas").put(bytes);
     }
 
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {

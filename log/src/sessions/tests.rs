@@ -1,4 +1,4 @@
-//! The session table against the plain list of everything ever appended.
+//! Tests the session table against a model: a plain list of all appended batches.
 
 use quickcheck::QuickCheck;
 
@@ -10,7 +10,7 @@ fn session(epoch: u32, first_sequence: u64) -> Session {
     Session { id: SESSION, epoch, first_sequence }
 }
 
-/// Checks one batch as an append of its own and records it if it is new.
+/// Checks one batch as a separate append, and records it if it is new.
 fn append(
     sessions: &mut Sessions,
     session: &Session,
@@ -25,7 +25,7 @@ fn append(
     Ok(verdict)
 }
 
-/// A table that took batches of ten records each, at offsets 1000, 1010, ...
+/// Returns a table that has accepted batches of ten records each, at offsets 1000, 1010, and so on.
 fn with_batches(batches: u64) -> Sessions {
     let mut sessions = Sessions::default();
     for batch in 0..batches {
@@ -128,7 +128,7 @@ fn a_table_that_is_cut_equals_one_that_never_saw_the_rest() {
             for count in [1, 7, 30] {
                 let found = append(&mut all.clone(), &session(1, first), count, 9999);
                 let expected = append(&mut kept.clone(), &session(1, first), count, 9999);
-                // A session of which nothing is left expects 0, as an unknown one does.
+                // A session whose batches were all rolled back expects sequence 0, like an unknown session.
                 let same = found == expected
                     || (kept.is_empty() && found == Err(SessionError::Gap { expected: 0 }));
                 assert!(same, "{first}+{count}: {found:?}, not {expected:?}");

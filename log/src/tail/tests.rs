@@ -1,4 +1,4 @@
-//! The tail against a plain list of batches.
+//! Tests the tail against a model: a plain list of batches.
 
 use quickcheck::QuickCheck;
 
@@ -7,7 +7,7 @@ use crate::batch::{Items, Owner, seal};
 use crate::ids::Epoch;
 use crate::testing::unsealed;
 
-/// A sealed batch of `count` records at `base`.
+/// Returns a sealed batch of `count` records at `base`.
 fn batch(base: u64, count: u32, body_len: usize) -> Vec<u8> {
     let mut bytes = unsealed(base, body_len, count, None);
     let base_offset = Offset::new(base);
@@ -22,7 +22,7 @@ fn span(base: u64, end: u64) -> Span {
     Span { base: Offset::new(base), end: Offset::new(end), arrived }
 }
 
-/// Keeps groups of such batches, by sharing every third, and returns the batches' bases and ends.
+/// Fills a tail with groups of batches, sharing every third group. Also returns each batch's base and end offset.
 fn filled(groups: &[Vec<u16>]) -> (Tail, Vec<(u64, u64)>) {
     let (mut tail, mut batches, mut offset) = (Tail::new(Offset::new(100)), Vec::new(), 100);
     for (at, group) in groups.iter().enumerate().filter(|(_, group)| !group.is_empty()).take(12) {
@@ -61,7 +61,7 @@ fn a_read_starts_with_the_batch_that_contains_the_offset_and_stays_in_its_bounds
         let Some((_, end)) = batches.last().copied() else { return };
         let from = 100 + u64::from(from) % (end - 100);
         let limit = from + 1 + u64::from(limit) % (end - from);
-        // Limits are ends of groups or batches.
+        // A read limit is always the end of a group or of a batch.
         let limit = batches.iter().map(|batch| batch.1).find(|end| *end >= limit).unwrap();
         let mut slices = Vec::new();
         let range = tail.read(Offset::new(from), Offset::new(limit), bytes_max.into(), &mut slices);

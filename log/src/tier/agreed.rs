@@ -1,24 +1,26 @@
-//! What the replicas of a partition have agreed on: which objects hold its records.
+//! The list of objects that hold a partition's records, as agreed on by its replicas.
 //!
-//! Replicas begin their segments at different offsets, so an object stands for a range of records and not for a file of each of them.
-//! A new leader goes on with whole segments of its own: its first object overlaps the last one of the leader before.
+//! Replicas start their segments at different offsets, so an object represents a range of records, not a file that
+//! every replica has. A new leader continues by uploading its own whole segments, so its first object overlaps the
+//! previous leader's last object.
 
 use std::ops::Range;
 
 use crate::ids::Offset;
 use crate::manifest::{Manifest, RemoteSegment};
 
-/// The objects of a partition. Invariant: they rise by where they begin, and by where they end.
+/// The agreed objects of a partition. Invariant: both their base offsets and their end offsets are increasing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgreedObjects {
-    /// The records before it were removed. Every object has some behind it.
+    /// The offset below which records were removed. Every object ends after this offset.
     pub low: Offset,
-    /// The objects.
+    /// The objects, in offset order.
     pub objects: Vec<RemoteSegment>,
 }
 
 impl AgreedObjects {
-    /// Removes the records before `low`, and names more objects. An object goes when another one has all of its records.
+    /// Removes the records before `low` and adds `objects`. An object is dropped if another object contains all its
+    /// records.
     pub fn change(&mut self, low: Offset, objects: &[RemoteSegment]) {
         for object in objects {
             self.name(*object);
@@ -39,12 +41,12 @@ impl AgreedObjects {
         self.objects.splice(at..at + covered, [object]);
     }
 
-    /// Offset after the last record that was ever in an object. It never goes back.
+    /// Returns the offset after the last record that was ever in an object. This offset never decreases.
     pub(crate) fn end(&self) -> Offset {
         self.objects.last().map_or(self.low, |newest| newest.end)
     }
 
-    /// Whether it names this very object.
+    /// Returns whether the list contains exactly this object.
     pub(crate) fn names(&self, object: &RemoteSegment) -> bool {
         let found = self.objects.binary_search_by_key(&object.base, |known| known.base);
         found.is_ok_and(|at| self.objects[at].is_same(object))
@@ -52,7 +54,7 @@ impl AgreedObjects {
 }
 
 impl RemoteSegment {
-    /// Whether the other one is the same object.
+    /// Returns whether `other` identifies the same object.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         let name = |it: &Self| (it.base, it.end, it.generation, it.epoch);
         name(self) == name(other)
@@ -60,8 +62,9 @@ impl RemoteSegment {
 }
 
 impl Manifest {
-    /// Names the objects that the replicas have agreed on, and no others. Those whose records were removed stay until they are removed here,
-    /// too. `has` tells whether the segment of an object that was not named before is in the directory.
+    /// Replaces the manifest's objects with the agreed objects. Objects whose records were removed stay listed until
+    /// this replica has removed the records too. For a newly listed object, `has` returns whether its segment is in the
+    /// local directory.
     pub(crate) fn adopt(&mut self, agreed: &AgreedObjects, has: impl Fn(&RemoteSegment) -> bool) {
         let before = std::mem::take(&mut self.remote);
         let first = agreed.objects.first().map_or(Offset::MAX, |first| first.base);
@@ -77,12 +80,13 @@ impl Manifest {
         self.remote = removed.chain(objects).filter(|object| low < object.end).collect();
     }
 
-    /// The segment files that ended at or before it have gone, because the object store has their records. Zero without replicas.
+    /// Returns the offset up to which local segment files were deleted because the object store has their records. It
+    /// is zero for an unreplicated partition.
     pub(crate) fn local(&self) -> Offset {
         self.replica.as_ref().map_or(Offset::ZERO, |replica| replica.local)
     }
 
-    /// Notes that segment files go that end at or before `offset`.
+    /// Records that the local segment files that end at or before `offset` are being deleted.
     pub(crate) fn let_go_before(&mut self, offset: Offset) {
         if let Some(replica) = &mut self.replica {
             replica.local = replica.local.max(offset);
@@ -91,12 +95,12 @@ impl Manifest {
         self.remote[..going].iter_mut().for_each(|remote| remote.is_local = false);
     }
 
-    /// Whether the object store has all of these records.
+    /// Returns whether the object store has all records in `records`.
     pub(crate) fn stores(&self, records: &Range<Offset>) -> bool {
         self.stored_from(records.start) >= records.end
     }
 
-    /// Offset after the last record of those that the object store has from `offset` on without a gap.
+    /// Returns the end of the contiguous range of records that the object store has, starting at `offset`.
     pub(crate) fn stored_from(&self, offset: Offset) -> Offset {
         let first = self.remote.partition_point(|remote| remote.base <= offset);
         let mut until = offset;

@@ -1,13 +1,13 @@
-//! Blocks of objects in memory; the one that was not used for longest goes.
+//! An in-memory cache of object blocks, with least-recently-used eviction.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The bytes of a block, as they came: readers get parts of them, and may hold them for longer than the cache does.
+/// The bytes of a block as downloaded. Readers get slices of them, and may hold those after the block is evicted.
 pub(super) type Block = Rc<Vec<u8>>;
 
-/// Names a block: the segment by its generation, and which bytes of the object it has. Blocks that were cut in other ways
-/// have other names.
+/// The cache key of a block: the segment's generation and a byte range of its object. Blocks with different boundaries
+/// have different keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BlockKey {
     pub(super) generation: u64,
@@ -15,11 +15,12 @@ pub(super) struct BlockKey {
     pub(super) end: u64,
 }
 
-/// The blocks. Invariant: `held` is the memory of all of them, and at most `most` unless there is one alone.
+/// The block cache. Invariant: `held` is the total memory of the blocks, and exceeds `most` only if there is a single
+/// block.
 #[derive(Debug)]
 pub(super) struct Cache {
     blocks: BTreeMap<BlockKey, (Block, u64)>,
-    /// By the moment of their last use.
+    /// The block keys, ordered by last use.
     uses: BTreeMap<u64, BlockKey>,
     moment: u64,
     held: u64,
@@ -66,8 +67,8 @@ impl Cache {
         }
     }
 
-    /// Makes room for a block of so many bytes that is about to come, and gives the memory of one that goes for it, if that is enough
-    /// and no reader holds it: the system gives and takes memory by the page.
+    /// Evicts blocks to make room for a new block of `bytes`. Returns an evicted block's buffer for reuse if it is
+    /// large enough and no reader holds it, because the operating system maps and unmaps memory page by page.
     pub(super) fn make_room(&mut self, bytes: u64) -> Vec<u8> {
         let mut memory = Vec::new();
         while self.held + bytes > self.most
@@ -81,7 +82,7 @@ impl Cache {
         memory
     }
 
-    /// Lets go of the blocks of a segment.
+    /// Evicts all blocks of a segment.
     pub(super) fn forget(&mut self, generation: u64) {
         let of = |place| BlockKey { generation, start: place, end: place };
         let keys: Vec<_> = self.blocks.range(of(0)..=of(u64::MAX)).map(|(key, _)| *key).collect();

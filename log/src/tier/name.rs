@@ -1,14 +1,15 @@
-//! What the objects of a segment are called.
+//! The object keys of a segment.
 
 use crate::ids::{Epoch, LogId, Offset, PartitionId};
 use crate::manifest::RemoteSegment;
 
-/// Below which the objects of a log lie.
+/// Returns the key prefix of a log's objects.
 pub(super) fn log_prefix(cluster: u64, log: LogId) -> String {
     format!("{cluster:016x}/{log}/")
 }
 
-/// The keys of a segment that a manifest names, and of its index, for tools that look into the store from outside.
+/// Returns the keys of a segment listed in a manifest and of its index, for external tools that inspect the object
+/// store.
 #[must_use]
 pub fn object_keys(
     cluster: u64,
@@ -21,14 +22,14 @@ pub fn object_keys(
     [name.segment(&prefix), name.index(&prefix)]
 }
 
-/// A segment in the store, below the prefix of its partition. With the epoch of the leader that uploaded it: what another leader
-/// deletes never has the name of something that was agreed on later.
+/// The name of a segment in the object store, relative to its partition's prefix. It includes the epoch of the
+/// uploading leader, so an object that another leader deletes never has the same name as an object agreed on later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ObjectName {
     pub(crate) base: Offset,
     pub(crate) end: Offset,
     pub(crate) generation: u64,
-    /// Zero if the partition had no replicas.
+    /// The epoch of the uploading leader, or zero if the partition was not replicated.
     pub(crate) epoch: Epoch,
 }
 
@@ -38,25 +39,26 @@ impl ObjectName {
         Self { base, end, generation, epoch }
     }
 
-    /// The name of the segment, and of its index, without the ending.
+    /// Returns the name that the segment and its index share, without the extension.
     fn stem(&self) -> String {
         let Self { base, end, generation, epoch } = self;
         let stem = format!("{base:020}-{end:020}-{generation:016x}");
         if *epoch == Epoch::ZERO { stem } else { format!("{stem}-{epoch}") }
     }
 
-    /// Key of the segment.
+    /// Returns the key of the segment object.
     pub(crate) fn segment(&self, prefix: &str) -> String {
         format!("{prefix}{}.seg", self.stem())
     }
 
-    /// Key of its index.
+    /// Returns the key of the index object.
     pub(crate) fn index(&self, prefix: &str) -> String {
         format!("{prefix}{}.idx", self.stem())
     }
 
-    /// The segment that an object below `prefix` belongs to: the segment, its index, or what a broken upload of either has
-    /// left beside it in a directory. `None` if somebody else has put it there.
+    /// Parses the segment name from a key under `prefix`. The key may belong to the segment, its index, or a staging
+    /// file that an interrupted upload of either left in a directory store. Returns `None` for objects that Pyralog did
+    /// not create.
     pub(crate) fn parse(prefix: &str, key: &str) -> Option<Self> {
         let name = key.strip_prefix(prefix)?;
         let name = name.split_once('#').map_or(name, |(name, _)| name);

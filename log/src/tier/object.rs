@@ -1,8 +1,9 @@
-//! A segment in the store, read like a file: by blocks, from memory where they are held, ahead of readers that go on.
+//! Reads a segment in the object store like a file: in blocks, through the block cache, and with read-ahead for
+//! sequential readers.
 //!
-//! Of each MiB that is read on and on, the core touches what the checksum reads, and nothing else: one message brings a block,
-//! the cache holds it as it came, and readers get slices of it. That works because blocks are cut where batches begin, by
-//! the index; a batch is copied only if it is longer than two blocks.
+//! In a sequential read, the core touches the data only to verify checksums. One message delivers a block, the cache
+//! stores it unchanged, and readers get slices of it. This works because the index is used to align blocks with batch
+//! boundaries. A batch is copied only if it is longer than two blocks.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -22,29 +23,30 @@ use crate::limits::{REMOTE_AHEAD_BLOCKS, REMOTE_BLOCK_BYTES, SMALL_FILE_BYTES_MA
 use crate::remote::{Operation, RemoteError};
 use crate::segment::FilePosition;
 
-/// Reads of fewer bytes are copied, so that a reader that keeps them keeps at most four times as much memory: a block has up to twice
-/// [`REMOTE_BLOCK_BYTES`].
+/// The minimum size of a read that shares a block. Smaller reads are copied, so that a reader pins at most four times
+/// the bytes that it read: a block has up to twice [`REMOTE_BLOCK_BYTES`].
 const SHARED_BYTES_MIN: u64 = REMOTE_BLOCK_BYTES as u64 / 2;
 
-// What lies in so few bytes before a batch is a mark or the end of another batch, and never a batch.
+// The `MARK_BYTES` before a batch hold a commit mark or the end of another batch, never a whole batch.
 const _: () = assert!(MARK_BYTES < HEADER_BYTES);
 
-/// Readers of one segment that are remembered to tell which go on.
+/// The maximum number of readers tracked per segment to detect sequential access.
 const READERS_MAX: usize = 8;
 
-/// From this read on the next blocks are fetched ahead: one record may take two, from the entry of the index and from there.
+/// The number of consecutive reads at which read-ahead starts. Reading a single record may need two: one from the index
+/// entry, and one from where that read ended.
 const RUN_MIN: u32 = 3;
 
-/// Reads of which each began where the one before it had been.
+/// A run of sequential reads, each of which started within or at the end of the previous one.
 #[derive(Clone, Copy, Debug)]
 struct Reader {
     start: u64,
     end: u64,
-    /// How many.
+    /// The number of reads in the run.
     run: u32,
 }
 
-/// A segment in the store.
+/// A segment in the object store, opened for reading.
 #[derive(Debug)]
 pub(crate) struct RemoteFile {
     tier: Tier,
@@ -52,14 +54,15 @@ pub(crate) struct RemoteFile {
     prefix: String,
     key: String,
     bytes: u64,
-    /// Where blocks begin, the first at zero. Each has the mark before it, too: see [`Self::range_of`].
+    /// The block boundaries, starting with zero. Each block also includes the commit mark before its boundary: see
+    /// [`Self::range_of`].
     cuts: RefCell<Vec<u64>>,
-    /// What was read last, by whom it may be.
+    /// The last read of each recent reader. Readers are not identified, so they are matched by position.
     readers: RefCell<VecDeque<Reader>>,
 }
 
 impl RemoteFile {
-    /// The object of that length below the prefix of its partition. Nothing is asked of the store yet.
+    /// Creates a reader for an object of `bytes` under its partition's `prefix`. Sends no request to the store.
     pub(crate) fn new(tier: &Tier, prefix: String, name: ObjectName, bytes: u64) -> Self {
         let key = name.segment(&prefix);
         let cuts = RefCell::new(cuts(bytes, None));
@@ -67,19 +70,19 @@ impl RemoteFile {
         Self { tier, name, prefix, key, bytes, cuts, readers }
     }
 
-    /// Its key.
+    /// Returns the object's key.
     pub(crate) fn key(&self) -> &str {
         &self.key
     }
 
-    /// Blocks begin where batches do from now on, so far as the index knows batches.
+    /// Aligns the block boundaries with the batches that `index` lists, for all later reads.
     pub(crate) fn cut_by(&self, index: &Index) {
         *self.cuts.borrow_mut() = cuts(self.bytes, Some(index));
     }
 
-    /// Up to `most` bytes at `position`, fewer if the object ends there, in pieces of which the first has at least the first
-    /// `least`. They are parts of blocks, as they are held; only what does not lie in one block, and what is so
-    /// little that it should not hold a whole block, is copied.
+    /// Reads up to `most` bytes at `position`, or fewer at the end of the object. The first returned slice has at least
+    /// the first `least` bytes. Slices share the cached blocks. Bytes are copied only if the first `least` bytes span
+    /// blocks, or if the read is too small to justify pinning a block.
     pub(crate) async fn read(
         &self,
         position: u64,
@@ -93,7 +96,7 @@ impl RemoteFile {
         }
         let first = self.number_at(position);
         let behind = self.cuts.borrow().partition_point(|cut| *cut < end);
-        // All but the first are fetched beside it.
+        // Download the remaining blocks concurrently with the first.
         self.fetch_ahead(first + 1..behind).await;
         if self.goes_on(position, end) {
             let held = self.tier.shared.cache.borrow().most() / REMOTE_BLOCK_BYTES as u64;
@@ -116,9 +119,10 @@ impl RemoteFile {
         Ok(pieces)
     }
 
-    /// These bytes in one piece of their own.
+    /// Copies a byte range of the object into one separate buffer.
     async fn copied(&self, bytes: Range<u64>) -> Result<Vec<Slice>, RemoteError> {
-        // From the pool, as reads of files: memory that is touched for the first time costs four times the copy.
+        // Use the buffer pool, as file reads do: touching memory for the first time costs four times as much as the
+        // copy.
         let mut copy = BufferMut::with_capacity(within(bytes.end, &bytes));
         let mut at = bytes.start;
         while at < bytes.end {
@@ -130,22 +134,23 @@ impl RemoteFile {
         Ok(vec![copy.freeze().into()])
     }
 
-    /// The block in which a read at `position` begins.
+    /// Returns the number of the block in which a read at `position` starts.
     fn number_at(&self, position: u64) -> usize {
         let cuts = self.cuts.borrow();
         cuts.partition_point(|cut| cut.saturating_sub(MARK_BYTES as u64) <= position) - 1
     }
 
-    /// The bytes of a block: from the mark that may lie before its first batch to the first batch of the next block. A
-    /// reader that has read a block to the end of its last batch goes on at the mark behind, and does not need that block for it.
+    /// Returns the byte range of a block: from the commit mark that may precede its first batch to the first batch of
+    /// the next block. A reader that has finished a block's last batch continues at the following mark, and the overlap
+    /// means that it does not need the old block for that.
     fn range_of(&self, number: usize) -> Range<u64> {
         let cuts = self.cuts.borrow();
         let start = cuts[number].saturating_sub(MARK_BYTES as u64);
         start..cuts.get(number + 1).copied().unwrap_or(self.bytes)
     }
 
-    /// Whether a read is one more of a reader that goes on. A reader begins where the last whole batch of its read before
-    /// ended.
+    /// Records a read and returns whether it continues a sequential run. A reader starts where the last complete batch
+    /// of its previous read ended.
     fn goes_on(&self, start: u64, end: u64) -> bool {
         let mut readers = self.readers.borrow_mut();
         let before = readers.iter().position(|before| before.start < start && start <= before.end);
@@ -157,8 +162,9 @@ impl RemoteFile {
         run + 1 >= RUN_MIN
     }
 
-    /// Begins to fetch blocks, if they are not held and not on their way; tasks of their own take them in. The store is asked before
-    /// this resolves: the reader may keep the core for a millisecond, and the store would have nothing to do meanwhile.
+    /// Starts downloading the blocks that are neither cached nor in flight, and leaves them to background tasks. The
+    /// requests are issued before this call resolves, because the reader may then occupy the core for a millisecond,
+    /// during which the store would be idle.
     async fn fetch_ahead(&self, blocks: Range<usize>) {
         let count = self.cuts.borrow().len();
         for number in blocks.start..blocks.end.min(count) {
@@ -168,7 +174,7 @@ impl RemoteFile {
                 continue;
             }
             let name = self.key.clone();
-            // What fails here fails again, and loudly, for the read that needs it.
+            // Errors are ignored here. The read that needs the block fails again and reports the error.
             let mut fetching = Box::pin(async move { drop(tier.block(key, &name).await) });
             let begun = poll_fn(|context| Poll::Ready(fetching.as_mut().poll(context))).await;
             if begun.is_pending() {
@@ -182,23 +188,23 @@ impl RemoteFile {
         BlockKey { generation: self.name.generation, start, end }
     }
 
-    /// A block, and which bytes it has.
+    /// Returns a block and its byte range.
     async fn block(&self, number: usize) -> Result<(Range<u64>, Block), RemoteError> {
         let key = self.block_key(number);
         Ok((key.start..key.end, self.tier.block(key, &self.key).await?))
     }
 
-    /// Lets go of what is held of it: the next read is of the store.
+    /// Evicts the object's blocks from the cache, so that the next read goes to the object store.
     pub(crate) fn forget(&self) {
         self.tier.shared.cache.borrow_mut().forget(self.name.generation);
     }
 
-    /// What was read of it is not what was written.
+    /// Counts a read of this object that returned corrupt data.
     pub(crate) fn note_unsound(&self) {
         self.tier.count(|stats| stats.unsound += 1);
     }
 
-    /// Its index, if that is in the store, too, and sound.
+    /// Downloads the segment's index. Returns `None` if it is missing, unreadable or corrupt.
     pub(crate) async fn index(&self) -> Option<Index> {
         let key = self.name.index(&self.prefix);
         let tier = &self.tier;
@@ -207,21 +213,21 @@ impl RemoteFile {
         let bytes = tier.get(&key, 0..len, Vec::new()).await.ok()?;
         let index = Index::decode(&bytes, self.name.generation, self.name.base);
         if let Err(error) = &index {
-            tracing::warn!(key, %error, "an index in the object store is not used");
+            tracing::warn!(key, %error, "ignoring an invalid index in the object store");
             self.note_unsound();
         }
         index.ok()
     }
 }
 
-/// Where a place lies in a range of bytes that are in memory.
+/// Converts a position in the object to an index into the in-memory bytes of `range`.
 fn within(place: u64, range: &Range<u64>) -> usize {
-    usize::try_from(place - range.start).expect("a place in a block or a read")
+    usize::try_from(place - range.start).expect("a position within a block or a read fits in usize")
 }
 
-/// Where the blocks of an object of that many bytes begin: at batches that the index knows, if it has one. A block has from a half
-/// to the whole of [`REMOTE_BLOCK_BYTES`], or up to twice as many if no batch begins there; if none begins there either, it ends
-/// anywhere.
+/// Returns the block boundaries for an object of `bytes`, aligned with the batches in `index` if there is one. A block
+/// normally has between half and all of [`REMOTE_BLOCK_BYTES`]. If no batch starts in that range, it has up to twice as
+/// many bytes. If none starts there either, the boundary may fall inside a batch.
 fn cuts(bytes: u64, index: Option<&Index>) -> Vec<u64> {
     let unit = REMOTE_BLOCK_BYTES as u64;
     let (mut cuts, mut last) = (vec![0], 0);
@@ -236,7 +242,7 @@ fn cuts(bytes: u64, index: Option<&Index>) -> Vec<u64> {
     cuts
 }
 
-/// Where a block that begins at `last` should end, in an object of that many bytes.
+/// Returns the preferred end of a block that starts at `last`, in an object of `bytes`.
 fn batch_near(index: &Index, last: u64, bytes: u64) -> Option<u64> {
     let unit = REMOTE_BLOCK_BYTES as u64;
     let before = index.entry_before(FilePosition::new(last + unit + 1));

@@ -1,4 +1,4 @@
-//! Transactions against the plain list of everything that was appended.
+//! Tests the transaction state against a model: a plain list of all appended batches.
 
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
@@ -6,12 +6,13 @@ use super::*;
 use crate::batch::Session;
 use crate::testing::header;
 
-/// One batch of a session, or its marker.
+/// One transactional batch or marker of a producer session.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     session: u64,
     outcome: Option<Outcome>,
-    /// Whether everything up to here is settled then, or all that is not settled is taken back.
+    /// The action after this batch: 0 rolls back all unsettled batches, 1 to 3 settle them, and other values do
+    /// nothing.
     then: u8,
 }
 
@@ -36,7 +37,7 @@ fn batch(offset: u64, sent: Sent) -> BatchHeader {
     }
 }
 
-/// Where readers stop, and what they step over, when all of these are settled.
+/// Returns the offset at which readers stop and the offsets that they skip, once all of `log` is settled.
 fn expected(log: &[Sent]) -> (Option<u64>, Vec<u64>) {
     let (mut open, mut aborted) = (None, Vec::new());
     for (at, sent) in log.iter().enumerate() {
@@ -76,7 +77,7 @@ fn readers_stop_before_what_is_open_and_step_over_what_was_aborted() {
             }
             transactions.settle(Offset::new(settled as u64), Offset::ZERO);
             comes_back(&transactions);
-            // What was noted before changes nothing.
+            // Recording a batch a second time changes nothing.
             if let Some(first) = log.first() {
                 let before = transactions.clone();
                 transactions.note(&batch(0, *first));
@@ -87,7 +88,7 @@ fn readers_stop_before_what_is_open_and_step_over_what_was_aborted() {
             assert_eq!(transactions.stop().map(Offset::get), open.or(recent));
             let is_aborted =
                 |at: &u64| transactions.has_aborted(&(Offset::new(*at)..Offset::new(*at + 1)));
-            // A marker that ends nothing is no piece.
+            // An abort marker that ends no transaction adds no aborted range.
             let found: Vec<u64> = (0..log.len() as u64).filter(is_aborted).collect();
             let is_record = |at: &&u64| log[usize::try_from(**at).unwrap()].outcome.is_none();
             assert!(found.iter().all(|at| aborted.contains(at)), "{found:?} {aborted:?}");

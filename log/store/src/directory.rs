@@ -1,7 +1,8 @@
-//! What a directory needs beyond its client: objects that survive a power cut, and no remains of broken uploads.
+//! Adds two things that the client for a local directory lacks: objects that survive a power failure, and cleanup of
+//! interrupted uploads.
 //!
-//! The client writes to a file beside the object (`<name>#1`) and renames it, but syncs neither; and it hides those files,
-//! so that nobody would ever remove what a killed process has left of them.
+//! The client writes a staging file (`<name>#1`) next to the object and renames it, but syncs neither the file nor the
+//! rename. It also hides staging files from listings, so the files that a killed process leaves would never be removed.
 
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -16,18 +17,18 @@ use tokio::task::spawn_blocking;
 use crate::job::{Outcome, short};
 use crate::limits::MEMORY_UNIT;
 
-/// Whether a key is of a file beside an object.
+/// Returns whether `key` names a staging file.
 pub(crate) fn is_stage(key: &str) -> bool {
     let digits = key.rsplit_once('#').map(|(_, digits)| digits);
     digits.is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// Brings an object and its names to stable storage.
+/// Syncs an object and its parent directories to stable storage.
 pub(crate) async fn sync(directory: PathBuf, key: String) -> Result<(), RemoteError> {
     let path = directory.join(&key);
     let syncing = move || {
         std::fs::OpenOptions::new().read(true).open(&path)?.sync_all()?;
-        // Directories above it may be new, too.
+        // The parent directories may be new too.
         for above in path.ancestors().skip(1).take_while(|above| above.starts_with(&directory)) {
             std::fs::OpenOptions::new().read(true).open(above)?.sync_all()?;
         }
@@ -36,8 +37,8 @@ pub(crate) async fn sync(directory: PathBuf, key: String) -> Result<(), RemoteEr
     blocking(Operation::Finish, key, syncing).await
 }
 
-/// Reads exactly these bytes of a file. The client of the store does that in two steps, into memory that is new and that it fills
-/// with zeros first; here it is one, into memory that was there before.
+/// Reads exactly `range` from a file, in one step and into a reused buffer. The store's client would need two steps and
+/// a newly allocated, zero-filled buffer.
 pub(crate) async fn read(
     path: PathBuf,
     key: &str,
@@ -63,7 +64,7 @@ pub(crate) async fn read(
     read.map_err(|found| short(key, found))
 }
 
-/// Removes a file.
+/// Removes a file. A missing file is not an error.
 pub(crate) async fn remove(path: PathBuf, key: &str) -> Result<Outcome, RemoteError> {
     let removing = move || match std::fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -72,7 +73,7 @@ pub(crate) async fn remove(path: PathBuf, key: &str) -> Result<Outcome, RemoteEr
     blocking(Operation::Delete, key.to_owned(), removing).await
 }
 
-/// Every file below `prefix`.
+/// Lists every file under `prefix`.
 pub(crate) async fn list(
     directory: PathBuf,
     prefix: String,
@@ -94,7 +95,7 @@ fn walk(root: &Path, folder: &Path, found: &mut Vec<RemoteObject>) -> std::io::R
     };
     for entry in entries {
         let (path, metadata) = match entry.and_then(|entry| Ok((entry.path(), entry.metadata()?))) {
-            Err(error) if gone(&error) => continue, // removed meanwhile
+            Err(error) if gone(&error) => continue, // removed during the listing
             entry => entry?,
         };
         if metadata.is_dir() {

@@ -1,4 +1,4 @@
-//! The end of a core: jobs go out, answers come in by number.
+//! A core's handle to the object store. It submits jobs and matches their results by call number.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -22,7 +22,7 @@ use crate::{Shared, Store};
 
 type Waiter = OnceSender<Result<Outcome, RemoteError>>;
 
-/// The store as one core has it. Clones are the same end; all calls are for that core.
+/// One core's handle to the object store. Clones share the same state, and must be used only on that core.
 #[derive(Clone)]
 pub struct CoreStore {
     inner: Rc<Inner>,
@@ -31,7 +31,8 @@ pub struct CoreStore {
 struct Inner {
     store: Store,
     shard: usize,
-    /// Who waits, by number of the call. It stays until the answer comes, also if nobody waits any more.
+    /// The waiter of each call, by call number. A slot stays occupied until the result arrives, even if the caller has
+    /// stopped waiting.
     waiting: RefCell<[Option<Waiter>; CALLS_IN_FLIGHT_MAX]>,
     out: Cell<usize>,
     came: Event,
@@ -39,7 +40,7 @@ struct Inner {
 
 impl fmt::Debug for CoreStore {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "CoreStore({}, {} out)", self.name(), self.inner.out.get())
+        write!(formatter, "CoreStore({}, {} in flight)", self.name(), self.inner.out.get())
     }
 }
 
@@ -50,7 +51,7 @@ impl CoreStore {
         Self { inner: Rc::new(Inner { store, shard, waiting, out, came }) }
     }
 
-    /// Hands answers to whoever waits, for as long as the core lives.
+    /// Delivers results to their waiters until the core stops.
     pub(crate) async fn receive(self, mut inbox: Inbox<Done>) {
         let mut answers = Vec::new();
         loop {
@@ -59,7 +60,7 @@ impl CoreStore {
                 let waiter = self.inner.waiting.borrow_mut()[call].take();
                 self.inner.out.set(self.inner.out.get() - 1);
                 if let Some(waiter) = waiter {
-                    waiter.send(outcome).ok(); // Err: whoever asked has gone
+                    waiter.send(outcome).ok(); // Err: the caller stopped waiting
                 }
             }
             self.inner.came.notify_all();
@@ -70,7 +71,7 @@ impl CoreStore {
         &self.inner.store.shared
     }
 
-    /// Hands a job out, once there is room for its answer, and waits for that.
+    /// Waits for a free call slot, submits the job, and waits for its result.
     async fn call(
         &self,
         operation: Operation,
@@ -84,7 +85,7 @@ impl CoreStore {
         let (sender, receiver) = oneshot();
         let call = {
             let mut waiting = inner.waiting.borrow_mut();
-            let call = waiting.iter().position(Option::is_none).expect("fewer are out than places");
+            let call = waiting.iter().position(Option::is_none).expect("a slot is free below the in-flight limit");
             waiting[call] = Some(sender);
             call
         };
@@ -93,13 +94,13 @@ impl CoreStore {
         let shared = Arc::clone(self.shared());
         start(Owed { shared, shard: inner.shard, call, of });
         let ended = || {
-            let problem = "the store has ended";
+            let problem = "the object store has shut down";
             RemoteError::new(operation, key, RemoteErrorKind::Away, problem)
         };
         receiver.await.unwrap_or_else(|_| Err(ended()))
     }
 
-    /// Runs a future on the store's threads and waits for what it comes to.
+    /// Runs a future on the store's threads and waits for its result.
     async fn run<F>(
         &self,
         operation: Operation,
@@ -124,7 +125,7 @@ impl RemoteStore for CoreStore {
 
     fn put<'a>(&'a self, key: &'a str) -> RemoteFuture<'a, Box<dyn Upload>> {
         Box::pin(async move {
-            // At most one step is out, and a step that nobody waits for any more ends the upload.
+            // At most one step is in flight, and a step whose caller stops waiting ends the upload.
             let (steps, taken) = mpsc::channel(2);
             let running = upload::run(Arc::clone(self.shared()), key.to_owned(), taken);
             self.inner.store.handle.spawn(running);
@@ -145,7 +146,7 @@ impl RemoteStore for CoreStore {
                 |shared: Arc<Shared>| async move { job::get(&shared, &name, range, memory).await };
             match self.run(Operation::Get, key, job).await? {
                 Outcome::Bytes(bytes) => Ok(bytes),
-                other => unreachable!("bytes, not {other:?}"),
+                other => unreachable!("expected bytes, got {other:?}"),
             }
         })
     }
@@ -156,7 +157,7 @@ impl RemoteStore for CoreStore {
             let job = |shared: Arc<Shared>| async move { job::length(&shared, &name).await };
             match self.run(Operation::Length, key, job).await? {
                 Outcome::Length(length) => Ok(length),
-                other => unreachable!("a length, not {other:?}"),
+                other => unreachable!("expected a length, got {other:?}"),
             }
         })
     }
@@ -180,19 +181,20 @@ impl RemoteStore for CoreStore {
     }
 }
 
-/// An upload, as its core sees it. Dropping it ends it, and the store's threads clear away.
+/// A core's handle to an upload. Dropping it aborts the upload, and the store's threads clean up.
 struct CoreUpload {
     end: CoreStore,
     key: String,
     steps: mpsc::Sender<(Step, Owed)>,
-    /// What is gathered of the next part.
+    /// The bytes buffered for the next part.
     part: Vec<u8>,
 }
 
 impl CoreUpload {
     async fn step(&self, operation: Operation, step: Step) -> Result<(), RemoteError> {
         let start = |owed: Owed| {
-            // Err: it has ended, by a failure that was told. What is owed is paid by being dropped.
+            // A send error means that the upload ended with a failure that was already reported. Dropping `owed` sends
+            // an error result.
             self.steps.try_send((step, owed)).ok();
         };
         self.end.call(operation, &self.key, start).await.map(drop)
@@ -241,11 +243,11 @@ impl Listing for CoreListing {
     fn next(&mut self) -> RemoteFuture<'_, Vec<RemoteObject>> {
         Box::pin(async move {
             let start = |owed: Owed| {
-                self.questions.try_send(owed).ok(); // Err: what is owed is paid by being dropped
+                self.questions.try_send(owed).ok(); // Err: dropping `owed` sends an error result
             };
             match self.end.call(Operation::List, &self.prefix, start).await? {
                 Outcome::Page(page) => Ok(page),
-                other => unreachable!("a page, not {other:?}"),
+                other => unreachable!("expected a page, got {other:?}"),
             }
         })
     }

@@ -1,13 +1,13 @@
-//! Variables of the environment, under the names that the tools of each provider use, for the clients of the stores.
+//! Passes environment variables to the object store clients, accepting the names that each provider's own tools use.
 //!
-//! The clients of `object_store` know most of them. This module translates the names that they do not know, and warns of variables
-//! that they do not read, since the store would then deny every request.
+//! The `object_store` clients recognize most of these variables. This module translates the other names. It also warns
+//! about variables that the clients ignore, because the store would then deny every request.
 
 use std::str::FromStr;
 
 use crate::StoreConfig;
 
-/// What a provider's tools call a variable, and what its client does.
+/// Pairs of a variable's name in the provider's tools and its name in the client.
 const OTHER_NAMES: [(&str, &str); 4] = [
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "aws_metadata_endpoint"),
     ("AZURE_STORAGE_ACCOUNT", "azure_storage_account_name"),
@@ -15,10 +15,10 @@ const OTHER_NAMES: [(&str, &str); 4] = [
     ("AZURE_STORAGE_SERVICE_ENDPOINT", "azure_storage_endpoint"),
 ];
 
-/// Account, key and endpoint of Azure in one text.
+/// The variable that holds the Azure account, key and endpoint in one string.
 const CONNECTION_STRING: &str = "AZURE_STORAGE_CONNECTION_STRING";
 
-/// Variables that are not read, one that does the same, and how.
+/// Unsupported variables, each with its replacement and a hint.
 const UNREAD: [(&str, &str, &str); 8] = [
     ("AWS_PROFILE", "AWS_ACCESS_KEY_ID", PROFILES),
     ("AWS_DEFAULT_PROFILE", "AWS_ACCESS_KEY_ID", PROFILES),
@@ -27,16 +27,17 @@ const UNREAD: [(&str, &str, &str); 8] = [
     (
         "AWS_CONTAINER_AUTHORIZATION_TOKEN",
         "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-        "name a file that holds the token",
+        "the path of a file that contains the token",
     ),
-    ("AWS_CA_BUNDLE", "SSL_CERT_FILE", "it takes the same file"),
+    ("AWS_CA_BUNDLE", "SSL_CERT_FILE", "it accepts the same file"),
     ("AZURE_CLIENT_CERTIFICATE_PATH", "AZURE_CLIENT_SECRET", "certificates are not supported"),
     ("AZURE_USERNAME", "AZURE_CLIENT_SECRET", "sign-in by user name is not supported"),
 ];
 
-const PROFILES: &str = "profiles are not read; `aws configure export-credentials --format env` prints the variables of one";
+const PROFILES: &str = "profiles are not supported; `aws configure export-credentials --format env` prints a profile's variables";
 
-/// The variables that are set, as the clients call them. Of two that mean the same the later one counts.
+/// Returns the variables that are set, under the clients' names. If two entries have the same meaning, the later one
+/// wins.
 pub(crate) fn variables(config: &StoreConfig) -> Vec<(String, String)> {
     let set = || config.environment.iter().filter(|(_, value)| !value.is_empty());
     let other = set().filter_map(|(name, value)| {
@@ -49,35 +50,35 @@ pub(crate) fn variables(config: &StoreConfig) -> Vec<(String, String)> {
     other.chain(connection).chain(exact).collect()
 }
 
-/// Those that the client of a provider knows.
+/// Returns the variables that a provider's client recognizes.
 pub(crate) fn known<K: FromStr>(
     config: &StoreConfig,
 ) -> impl Iterator<Item = (K, String)> + use<K> {
     variables(config).into_iter().filter_map(|(name, value)| Some((name.parse().ok()?, value)))
 }
 
-/// Whether one of them names a server without TLS: an address with `http://` permits it.
+/// Returns whether a variable specifies an `http://` endpoint, which permits connections without TLS.
 pub(crate) fn names_plain_server(config: &StoreConfig) -> bool {
     let is_server = |name: &str| name.contains("endpoint") || name.ends_with("base_url");
     variables(config).iter().any(|(name, value)| is_server(name) && value.starts_with("http://"))
 }
 
-/// A variable that is not UTF-8: the part that could not be read was replaced.
+/// Returns the name of a variable whose value was not valid UTF-8, detected by its replacement character.
 pub(crate) fn unreadable(config: &StoreConfig) -> Option<&str> {
     let found = config.environment.iter().find(|(_, value)| value.contains('\u{FFFD}'));
     found.map(|(name, _)| name.as_str())
 }
 
-/// What to say about variables of a provider that are set and not read. `prefix`: how its variables begin.
+/// Returns warnings about variables that are set but ignored, for the provider whose variables start with `prefix`.
 pub(crate) fn unread(config: &StoreConfig, prefix: &str) -> Vec<String> {
     let is_set = |name: &str| config.environment.iter().any(|(set, _)| set == name);
     let ours = UNREAD.iter().filter(|(name, ..)| name.starts_with(prefix));
     ours.filter(|(name, instead, _)| is_set(name) && !is_set(instead))
-        .map(|(name, instead, how)| format!("{name} is not read: set {instead} ({how})"))
+        .map(|(name, instead, how)| format!("{name} is ignored: set {instead} instead ({how})"))
         .collect()
 }
 
-/// What a connection string of Azure says: `AccountName=…;AccountKey=…;EndpointSuffix=core.windows.net`.
+/// Parses an Azure connection string, such as `AccountName=…;AccountKey=…;EndpointSuffix=core.windows.net`.
 fn parts_of(connection: &str) -> Vec<(String, String)> {
     let pairs: Vec<(&str, &str)> =
         connection.split(';').filter_map(|part| part.trim().split_once('=')).collect();

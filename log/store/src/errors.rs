@@ -1,4 +1,4 @@
-//! What the client of a store says, as an error of the log.
+//! Converts errors of the object store client into the log's `RemoteError`.
 
 use std::error::Error as _;
 
@@ -7,7 +7,7 @@ use pyralog_log::remote::{Operation, RemoteError, RemoteErrorKind};
 
 use crate::limits::PROBLEM_BYTES_MAX;
 
-/// The error of an operation on a key.
+/// Classifies the client error of an operation on `key`.
 pub(crate) fn error(operation: Operation, key: &str, error: &Error) -> RemoteError {
     let kind = match error {
         Error::NotFound { .. } => RemoteErrorKind::Missing,
@@ -16,15 +16,15 @@ pub(crate) fn error(operation: Operation, key: &str, error: &Error) -> RemoteErr
         | Error::NotSupported { .. }
         | Error::NotImplemented { .. }
         | Error::UnknownConfigurationKey { .. } => RemoteErrorKind::Refused,
-        // Connections, time-outs, statuses of an overloaded server, disks: all of these come as one kind, and so does what S3
-        // refuses within an answer that is in order, as it does with deletions.
+        // The client uses one error kind for connection failures, timeouts, overload statuses and disk errors. It uses
+        // the same kind for denials that S3 reports inside a successful response, as it does for deletions.
         _ if DENIALS.iter().any(|code| told(error).contains(code)) => RemoteErrorKind::Denied,
         _ => RemoteErrorKind::Away,
     };
     RemoteError::new(operation, key, kind, shorten(&told(error)))
 }
 
-/// Codes of S3 for what credentials or rights have to mend.
+/// The S3 error codes that can only be fixed by changing credentials or permissions.
 const DENIALS: [&str; 5] = [
     "AccessDenied",
     "AllAccessDisabled",
@@ -33,7 +33,7 @@ const DENIALS: [&str; 5] = [
     "SignatureDoesNotMatch",
 ];
 
-/// The error and what caused it, each once.
+/// Formats an error with its chain of causes, without repeating any.
 fn told(error: &Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -47,7 +47,7 @@ fn told(error: &Error) -> String {
     text
 }
 
-/// One line, not too long.
+/// Collapses `text` to one line and truncates it if it is too long.
 fn shorten(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     if line.len() <= PROBLEM_BYTES_MAX {

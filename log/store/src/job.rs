@@ -1,4 +1,4 @@
-//! What a core asks of the store's threads and what comes back: one message each.
+//! The jobs that a core submits to the store's threads. Each request and each result is one message.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::directory;
 use crate::errors::error;
 use crate::limits::LIST_PAGE;
 
-/// What a job came to.
+/// The result of a successful job.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Done,
@@ -25,25 +25,25 @@ pub(crate) enum Outcome {
     Page(Vec<RemoteObject>),
 }
 
-/// The answer to the call of this number.
+/// The result of a call, with its call number.
 #[derive(Debug)]
 pub(crate) struct Done {
     pub(crate) call: usize,
     pub(crate) outcome: Result<Outcome, RemoteError>,
 }
 
-/// What is owed to a core: exactly one [`Done`], also if the job panics or is dropped.
+/// A guard that sends exactly one [`Done`] to a core, even if the job panics or is dropped.
 #[derive(Debug)]
 pub(crate) struct Owed {
     pub(crate) shared: Arc<Shared>,
     pub(crate) shard: usize,
     pub(crate) call: usize,
-    /// The operation and the key, for the message if it comes to nothing; `None` once paid.
+    /// The operation and key for the error message if the job is dropped. `None` once the result is sent.
     pub(crate) of: Option<(Operation, String)>,
 }
 
 impl Owed {
-    /// Answers.
+    /// Sends the result to the core.
     pub(crate) fn pay(mut self, outcome: Result<Outcome, RemoteError>) {
         self.of = None;
         self.post(outcome);
@@ -52,8 +52,8 @@ impl Owed {
     fn post(&self, outcome: Result<Outcome, RemoteError>) {
         let done = Done { call: self.call, outcome };
         if let Err(refused) = self.shared.outside.post(self.shard, done) {
-            // A lane holds an answer to every call that may be out.
-            assert!(!refused.is_full(), "the lane of answers is full");
+            // The lane has room for the result of every call that can be in flight.
+            assert!(!refused.is_full(), "the result lane is full");
         }
     }
 }
@@ -61,13 +61,13 @@ impl Owed {
 impl Drop for Owed {
     fn drop(&mut self) {
         if let Some((operation, key)) = self.of.take() {
-            let problem = "the threads of the store have ended";
+            let problem = "the object store's threads have stopped";
             self.post(Err(RemoteError::new(operation, &key, RemoteErrorKind::Away, problem)));
         }
     }
 }
 
-/// Reads a range of an object; of a directory into `memory`.
+/// Reads a byte range of an object. Only a directory store reuses `memory` as the buffer.
 pub(crate) async fn get(
     shared: &Shared,
     key: &str,
@@ -92,7 +92,7 @@ pub(crate) async fn get(
         Ok(bytes) if bytes.len() as u64 == wanted => Ok(Outcome::Bytes(bytes.into())),
         Ok(bytes) => Err(short(key, bytes.len() as u64)),
         Err(failure) => {
-            // A range beyond the end comes as an error of no kind of its own.
+            // A range beyond the end has no error kind of its own, so check the object's length.
             match shared.location.client().head(&path).await {
                 Ok(found) if found.size < range.end => Err(short(key, found.size)),
                 _ => Err(failed(&failure)),
@@ -102,11 +102,11 @@ pub(crate) async fn get(
 }
 
 pub(crate) fn short(key: &str, found: u64) -> RemoteError {
-    let problem = format!("it ends after {found} bytes");
+    let problem = format!("the object ends after {found} bytes");
     RemoteError::new(Operation::Get, key, RemoteErrorKind::Short, problem)
 }
 
-/// The length of an object.
+/// Returns the length of an object, or no length if it does not exist.
 pub(crate) async fn length(shared: &Shared, key: &str) -> Result<Outcome, RemoteError> {
     let failed = |failure: &Error| error(Operation::Length, key, failure);
     for path in places(shared, key).map_err(|failure| failed(&failure))? {
@@ -136,20 +136,20 @@ pub(crate) async fn delete(shared: &Shared, key: &str) -> Result<Outcome, Remote
     Ok(Outcome::Done)
 }
 
-/// Where the object of a key may be: in its place, or where an earlier version has put it.
+/// Returns the possible paths of `key`: the current path, and the path that earlier versions used.
 fn places(shared: &Shared, key: &str) -> Result<Vec<Path>, Error> {
     let path = shared.location.path(key)?;
     Ok([Some(path), shared.location.former_path(key)].into_iter().flatten().collect())
 }
 
-/// A list that is being read.
+/// A listing in progress.
 enum Pages {
     Stream(BoxStream<'static, Result<ObjectMeta, Error>>),
-    /// Of a directory, everything at once: stages of uploads that were broken off included, which the client hides.
+    /// The complete listing of a directory, including the staging files of interrupted uploads, which the client hides.
     Files(std::vec::IntoIter<RemoteObject>),
 }
 
-/// Answers each question with a page of the objects below `prefix`, until nobody asks any more.
+/// Responds to each request with the next page of objects under `prefix`, until the channel closes.
 pub(crate) async fn list(shared: Arc<Shared>, prefix: String, mut questions: mpsc::Receiver<Owed>) {
     let mut pages = None;
     while let Some(owed) = questions.recv().await {
@@ -178,7 +178,7 @@ async fn open_list(shared: &Arc<Shared>, prefix: &str) -> Result<Pages, RemoteEr
         places(shared, prefix).map_err(|failure| error(Operation::List, prefix, &failure))?;
     let lists = places.into_iter().map(|path| shared.location.client().list(Some(&path)));
     let lists: Vec<_> = lists.collect();
-    // Whoever reads to the end asks once more.
+    // Fuse the stream, because a caller that reads to the end polls it once more.
     Ok(Pages::Stream(futures_util::stream::iter(lists).flatten().fuse().boxed()))
 }
 

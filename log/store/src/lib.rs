@@ -1,9 +1,11 @@
-//! Object stores for closed segments: a local directory, S3, GCS or Azure by URL, on threads of their own.
+//! Object storage for closed segments: a local directory, S3, GCS or Azure, selected by URL and accessed on dedicated
+//! threads.
 //!
-//! [`Store`] is the node's: it owns a small Tokio runtime and one `object_store` client. [`Store::join`] gives a core its
-//! end of it, a [`CoreStore`], which is the log's [`RemoteStore`](pyralog_log::remote::RemoteStore). A core hands a job to
-//! the runtime and gets one message back through a lane of the runtime's mesh, so no waker of a core ever crosses threads
-//! and no network is ever waited for on a core. A core has at most [`limits::CALLS_IN_FLIGHT_MAX`] jobs out; the next waits.
+//! A node has one [`Store`], which owns a small Tokio runtime and one `object_store` client. [`Store::join`] gives each
+//! core a handle, a [`CoreStore`], which implements the log's [`RemoteStore`](pyralog_log::remote::RemoteStore). A core
+//! submits a job to the runtime and receives one message back through a lane of the runtime's mesh. A core's wakers
+//! therefore never cross threads, and a core never blocks on the network. A core has at most
+//! [`limits::CALLS_IN_FLIGHT_MAX`] jobs in flight, and further jobs wait.
 
 #![forbid(unsafe_code)]
 
@@ -31,14 +33,14 @@ use job::Done;
 use limits::{CALLS_IN_FLIGHT_MAX, THREADS};
 use location::Location;
 
-/// What the node's ends share.
+/// The state shared by the handles of all cores.
 #[derive(Debug)]
 struct Shared {
     location: Location,
     outside: Outside<Done>,
 }
 
-/// The runtime; its threads end when the last handle is dropped, without waiting for what is under way.
+/// The Tokio runtime. Its threads stop when the last handle is dropped, without waiting for jobs in flight.
 #[derive(Debug)]
 struct Threads(Option<Runtime>);
 
@@ -50,13 +52,13 @@ impl Drop for Threads {
     }
 }
 
-/// The store of a node. Clones are the same store.
+/// The object store of a node. Clones share the same store.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
     mesh: Mesh<Done>,
     handle: Handle,
-    /// Ends them when the last clone goes.
+    /// Stops the threads when the last clone is dropped.
     _threads: Arc<Threads>,
 }
 
@@ -67,11 +69,11 @@ impl fmt::Debug for Store {
 }
 
 impl Store {
-    /// Opens the store that a URL names, for a machine of `shards` cores. Nothing is asked of it yet but, of a local
-    /// directory, whether it is there.
+    /// Opens the store at the configured URL, for a node with `shards` cores. Sends no request to the store, but checks
+    /// that a local directory exists.
     ///
     /// # Errors
-    /// If the URL or what belongs to it is wrong, or threads cannot be started.
+    /// Fails if the URL or its related settings are invalid, or if the threads cannot be started.
     pub fn open(config: &StoreConfig, shards: usize) -> Result<Self, OpenError> {
         let location = Location::open(config)?;
         let runtime = Builder::new_multi_thread()
@@ -86,21 +88,21 @@ impl Store {
         Ok(Self { shared, mesh, handle, _threads: Arc::new(Threads(Some(runtime))) })
     }
 
-    /// What it is called: the URL.
+    /// Returns the store's name, which is its URL.
     #[must_use]
     pub fn name(&self) -> &str {
         self.shared.location.name()
     }
 
-    /// The end of a core, once per core, on that core.
+    /// Creates the handle for `core`. Call this once per core, on that core.
     ///
     /// # Panics
-    /// If the core has joined already, or the machine has another number of cores.
+    /// Panics if the core has already joined, or if the node's number of cores differs from the number given to `open`.
     #[must_use]
     pub fn join(&self, core: &Core) -> CoreStore {
         let (_, inbox) = self.mesh.join(core);
         let end = CoreStore::new(self.clone(), core.shard);
-        spawn(end.clone().receive(inbox)).detach(); // ends with the core
+        spawn(end.clone().receive(inbox)).detach(); // stops with the core
         end
     }
 }

@@ -1,4 +1,4 @@
-//! Where a store is: a URL with what belongs to it, made into a client.
+//! Builds object store clients from a URL and its related settings.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -17,21 +17,24 @@ use url::Url;
 use crate::environment::{self, known, names_plain_server};
 use crate::limits::{CONNECT_WAIT, REQUEST_WAIT, RETRIES, UPLOAD_WAIT};
 
-/// What names a store.
+/// The settings that identify an object store.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct StoreConfig {
-    /// `file:///path`, `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix` or `memory:///prefix`.
+    /// The store's URL: `file:///path`, `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix` or
+    /// `memory:///prefix`.
     pub url: String,
-    /// Another server that speaks the protocol of the URL's scheme: `http://127.0.0.1:9000`.
+    /// The address of an alternative server that implements the protocol of the URL's scheme, such as
+    /// `http://127.0.0.1:9000`.
     pub endpoint: Option<String>,
-    /// Variables of the environment that [`StoreConfig::takes_variable`] takes: credentials, region and the like, under the
-    /// names that the tools of each provider use. What is not UTF-8 in a value is replaced by U+FFFD, and refused.
+    /// The environment variables that [`StoreConfig::takes_variable`] accepts, such as credentials and region, under
+    /// the names that each provider's tools use. Invalid UTF-8 in a value is replaced by U+FFFD, and such a value is
+    /// rejected.
     pub environment: Vec<(String, String)>,
 }
 
 impl fmt::Debug for StoreConfig {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The values are secrets.
+        // Print only the variable names, because the values are secrets.
         let Self { url, endpoint, environment } = self;
         let names: Vec<&String> = environment.iter().map(|(name, _)| name).collect();
         write!(formatter, "StoreConfig({url}, {endpoint:?}, {names:?})")
@@ -39,55 +42,55 @@ impl fmt::Debug for StoreConfig {
 }
 
 impl StoreConfig {
-    /// The store at a URL, with nothing else.
+    /// Creates a configuration with `url` and no other settings.
     #[must_use]
     pub fn new(url: impl Into<String>) -> Self {
         Self { url: url.into(), ..Self::default() }
     }
 
-    /// Whether a variable of the environment belongs into [`StoreConfig::environment`].
+    /// Returns whether an environment variable belongs in [`StoreConfig::environment`].
     #[must_use]
     pub fn takes_variable(name: &str) -> bool {
-        // Azure hands out identities of its own machines at the last one.
+        // Azure serves the managed identities of its hosts at `IDENTITY_ENDPOINT`.
         let prefixes = ["AWS_", "GOOGLE_", "AZURE_"];
         prefixes.iter().any(|prefix| name.starts_with(prefix)) || name == "IDENTITY_ENDPOINT"
     }
 
-    /// Whether the URL is one that a store can be opened from; asks nothing of the store.
+    /// Checks that the URL is a valid store URL, without contacting the store.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns `OpenError::Url` if the URL is invalid.
     pub fn check(&self) -> Result<(), OpenError> {
         parse(&self.url).map(drop)
     }
 }
 
-/// Why a store cannot be opened. Says what to do.
+/// The reason why a store cannot be opened. The message includes a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The URL cannot be read, or is of no kind that is known.
+    /// The URL cannot be parsed, or its scheme is not supported.
     Url {
-        /// As given.
+        /// The URL as configured.
         url: String,
-        /// What is wrong.
+        /// A description of the problem.
         problem: String,
     },
-    /// The directory of a `file` URL is not there.
+    /// The directory of a `file` URL does not exist or cannot be used.
     Directory {
-        /// Which.
+        /// The path of the directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error message.
         problem: String,
     },
-    /// The client refuses what it was given.
+    /// The client rejected its configuration.
     Client {
         /// The URL.
         url: String,
-        /// What it said.
+        /// The underlying error message.
         problem: String,
     },
-    /// No threads.
+    /// The store's threads could not be started.
     Threads(String),
 }
 
@@ -100,16 +103,16 @@ impl fmt::Display for OpenError {
             ),
             Self::Directory { path, problem } => write!(
                 formatter,
-                "the directory of tier.url, {}, cannot be used: {problem}; make it, or mount what belongs there",
+                "the directory of tier.url, {}, cannot be used: {problem}; create it, or mount its file system",
                 path.display()
             ),
             Self::Client { url, problem } => write!(
                 formatter,
-                "the object store {url} cannot be used: {problem}; look at tier.url, tier.endpoint and the variables \
-                 AWS_*, GOOGLE_*, AZURE_*"
+                "the object store {url} cannot be used: {problem}; check tier.url, tier.endpoint \
+                 and the variables AWS_*, GOOGLE_*, AZURE_*"
             ),
             Self::Threads(problem) => {
-                write!(formatter, "no threads for the object store: {problem}")
+                write!(formatter, "cannot start the object store's threads: {problem}")
             }
         }
     }
@@ -126,23 +129,24 @@ enum Scheme {
     Azure,
 }
 
-/// What a client is used for: uploads may take minutes, and readers do not wait as long.
+/// The kind of requests that a client serves. Uploads may take minutes, while reads need a shorter timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Calls {
     Short,
     Uploads,
 }
 
-/// The clients, and where keys begin.
+/// The clients of a store, and the prefix of its keys.
 #[derive(Debug)]
 pub(crate) struct Location {
     name: String,
     client: Arc<dyn ObjectStore>,
     uploads: Arc<dyn ObjectStore>,
     prefix: String,
-    /// The prefix as it stands in the URL, if something in it is percent-encoded there: earlier versions stored objects below it.
+    /// The prefix as written in the URL, if it contains percent-encoding. Earlier versions stored objects under this
+    /// undecoded prefix.
     former_prefix: Option<String>,
-    /// The directory, if it is one.
+    /// The root directory, if the store is a local directory.
     directory: Option<PathBuf>,
 }
 
@@ -201,12 +205,12 @@ impl Location {
         &self.name
     }
 
-    /// For everything but uploads.
+    /// Returns the client for all requests except uploads.
     pub(crate) fn client(&self) -> &dyn ObjectStore {
         &*self.client
     }
 
-    /// For uploads.
+    /// Returns the client for uploads.
     pub(crate) fn uploads(&self) -> &dyn ObjectStore {
         &*self.uploads
     }
@@ -215,17 +219,17 @@ impl Location {
         self.directory.as_ref()
     }
 
-    /// The path of a key.
+    /// Returns the store path of `key`.
     pub(crate) fn path(&self, key: &str) -> Result<Path, object_store::Error> {
         below(&self.prefix, key)
     }
 
-    /// Where an earlier version has stored the object of a key, if that is another place.
+    /// Returns the path at which earlier versions stored `key`, if it differs from the current path.
     pub(crate) fn former_path(&self, key: &str) -> Option<Path> {
         below(self.former_prefix.as_ref()?, key).ok()
     }
 
-    /// The key of a path.
+    /// Returns the key of a store path, or `None` if the path is outside the prefix.
     pub(crate) fn key(&self, path: &Path) -> Option<String> {
         let former = self.former_prefix.as_deref();
         let prefixes = [Some(self.prefix.as_str()), former].into_iter().flatten();
@@ -235,7 +239,7 @@ impl Location {
 }
 
 impl Scheme {
-    /// How the variables of its provider begin.
+    /// Returns the prefix of the provider's environment variables.
     const fn variables(self) -> Option<&'static str> {
         match self {
             Self::File | Self::Memory => None,
@@ -260,16 +264,16 @@ fn parse(text: &str) -> Result<(Scheme, Url), OpenError> {
         "s3" | "s3a" => Scheme::S3,
         "gs" => Scheme::Google,
         "az" | "azure" | "abfs" | "abfss" => Scheme::Azure,
-        other => return Err(wrong(format!("`{other}` is not a kind of store"))),
+        other => return Err(wrong(format!("`{other}` is not a supported URL scheme"))),
     };
     let bucketless = matches!(scheme, Scheme::File | Scheme::Memory);
     let host = url.host_str().unwrap_or_default();
     if bucketless != host.is_empty() {
-        let problem = if bucketless { "three slashes begin a path" } else { "a bucket is missing" };
+        let problem = if bucketless { "the path must start with three slashes" } else { "the bucket name is missing" };
         return Err(wrong(problem.to_owned()));
     }
     if url.password().is_some() || url.query().is_some() {
-        return Err(wrong("passwords and options do not belong into it".to_owned()));
+        return Err(wrong("passwords and query options do not belong in the URL".to_owned()));
     }
     Ok((scheme, url))
 }
@@ -277,7 +281,7 @@ fn parse(text: &str) -> Result<(Scheme, Url), OpenError> {
 fn directory_of(url: &Url) -> Result<PathBuf, OpenError> {
     let path = url.to_file_path().map_err(|()| OpenError::Url {
         url: url.to_string(),
-        problem: "it is not a path".to_owned(),
+        problem: "the URL is not a valid file path".to_owned(),
     })?;
     match std::fs::metadata(&path) {
         Ok(found) if found.is_dir() => Ok(path),
@@ -287,7 +291,7 @@ fn directory_of(url: &Url) -> Result<PathBuf, OpenError> {
 }
 
 impl Calls {
-    /// Time for one try of a request.
+    /// Returns the timeout for one attempt of a request.
     const fn wait(self) -> Duration {
         match self {
             Self::Short => REQUEST_WAIT,
@@ -295,7 +299,8 @@ impl Calls {
         }
     }
 
-    /// No try begins later than this after the first: so the second still does after the first has taken all its time.
+    /// Returns the time after the first attempt beyond which no retry starts. It allows one retry after the first
+    /// attempt timed out.
     const fn retry(self) -> Duration {
         self.wait().saturating_add(CONNECT_WAIT)
     }
@@ -321,7 +326,8 @@ fn s3(config: &StoreConfig, calls: Calls) -> AmazonS3Builder {
         builder = builder.with_config(key, value);
     }
     if let Some(endpoint) = &config.endpoint {
-        // The client prefers this one, whatever was set last: `AWS_ENDPOINT_URL_S3` must not win over a setting of ours.
+        // The client prefers `S3Endpoint` regardless of the order of the settings, and `AWS_ENDPOINT_URL_S3` must not
+        // override `tier.endpoint`.
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
     builder.with_url(&config.url).with_retry(retry(calls))
@@ -405,7 +411,7 @@ mod tests {
             endpoint: endpoint.clone(),
             ..StoreConfig::new("s3://bucket/x")
         };
-        // This is the one that the client asks, if it is set.
+        // The client uses this endpoint whenever it is set.
         let key = AmazonS3ConfigKey::S3Endpoint;
         assert_eq!(s3(&config, Calls::Short).get_config_value(&key), endpoint);
         let config = StoreConfig { endpoint: None, ..config };

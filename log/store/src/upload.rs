@@ -1,4 +1,4 @@
-//! One upload on the store's threads: parts of one size, some at a time, then the end.
+//! Runs one upload on the store's threads: sends equal-sized parts, several at a time, and then completes the object.
 
 use std::sync::Arc;
 
@@ -13,28 +13,28 @@ use crate::errors::error;
 use crate::job::{Outcome, Owed};
 use crate::limits::PARTS_IN_FLIGHT_MAX;
 
-/// What comes next in an upload.
+/// The next step of an upload.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// A part that is not the last.
+    /// Uploads a part that is not the last.
     Part(Vec<u8>),
-    /// The last one, of any length, and then the end.
+    /// Uploads the last part, which may have any length, and completes the object.
     Last(Vec<u8>),
-    /// No object after all.
+    /// Aborts the upload without creating an object.
     Abort,
 }
 
-/// An object on its way. Small ones are one request.
+/// An upload in progress. A small object is sent in a single request.
 struct Sending {
     shared: Arc<Shared>,
     key: String,
     parts: Option<Box<dyn MultipartUpload>>,
-    /// Bytes of the parts.
+    /// The total bytes of the parts sent so far.
     sent: u64,
     under_way: JoinSet<Result<(), Error>>,
 }
 
-/// Carries out the steps of an upload, until one ends it or nobody takes another.
+/// Executes the steps of an upload until one ends it or the channel closes.
 pub(crate) async fn run(shared: Arc<Shared>, key: String, mut steps: mpsc::Receiver<(Step, Owed)>) {
     let mut sending = Sending { shared, key, parts: None, sent: 0, under_way: JoinSet::new() };
     while let Some((step, owed)) = steps.recv().await {
@@ -63,7 +63,7 @@ impl Sending {
         error(operation, &self.key, failure)
     }
 
-    /// Sends a part; resolves when there is room for another.
+    /// Starts sending a part, and resolves when there is room for another.
     async fn part(&mut self, bytes: Vec<u8>) -> Result<(), RemoteError> {
         if self.parts.is_none() {
             let begun = async {
@@ -80,7 +80,7 @@ impl Sending {
         self.wait_for(PARTS_IN_FLIGHT_MAX - 1).await
     }
 
-    /// Waits until at most `most` parts are under way.
+    /// Waits until at most `most` parts are in flight.
     async fn wait_for(&mut self, most: usize) -> Result<(), RemoteError> {
         while self.under_way.len() > most
             && let Some(sent) = self.under_way.join_next().await
@@ -112,7 +112,7 @@ impl Sending {
             if let Some(parts) = &mut self.parts {
                 match parts.complete().await {
                     Ok(_) => {}
-                    // The first try took too long for us and did it: then the second finds no such upload.
+                    // If the first attempt timed out but completed the object, the retry finds no such upload.
                     Err(Error::NotFound { .. })
                         if is_there(&self.shared, &self.key, self.sent).await => {}
                     Err(failure) => return Err(self.failed(Operation::Finish, &failure)),
@@ -126,18 +126,18 @@ impl Sending {
         }
     }
 
-    /// Clears away what was sent; what cannot be cleared stays to the store's own rules.
+    /// Aborts the upload and deletes its parts. Parts that cannot be deleted are left to the store's lifecycle rules.
     async fn give_up(&mut self) {
         self.under_way.shutdown().await;
         if let Some(mut parts) = self.parts.take()
             && let Err(failure) = parts.abort().await
         {
-            tracing::warn!(key = self.key, error = %failure, "parts of an upload were left behind");
+            tracing::warn!(key = self.key, error = %failure, "could not delete the parts of an aborted upload");
         }
     }
 }
 
-/// Whether the object is there and has this length.
+/// Returns whether the object exists and has `length` bytes.
 async fn is_there(shared: &Shared, key: &str, length: u64) -> bool {
     let Ok(path) = shared.location.path(key) else { return false };
     shared.location.client().head(&path).await.is_ok_and(|found| found.size == length)

@@ -1,4 +1,4 @@
-//! The store on threads of its own, used from cores: a local directory and memory.
+//! Tests the directory store and the in-memory object store, called from cores and running on their own threads.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,7 +13,7 @@ use pyralog_runtime::{MachineConfig, spawn, start};
 use pyralog_store::limits::{CALLS_IN_FLIGHT_MAX, PART_BYTES};
 use pyralog_store::{CoreStore, Store, StoreConfig};
 
-/// Runs a test on every core of a machine that shares the store.
+/// Runs `test` on each of `shards` cores that share one store.
 fn on_cores<F>(
     url: &str,
     shards: usize,
@@ -40,7 +40,7 @@ fn url_of(path: &Path) -> String {
     format!("file://{}", path.display())
 }
 
-/// Bytes of which no two stretches are alike.
+/// Returns `len` bytes without a repeating pattern.
 fn bytes(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at.wrapping_mul(2_654_435_761) >> 13).to_le_bytes()[0]).collect()
 }
@@ -65,7 +65,7 @@ async fn listed(store: &CoreStore, prefix: &str) -> Vec<RemoteObject> {
     }
 }
 
-/// What every kind of store has to do.
+/// Checks the behaviour that every kind of store must have.
 async fn keeps_objects(store: CoreStore, shard: usize) {
     let large = bytes(2 * PART_BYTES + 12_345);
     let (key, small) = (format!("c/{shard}/a.seg"), format!("c/{shard}/a.idx"));

@@ -1,4 +1,4 @@
-//! What a server that speaks S3 may answer, from one on loopback that says what the test wants.
+//! Tests the handling of S3 responses, using a scripted mock server on loopback.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -12,15 +12,15 @@ use pyralog_runtime::{MachineConfig, start};
 use pyralog_store::limits::PART_BYTES;
 use pyralog_store::{CoreStore, Store, StoreConfig};
 
-/// Status, further headers and body.
+/// A response's status, extra headers and body.
 type Reply = (u16, String, &'static str);
 
-/// Answers requests, each by its method and target.
+/// Starts a mock server that responds to each request according to its method and target. Returns its endpoint.
 fn serve(answer: impl Fn(&str, &str) -> Reply + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     let answer = Arc::new(answer);
-    // Ends with the process.
+    // The thread runs until the process exits.
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let (stream, answer) = (stream.unwrap(), Arc::clone(&answer));
@@ -55,13 +55,13 @@ fn reply(mut stream: &TcpStream, answer: &dyn Fn(&str, &str) -> Reply) {
     stream.write_all(text.as_bytes()).unwrap();
 }
 
-/// Runs a test on a core, with a store at this endpoint.
+/// Runs `test` on a core, with a store at `endpoint`.
 fn on_core<F: Future<Output = ()> + 'static>(
     url: &str,
     endpoint: String,
     test: impl Fn(CoreStore) -> F + Clone + Send + 'static,
 ) {
-    // The environment names another server; the endpoint of the settings wins.
+    // The environment specifies a different server, and the configured endpoint must take precedence.
     let variables = [
         ("AWS_ACCESS_KEY_ID", "id"),
         ("AWS_SECRET_ACCESS_KEY", "secret"),

@@ -1,4 +1,4 @@
-//! Appends of one shape, again and again, to a partition of a simulated node.
+//! Repeatedly appends batches of one shape to a partition on a simulated node.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,25 +14,25 @@ use pyralog_log::partition_file::Partition;
 use pyralog_runtime::MachineConfig;
 use pyralog_runtime::sim::Simulation;
 
-/// Where the appends go.
+/// The storage and session mode of the appends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// To memory.
+    /// Appends to an in-memory log.
     Memory,
-    /// To a disk, synced.
+    /// Synced appends to disk.
     Synced,
-    /// To a disk, synced, by a producer that numbers its records.
+    /// Synced appends to disk, from a producer session with sequence numbers.
     Session,
 }
 
-/// What is appended: batches of `records` values.
+/// An append workload: batches of `records` values of `value_bytes` each.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     pub(crate) name: &'static str,
     kind: Kind,
     pub(crate) records: usize,
     value_bytes: usize,
-    /// Appends that become one group, and one write.
+    /// The number of appends that form one write group, and so one write.
     group: usize,
 }
 
@@ -59,10 +59,10 @@ const fn shape(
 }
 
 impl Shape {
-    /// Appends `groups` groups, and says so if it cannot.
+    /// Runs the simulation until `groups` write groups are appended.
     ///
     /// # Panics
-    /// If an append fails.
+    /// Panics if an append fails.
     pub(crate) fn run(self, groups: usize) {
         let world = Simulation::new(1);
         let node = world.add_node("counted");
@@ -75,7 +75,7 @@ impl Shape {
             }
         });
         let over = || !world.is_running(node);
-        assert!(world.run_until(Duration::from_hours(1), over), "{self:?} does not end");
+        assert!(world.run_until(Duration::from_hours(1), over), "{self:?} did not finish");
         assert!(ended.get(), "{self:?}: {:?}", world.panics());
     }
 
@@ -83,12 +83,12 @@ impl Shape {
         matches!(self.kind, Kind::Memory)
     }
 
-    /// Bytes of values in a batch.
+    /// Returns the total bytes of the values in one batch.
     pub(crate) const fn batch_bytes(self) -> usize {
         self.records * self.value_bytes
     }
 
-    /// Appends in one group.
+    /// Returns the number of appends in one write group.
     pub(crate) const fn group(self) -> usize {
         self.group
     }
@@ -135,7 +135,7 @@ fn session(first_sequence: u64) -> Session {
     Session { id: SessionId::new(1), epoch: 0, first_sequence }
 }
 
-/// Nothing is waited for by ticket.
+/// A completion handler for a benchmark that never waits for an individual append.
 struct Ignore;
 
 impl Completions for Ignore {

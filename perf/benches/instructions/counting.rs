@@ -1,4 +1,4 @@
-//! Counts under callgrind and compares with the counts that were kept.
+//! Counts instructions under callgrind and compares them with the stored baseline.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,29 +9,30 @@ use anyhow::Context as _;
 
 use crate::appends::{SHAPES, Shape};
 
-/// First argument of the program that callgrind watches; shape and number of groups follow.
+/// The first argument of the process that callgrind profiles. The shape and the number of write groups follow it.
 pub(crate) const APPENDS: &str = "--appends";
 
-/// The functions within which instructions count. None of them calls another one. Each is counted in a run of its own:
-/// callgrind, told several patterns that begin alike, follows the first of them only.
+/// The functions whose instructions are counted. None of them calls another. Each is counted in a separate run, because
+/// callgrind follows only the first of several patterns that share a prefix.
 const COUNTED: [&str; 3] = [
     "pyralog_log::partition_file::Partition::append",
     "pyralog_log::partition*Machine*::poll",
     "pyralog_log::partition*Machine*::written",
 ];
 
-/// Appends of the shorter and of the longer run. Large batches are as regular as small ones, and slower.
+/// The number of appends in the short run and in the long run. Large batches need fewer, because they are as regular as
+/// small ones but slower.
 const RUNS: (usize, usize) = (256, 1280);
 const RUNS_LARGE: (usize, usize) = (32, 96);
-/// Batches of this many bytes are large.
+/// The size in bytes above which a batch counts as large.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// A change of this share, in either direction, is one that somebody has to explain.
+/// The largest relative change from the baseline, in either direction, that needs no explanation.
 const DRIFT_MAX: f64 = 0.02;
 
-/// Something is not as it was kept.
+/// The exit code when a count differs from the baseline.
 const DRIFTED: u8 = 1;
-/// Nothing could be counted.
+/// The exit code when counting failed.
 const FAILED: u8 = 2;
 
 const PREFACE: &str = "\
@@ -45,10 +46,10 @@ const PREFACE: &str = "\
 
 ";
 
-/// Instructions for each batch, by the name of the shape.
+/// Instructions per batch, by shape name.
 type Counts = BTreeMap<String, u64>;
 
-/// Counts all shapes, prints them beside what was kept, and keeps them if `write`.
+/// Counts all shapes and prints them next to the baseline. If `write` is set, stores them as the new baseline.
 pub(crate) fn count(write: bool) -> ExitCode {
     match count_all(write) {
         Ok(true) => ExitCode::SUCCESS,
@@ -60,11 +61,11 @@ pub(crate) fn count(write: bool) -> ExitCode {
     }
 }
 
-/// Whether everything is as it was kept.
+/// Returns whether all counts match the baseline.
 fn count_all(write: bool) -> anyhow::Result<bool> {
     let version = Command::new("valgrind").arg("--version").output();
     version
-        .context("there is no valgrind: instructions can be counted only where it is installed")?;
+        .context("valgrind was not found: install it to count instructions")?;
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("instructions/counts.toml");
     let kept = if write { Counts::new() } else { read(&path)? };
     let (mut counts, mut same) = (Counts::new(), true);
@@ -93,14 +94,15 @@ fn count_all(write: bool) -> anyhow::Result<bool> {
         return Ok(true);
     }
     if !same {
-        println!("more than {} % from what was kept: explain it, then --write", DRIFT_MAX * 100.0);
+        println!("a count differs from the baseline by more than {} %: explain the change, then run \
+             with --write", DRIFT_MAX * 100.0);
     }
     Ok(same)
 }
 
 fn read(path: &Path) -> anyhow::Result<Counts> {
     let text = std::fs::read_to_string(path);
-    let text = text.context("no counts were kept: count with --write first")?;
+    let text = text.context("no baseline is stored: run with --write first")?;
     Ok(toml::from_str(&text)?)
 }
 
@@ -109,7 +111,7 @@ fn drift(now: u64, kept: u64) -> f64 {
     now as f64 / kept.max(1) as f64 - 1.0
 }
 
-/// Instructions for one batch.
+/// Returns the number of instructions per batch.
 fn per_batch(shape: Shape) -> anyhow::Result<u64> {
     let large = shape.batch_bytes() > LARGE_BYTES;
     let (few, many) = if large { RUNS_LARGE } else { RUNS };
@@ -117,14 +119,14 @@ fn per_batch(shape: Shape) -> anyhow::Result<u64> {
     let mut difference = 0;
     for function in COUNTED {
         let (less, more) = (collected(shape, function, few)?, collected(shape, function, many)?);
-        anyhow::ensure!(more > 0 || shape.is_memory(), "{function} is not there, or inlined");
+        anyhow::ensure!(more > 0 || shape.is_memory(), "{function} does not exist or was inlined");
         let differs = more.checked_sub(less);
         difference += differs.context("more appends took fewer instructions")?;
     }
     Ok(difference / ((many - few) * shape.group()) as u64)
 }
 
-/// Instructions that callgrind saw within `function` during `groups` groups.
+/// Returns the instructions that callgrind counted in `function` while `groups` write groups were appended.
 fn collected(shape: Shape, function: &str, groups: usize) -> anyhow::Result<u64> {
     let mut command = Command::new("valgrind");
     command.args(["--tool=callgrind", "--callgrind-out-file=/dev/null"]);
@@ -135,6 +137,6 @@ fn collected(shape: Shape, function: &str, groups: usize) -> anyhow::Result<u64>
     anyhow::ensure!(output.status.success(), "valgrind, {}: {text}", output.status);
     let line = text.lines().find_map(|line| line.split_once("Collected : "));
     let (_, count) =
-        line.with_context(|| format!("valgrind does not say what it counted: {text}"))?;
+        line.with_context(|| format!("valgrind's output has no instruction count: {text}"))?;
     Ok(count.trim().parse()?)
 }

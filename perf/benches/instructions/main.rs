@@ -1,12 +1,13 @@
-//! Instructions that the append path executes, counted by callgrind: numbers that do not depend on the machine's mood.
+//! Counts the instructions of the append path with callgrind. Unlike timings, the counts do not depend on noise on the
+//! host.
 //!
-//! The partition runs in the simulated world, because valgrind knows no `io_uring`. Only what the server's core would
-//! execute is counted: within `Partition::append` (validation, sessions, the copy into the group, sealing, the index),
-//! and within the machine's `poll` and `written` (the mark, the chain of checksums, the tail, the answers), whenever the
-//! writer calls them. The simulated disk and the scheduling of tasks are left out. Of two runs that differ in the
-//! number of appends the difference is taken, so that opening the partition does not count either.
+//! The partition runs in the simulator, because valgrind does not support `io_uring`. Only the code that a server core
+//! would execute is counted. That is `Partition::append` (validation, sessions, the copy into the write group, sealing,
+//! the index), and the state machine's `poll` and `written` whenever the writer calls them (the commit mark, the
+//! checksum chain, the tail, the responses). The simulated disk and task scheduling are excluded. The result is the
+//! difference between two runs with different numbers of appends, which also excludes opening the partition.
 //!
-//! `perf/instructions/run` builds this in the way in which the kept numbers were, counts, and compares.
+//! `perf/instructions/run` builds this benchmark with the same settings as the baseline, counts, and compares.
 
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking, like a test")]
@@ -23,7 +24,7 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
         [counting::APPENDS, shape, count] => {
-            let shape = SHAPES.iter().find(|known| known.name == shape).expect("a shape of ours");
+            let shape = SHAPES.iter().find(|known| known.name == shape).expect("the shape name is in SHAPES");
             shape.run(count.parse().unwrap());
             ExitCode::SUCCESS
         }
@@ -33,7 +34,7 @@ fn main() -> ExitCode {
                 shape.run(1);
                 println!("{:<22} runs", shape.name);
             }
-            println!("nothing was counted: perf/instructions/run does that");
+            println!("no instructions were counted: use perf/instructions/run to count them");
             ExitCode::SUCCESS
         }
     }

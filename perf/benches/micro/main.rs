@@ -1,5 +1,5 @@
-//! What a client pays to verify a proof. `cargo bench -p pyralog-perf --bench micro` measures it; without `--bench`, as
-//! `cargo test --benches` starts it, everything runs once.
+//! Measures the cost of verifying a proof on a client. Run it with `cargo bench -p pyralog-perf --bench micro`. Without
+//! `--bench`, as under `cargo test --benches`, each benchmark runs once.
 
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking, like a test")]
@@ -8,13 +8,13 @@ mod proof;
 
 use std::time::Duration;
 
-/// Runs of which the fastest counts: what disturbs one makes it slower.
+/// The number of runs. The fastest is reported, because noise can only slow a run down.
 const RUNS: u32 = 20;
-/// Calls of a run.
+/// The number of calls per run.
 const CALLS: u32 = 2000;
 
-/// Prints how long a call takes.
-#[expect(clippy::disallowed_methods, reason = "there is no core here whose clock could be asked")]
+/// Prints the time per call.
+#[expect(clippy::disallowed_methods, reason = "no core runs here, so its clock is unavailable")]
 fn measure(name: &str, mut call: impl FnMut()) {
     let is_measured = std::env::args().any(|argument| argument == "--bench");
     let (runs, calls) = if is_measured { (RUNS, CALLS) } else { (1, 1) };

@@ -1,8 +1,9 @@
-//! Proofs of one record among a trillion, in a tree of a billion batches of which one is there.
+//! Benchmarks proofs of one record among a trillion, in a tree of a billion batches of which only one is real.
 //!
-//! The others are equal, so every complete subtree of equal batches is known by its height alone: the tree takes 62 nodes,
-//! and one path of its own for the batch that is real. What is measured is what a client does with a proof: read it, check
-//! the slice of the batch against its hash, lead that to the root, and read the record; and the signature of the root.
+//! All other batches are identical, so a complete subtree of them depends only on its height. The tree therefore needs
+//! 62 nodes, plus one path for the real batch. The benchmark measures what a client does with a proof: decode it, check
+//! the batch slice against its hash, compute the root from that hash, and read the record. It also measures verifying
+//! the root's signature.
 
 use std::hint::black_box;
 use std::ops::Range;
@@ -21,14 +22,14 @@ use crate::measure;
 const BATCHES: u64 = 1_000_000_000;
 const RECORDS: u64 = 1000;
 const VALUE_BYTES: usize = 1 << 10;
-/// The batch that is there.
+/// The index of the real batch.
 const REAL: u64 = BATCHES / 3;
-/// Its record that is proven.
+/// The offset of the proven record, which is in the real batch.
 const OFFSET: Offset = Offset::new(REAL * RECORDS + 617);
 
-/// A tree of equal batches but one.
+/// A Merkle tree in which all batches but one are identical.
 struct Tree {
-    /// The node of every height over equal ones.
+    /// The root of a subtree of identical batches, for each height.
     levels: Vec<Node>,
     real: Node,
 }
@@ -72,7 +73,7 @@ impl Tree {
     }
 }
 
-/// The batch, sealed where it is in the log. Half of each value is random.
+/// Returns the real batch, sealed at its offset in the log. Half of each value is random.
 fn sealed(codec: Codec) -> Vec<u8> {
     let config =
         BuilderConfig { codec, batch_bytes_max: BATCH_BYTES_MAX, ..BuilderConfig::default() };

@@ -1,10 +1,10 @@
-//! Every conclusion, from the facts that lead to it.
+//! Tests each conclusion with the figures that lead to it.
 
 use super::sentence;
 use crate::result::{CeilingName, Run, Share, Use};
 use crate::sample;
 
-/// A run of which only this is known.
+/// Returns a run that has only the given utilization figures.
 fn run(core: Option<f64>, shares: &[(CeilingName, f64)], generator: f64, open_loop: bool) -> Run {
     let mut run = sample::file(1, 1).runs.remove(0);
     let used = |busiest_thread| Use { busiest_thread, ..Use::default() };

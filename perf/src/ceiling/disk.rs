@@ -1,8 +1,8 @@
-//! Direct writes to, and reads from, the file system of the data directory, through the files that the log uses.
+//! Measures direct writes and reads on the data directory's file system, using the same file API as the log.
 //!
-//! There are two files. The *ground* was written once, all of it: its blocks are initialised. The *fresh* file is cut
-//! and reserved again before every sample, so that its blocks are new each time. Both lose their names as soon as they
-//! are open: whatever ends the process, their space comes back.
+//! There are two files. The *initialised* file is written once in full before the measurement. The *fresh* file is
+//! truncated and preallocated before every sample, so its blocks are always unwritten. Both files are unlinked as soon
+//! as they are open, so their disk space is freed no matter how the process ends.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -31,24 +31,24 @@ pub(super) const MEASURED: [CeilingName; 6] = [
     CeilingName::DiskRead,
 ];
 
-/// Length of each of the two files. More than the caches of most devices would be better; this is what two minutes and
-/// a small disk allow.
+/// The size of each of the two files. Exceeding the caches of most devices would be better, but this size fits a
+/// two-minute run and a small disk.
 pub(super) const FILE_BYTES: u64 = 1 << 30;
-/// The same when there is little time: to write the ground once takes a second for each GiB.
+/// The file size for a short time budget, because initialising the file takes one second per GiB.
 pub(super) const FILE_BYTES_SHORT: u64 = 64 << 20;
-/// What must stay free besides: the measurement must not be what fills a disk.
+/// The disk space that must remain free, so that the measurement never fills a disk.
 const SPARE_BYTES: u64 = 1 << 30;
-/// Bytes of one of the writes that go out together.
+/// The size of each of the concurrent writes, in bytes.
 pub(super) const STREAM_BYTES: usize = 128 << 10;
-/// How many of them go out together.
+/// The number of concurrent writes.
 pub(super) const DEPTH: usize = 4;
-/// Bytes of a synced write: a full group of appends.
+/// The size of a synced write, in bytes, which equals a full write group.
 pub(super) const SYNCED_BYTES: usize = GATHER_LARGE_BYTES;
-/// Bytes of the write that is timed: one block.
+/// The size of the write whose latency is measured: one block.
 pub(super) const BLOCK_BYTES: usize = 4 << 10;
-/// Bytes of a read: the blocks that the server reads for readers far behind.
+/// The size of a read, in bytes. It matches the blocks that the server reads for lagging consumers.
 pub(super) const READ_BYTES: usize = FETCH_READ_BYTES_MAX.next_power_of_two();
-/// How many of them are out: the disk never waits for the next.
+/// The number of reads in flight, chosen so that the disk is never idle.
 pub(super) const READ_DEPTH: usize = 2;
 
 const _: () = assert!(READ_BYTES * READ_DEPTH <= BUFFER_BYTES / 2);
@@ -57,41 +57,41 @@ const _: () = assert!(FILE_BYTES_SHORT.is_multiple_of(READ_BYTES as u64));
 const _: () = assert!(FILE_BYTES.is_multiple_of(SYNCED_BYTES as u64));
 const _: () = assert!(FILE_BYTES_SHORT.is_multiple_of(SYNCED_BYTES as u64));
 
-/// A directory within `directory` for the moment in which the files have names.
+/// Creates a temporary directory in `directory`, which holds the files until they are unlinked.
 pub(super) fn scratch(directory: &Path) -> anyhow::Result<TempDir> {
     let mut builder = tempfile::Builder::new();
     let made = builder.prefix(".pyralog-ceiling-").tempdir_in(directory);
-    made.with_context(|| format!("cannot make a directory in {}", directory.display()))
+    made.with_context(|| format!("cannot create a directory in {}", directory.display()))
 }
 
-/// The two files, and what is written to them.
+/// The two test files, and the buffers that are written to them.
 pub(super) struct Ground {
     initialised: Rc<DirectFile>,
     fresh: Rc<DirectFile>,
     stream: Buffer,
     synced: Buffer,
     block: Buffer,
-    /// Length of each file.
+    /// The size of each file, in bytes.
     file_bytes: u64,
-    /// Where the next synced write goes, so that they pass over the whole file.
+    /// The position of the next synced write, which advances through the whole file.
     position: Cell<u64>,
 }
 
 impl Ground {
-    /// Makes both files, of `file_bytes`, within `place`, takes their names away and initialises the ground.
+    /// Creates both files in `place`, unlinks them, and fills the initialised file with `file_bytes` of data.
     pub(super) async fn prepare(place: &Path, file_bytes: u64) -> anyhow::Result<Self> {
         let free = file::free_space(place).await?;
         let needed = 2 * file_bytes + SPARE_BYTES;
         anyhow::ensure!(
             free >= needed,
-            "the disk is measured with files of {} MiB and {} MiB are left alone, but only {} MiB are free: give another \
-             directory, or leave the ceilings of the disk out",
+            "measuring the disk needs {} MiB for files and {} MiB to spare, but only {} MiB are \
+             free: use another directory, or skip the disk ceilings",
             (2 * file_bytes) >> 20,
             SPARE_BYTES >> 20,
             free >> 20
         );
         let (first, second) = (place.join("ground"), place.join("fresh"));
-        let hint = "the file system must be capable of direct I/O (tmpfs is not)";
+        let hint = "the file system must support direct I/O (tmpfs does not)";
         let ground = DirectFile::create_new(&first, 0).await.context(hint)?;
         let fresh = DirectFile::create_new(&second, 0).await.context(hint)?;
         file::remove_dir_all(place).await?;
@@ -112,25 +112,26 @@ impl Ground {
         Ok(made)
     }
 
-    /// Bytes a second into blocks that were reserved and never written. Ends early at the end of the file.
+    /// Measures write throughput into preallocated, unwritten blocks. Stops early at the end of the file.
     pub(super) async fn write_fresh(&self, slice: Duration) -> anyhow::Result<Sample> {
         self.renew().await?;
         self.write_stream(&self.fresh, slice, self.file_bytes).await
     }
 
-    /// Gives the fresh file blocks that nobody has written.
+    /// Truncates and preallocates the fresh file, so that all its blocks are unwritten.
     async fn renew(&self) -> anyhow::Result<()> {
         self.fresh.set_len(0).await?;
         self.fresh.preallocate(self.file_bytes).await?;
         Ok(())
     }
 
-    /// Bytes a second over blocks that were written before.
+    /// Measures write throughput when overwriting blocks that were already written.
     pub(super) async fn write_again(&self, slice: Duration) -> anyhow::Result<Sample> {
         self.write_stream(&self.initialised, slice, u64::MAX).await
     }
 
-    /// Writes in order, [`DEPTH`] at a time, at most `bytes_max` and around the file.
+    /// Writes at most `bytes_max` sequentially, with [`DEPTH`] writes in flight, wrapping around at the end of the
+    /// file.
     async fn write_stream(
         &self,
         file: &Rc<DirectFile>,
@@ -158,10 +159,10 @@ impl Ground {
         Ok(Sample::rate(per_second(issued.get(), time::now().since(began))))
     }
 
-    /// Bytes a second in writes that are on stable storage when they resolve, one at a time, over blocks written before.
+    /// Measures the throughput of synced writes, one at a time, over blocks that were already written.
     pub(super) async fn write_synced(&self, slice: Duration) -> anyhow::Result<Sample> {
-        // What was written before without a sync lies in a cache of the device or its host. The first sync waits for all of
-        // it, which may take seconds and says nothing of the writes that are measured.
+        // Earlier unsynced writes are still in a cache of the device or its host. The first sync waits for all of
+        // them, which may take seconds and would distort the measurement.
         self.initialised.sync_data().await?;
         let (began, mut total) = (time::now(), 0);
         while time::now().since(began) < slice {
@@ -170,8 +171,8 @@ impl Ground {
         Ok(Sample::rate(per_second(total, time::now().since(began))))
     }
 
-    /// The same into blocks that were reserved and never written: each write makes written blocks of them, which is
-    /// in the file system's journal, and waits for that. Ends early at the end of the file.
+    /// Measures the throughput of synced writes into preallocated, unwritten blocks. Each write marks its blocks as
+    /// written in the file system's journal, and waits for the journal. Stops early at the end of the file.
     pub(super) async fn write_synced_fresh(&self, slice: Duration) -> anyhow::Result<Sample> {
         self.renew().await?;
         self.fresh.sync_data().await?;
@@ -183,8 +184,8 @@ impl Ground {
         Ok(Sample::rate(per_second(at, time::now().since(began))))
     }
 
-    /// Bytes a second out of blocks that were written before, in order, [`READ_DEPTH`] reads at a time and around the
-    /// file.
+    /// Measures sequential read throughput from written blocks, with [`READ_DEPTH`] reads in flight, wrapping around at
+    /// the end of the file.
     pub(super) async fn read(&self, slice: Duration) -> anyhow::Result<Sample> {
         let issued = Rc::new(Cell::new(0));
         let began = time::now();
@@ -197,7 +198,7 @@ impl Ground {
                     let at = issued.get();
                     issued.set(at + READ_BYTES as u64);
                     let bytes = file.read(at % file_bytes, READ_BYTES).await?;
-                    anyhow::ensure!(bytes.len() == READ_BYTES, "the file is shorter than it was");
+                    anyhow::ensure!(bytes.len() == READ_BYTES, "short read from the test file");
                 }
                 anyhow::Ok(())
             }));
@@ -208,7 +209,7 @@ impl Ground {
         Ok(Sample::rate(per_second(issued.get(), time::now().since(began))))
     }
 
-    /// Time of one block's way to stable storage, one at a time.
+    /// Measures the latency of writing one block to stable storage, one write at a time.
     pub(super) async fn sync(&self, slice: Duration) -> anyhow::Result<Sample> {
         let (began, mut latencies) = (time::now(), histogram());
         let mut now = began;
@@ -221,7 +222,7 @@ impl Ground {
         Sample::of(latencies)
     }
 
-    /// Writes `buffer` behind the last one of its kind, durably; returns its length.
+    /// Durably writes `buffer` at the next aligned position after the previous synced write, and returns its length.
     async fn write_one(&self, buffer: &Buffer) -> anyhow::Result<u64> {
         let len = buffer.len() as u64;
         let at = self.position.get().next_multiple_of(len) % self.file_bytes;
@@ -230,17 +231,17 @@ impl Ground {
         Ok(len)
     }
 
-    /// Closes the files, which are gone then.
+    /// Closes the files, which frees their disk space.
     pub(super) async fn close(self) -> anyhow::Result<()> {
         for file in [self.initialised, self.fresh] {
-            let file = Rc::into_inner(file).context("a write is still out")?;
+            let file = Rc::into_inner(file).context("a write is still in flight")?;
             file.close().await?;
         }
         Ok(())
     }
 }
 
-/// Bytes that no device can compress or leave out.
+/// Returns random bytes, which a device can neither compress nor skip.
 fn noise(len: usize) -> Buffer {
     let mut bytes = vec![0; len];
     fastrand::Rng::with_seed(len as u64).fill(&mut bytes);

@@ -1,4 +1,4 @@
-//! Messages from core to core, through the lanes that the server's cores talk over.
+//! Measures core-to-core message throughput, over the same lanes that the server's cores use.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -10,18 +10,18 @@ use pyralog_runtime::{MachineConfig, Pin, limits, spawn_blocking, start, time};
 use super::{Plan, Sample, per_second};
 use crate::server::on_cpus;
 
-/// A message: 64 bytes, one line of cache. The first word says whether it is the last one.
+/// A message of 64 bytes, which is one cache line. The first word marks the last message.
 type Message = [u64; 8];
 
-/// Messages that a lane holds: as many as between the server's cores.
+/// The capacity of a lane in messages, the same as between the server's cores.
 pub(super) const LANE_MESSAGES: usize = 512;
-/// Messages between two looks at the clock.
+/// The number of messages sent between two clock reads.
 const STRIDE: u32 = 1024;
 
 const MORE: Message = [0; 8];
 const LAST: Message = [1; 8];
 
-/// Messages a second, between two cores of a machine of their own.
+/// Measures the messages per second between two cores of a separate runtime.
 pub(super) async fn messages(plan: &Plan, slice: Duration) -> anyhow::Result<Sample> {
     let config = MachineConfig {
         shards: 2,
@@ -32,7 +32,7 @@ pub(super) async fn messages(plan: &Plan, slice: Duration) -> anyhow::Result<Sam
         ..MachineConfig::default()
     };
     let cpus = [plan.load_cpu, plan.server_cpu].map(|cpu| u32::try_from(cpu).unwrap_or(u32::MAX));
-    // The threads of the pool keep off the CPUs of cores, and this one starts two.
+    // Blocking-pool threads avoid the CPUs of cores, but this thread must start two cores on those CPUs.
     let rate = spawn_blocking(move || on_cpus(&cpus, || two_cores(&config, slice))).await???;
     Ok(Sample::rate(rate))
 }
@@ -44,18 +44,18 @@ fn two_cores(config: &MachineConfig, slice: Duration) -> anyhow::Result<f64> {
         let ((lanes, inbox), sender) = (mesh.join(&core), sender.clone());
         async move {
             if core.shard == 0 {
-                // It keeps its own inbox until the other core has heard everything.
+                // The sending core keeps its inbox until the other core has received all messages.
                 send(&lanes, slice).await;
                 core.stopping().await;
             } else {
-                // Err: nobody waits for the result any more.
+                // A send error means that the caller has stopped waiting for the result.
                 sender.send(receive(inbox).await).ok();
                 core.stopper().stop();
             }
         }
     })?;
     machine.join()?;
-    receiver.try_recv().context("the cores ended without a result")
+    receiver.try_recv().context("the cores stopped without a result")
 }
 
 async fn send(lanes: &Lanes<Message>, slice: Duration) {
@@ -63,11 +63,11 @@ async fn send(lanes: &Lanes<Message>, slice: Duration) {
     while time::now() < deadline {
         for _ in 0..STRIDE {
             if lanes.send(1, MORE).await.is_err() {
-                return; // The other core has ended, and says why.
+                return; // The other core has stopped and reports the cause.
             }
         }
     }
-    // Err: as above.
+    // A send error means that the other core has stopped, as above.
     lanes.send(1, LAST).await.ok();
 }
 

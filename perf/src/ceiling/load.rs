@@ -1,13 +1,13 @@
-//! The other side of a measurement: a plain thread, bound to the load's processor.
+//! Runs the peer of a measurement on a plain thread, pinned to the load generator's CPU.
 
 use std::thread;
 
 use anyhow::Context as _;
 use pyralog_runtime::{Task, spawn, spawn_blocking};
 
-/// Runs `work` on a thread bound to `cpu` while the core goes on; the task is its result.
+/// Runs `work` on a thread pinned to `cpu`, without blocking the core. The returned task yields the result.
 ///
-/// The thread is made by one of the pool: bound itself, the pool would stay there.
+/// A blocking-pool thread spawns a new thread for the work, because a pool thread would stay pinned afterwards.
 pub(super) fn on_cpu<R: Send + 'static>(
     cpu: usize,
     work: impl FnOnce() -> anyhow::Result<R> + Send + 'static,
@@ -20,7 +20,7 @@ pub(super) fn on_cpu<R: Send + 'static>(
                 work()
             };
             let thread = thread::Builder::new().name("ceiling-load".to_owned()).spawn(bound);
-            thread.context("no thread for the load")?.join().ok().context("the load panicked")?
+            thread.context("cannot start the load thread")?.join().ok().context("the load thread panicked")?
         });
         ran.await?
     })

@@ -1,4 +1,4 @@
-//! Memory and checksums, on the runtime's core: what one processor does with bytes that are there already.
+//! Measures memory and checksum throughput of one CPU, on the runtime's core and with data that is already in memory.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -7,18 +7,18 @@ use pyralog_runtime::time;
 
 use super::{Sample, per_second};
 
-/// Bytes of a piece: a full batch. It fits the second-level cache of a server's processor, or nearly.
+/// The size of a large buffer in bytes, which equals a full batch. It roughly fits the L2 cache of a server CPU.
 pub(super) const LARGE_BYTES: usize = 1 << 20;
-/// Bytes of a small piece: a record.
+/// The size of a small buffer in bytes, which equals a record.
 pub(super) const SMALL_BYTES: usize = 1 << 10;
-/// Bytes of fresh memory at a time: above 32 MiB the allocator always asks the kernel.
+/// The size of each fresh allocation in bytes. Above 32 MiB, the allocator always requests new memory from the kernel.
 pub(super) const FRESH_BYTES: usize = 128 << 20;
-/// One byte of each is touched.
+/// The page size in bytes. The measurement touches one byte per page.
 const PAGE_BYTES: usize = 4 << 10;
-/// Bytes between two looks at the clock.
+/// The bytes processed between two clock reads.
 const STRIDE_BYTES: usize = 4 << 20;
 
-/// Bytes a second through `work`, which handles `piece` of them each time.
+/// Returns the throughput of `work` in bytes per second. Each call of `work` processes `piece` bytes.
 fn rate(slice: Duration, piece: usize, mut work: impl FnMut()) -> f64 {
     let times = (STRIDE_BYTES / piece).max(1);
     let (began, mut total) = (time::now(), 0);
@@ -34,7 +34,7 @@ fn rate(slice: Duration, piece: usize, mut work: impl FnMut()) -> f64 {
     }
 }
 
-/// Copies of a large piece.
+/// Measures the throughput of copying a large buffer.
 pub(super) fn copy(slice: Duration) -> Sample {
     let (from, mut to) = (vec![7_u8; LARGE_BYTES], vec![0_u8; LARGE_BYTES]);
     Sample::rate(rate(slice, LARGE_BYTES, || {
@@ -43,7 +43,7 @@ pub(super) fn copy(slice: Duration) -> Sample {
     }))
 }
 
-/// First touches of memory that the kernel has just given. Giving it back is not counted.
+/// Measures the throughput of first touching newly mapped memory. The time to free the memory is excluded.
 pub(super) fn touch(slice: Duration) -> Sample {
     let (mut touched, mut total) = (Duration::ZERO, 0);
     while touched < slice {
@@ -59,14 +59,14 @@ pub(super) fn touch(slice: Duration) -> Sample {
     Sample::rate(per_second(total, touched))
 }
 
-/// CRC32C of large pieces, of small ones beside it.
+/// Measures CRC32C throughput on large buffers, with small buffers as the secondary value.
 pub(super) fn crc32c(slice: Duration) -> Sample {
     hashed(slice, |bytes| {
         black_box(crc32c::crc32c(bytes));
     })
 }
 
-/// BLAKE3 of large pieces, of small ones beside it.
+/// Measures BLAKE3 throughput on large buffers, with small buffers as the secondary value.
 pub(super) fn blake3(slice: Duration) -> Sample {
     hashed(slice, |bytes| {
         black_box(blake3::hash(bytes));

@@ -1,7 +1,8 @@
-//! Loopback TCP between our runtime and a plain thread.
+//! Measures loopback TCP between Pyralog's runtime and a plain thread.
 //!
-//! Where that thread has a processor of its own it never sleeps while bytes flow. One that does is woken for every few of
-//! them, which takes more than half of the rate: then a server whose clients work between two reads passes its ceiling.
+//! If the thread has its own CPU, it spins instead of sleeping during a transfer. A sleeping thread is woken for every
+//! few bytes, which costs more than half of the throughput. A server whose clients do work between reads could then
+//! exceed the measured ceiling.
 
 use std::hint;
 use std::io::{self, Read as _, Write as _};
@@ -15,11 +16,11 @@ use super::load::on_cpu;
 use super::{Plan, Sample, per_second};
 use crate::recorder::histogram;
 
-/// What the receiving side asks for at a time.
+/// The size of each read, in bytes.
 pub(super) const RECEIVE_BYTES: usize = 256 << 10;
-/// What the sending side gives at a time: a full batch.
+/// The size of each write in bytes, which equals a full batch.
 pub(super) const SEND_BYTES: usize = 1 << 20;
-/// A question, and an answer: twice a frame's header.
+/// The size of an echo request and of its response, in bytes: twice a frame header.
 pub(super) const ECHO_BYTES: usize = 64;
 
 fn listen() -> anyhow::Result<(Listener, SocketAddr)> {
@@ -29,7 +30,7 @@ fn listen() -> anyhow::Result<(Listener, SocketAddr)> {
     Ok((listener, address))
 }
 
-/// Bytes a second from the load into a sink on this core.
+/// Measures the throughput from the load thread to a sink on this core.
 pub(super) async fn receive(plan: &Plan, slice: Duration) -> anyhow::Result<Sample> {
     let (listener, address) = listen()?;
     let spins = !plan.one_cpu();
@@ -39,15 +40,15 @@ pub(super) async fn receive(plan: &Plan, slice: Duration) -> anyhow::Result<Samp
         let piece = vec![7; SEND_BYTES];
         let deadline = time::now() + slice;
         while time::now() < deadline {
-            // How much of it went does not matter: it is all the same.
+            // A partial write does not matter, because all bytes are identical.
             spinning(|| stream.write(&piece))?;
         }
         Ok(())
     });
     let mut stream = listener.accept().await?;
     let mut buffer = vec![0; RECEIVE_BYTES];
-    // The clock starts with the first bytes: what comes before is the start of a thread.
-    anyhow::ensure!(stream.read(&mut buffer).await? > 0, "the load sent nothing");
+    // Start the clock at the first bytes, to exclude the startup of the thread.
+    anyhow::ensure!(stream.read(&mut buffer).await? > 0, "the load thread sent no data");
     let (began, mut total) = (time::now(), 0);
     loop {
         match stream.read(&mut buffer).await? {
@@ -60,7 +61,7 @@ pub(super) async fn receive(plan: &Plan, slice: Duration) -> anyhow::Result<Samp
     Ok(Sample::rate(per_second(total, elapsed)))
 }
 
-/// Bytes a second from a source on this core into the load.
+/// Measures the throughput from a source on this core to the load thread.
 pub(super) async fn send(plan: &Plan, slice: Duration) -> anyhow::Result<Sample> {
     let (listener, address) = listen()?;
     let spins = !plan.one_cpu();
@@ -68,7 +69,7 @@ pub(super) async fn send(plan: &Plan, slice: Duration) -> anyhow::Result<Sample>
         let mut stream = TcpStream::connect(address)?;
         stream.set_nonblocking(spins)?;
         let mut buffer = vec![0; RECEIVE_BYTES];
-        anyhow::ensure!(spinning(|| stream.read(&mut buffer))? > 0, "the core sent nothing");
+        anyhow::ensure!(spinning(|| stream.read(&mut buffer))? > 0, "the core sent no data");
         let (began, mut total) = (time::now(), 0);
         loop {
             match spinning(|| stream.read(&mut buffer))? {
@@ -87,8 +88,8 @@ pub(super) async fn send(plan: &Plan, slice: Duration) -> anyhow::Result<Sample>
     Ok(Sample::rate(load.await??))
 }
 
-/// Time from a question of the load to the answer of this core: one at a time, the load blocks. Beside it the median
-/// while the load spins instead, if it has a processor of its own.
+/// Measures the round-trip time from a blocking load thread to this core, one request at a time. If the thread has its
+/// own CPU, the secondary value is the median with a spinning thread.
 pub(super) async fn echo(plan: &Plan, slice: Duration) -> anyhow::Result<Sample> {
     let (listener, address) = listen()?;
     let spins = !plan.one_cpu();
@@ -108,7 +109,7 @@ pub(super) async fn echo(plan: &Plan, slice: Duration) -> anyhow::Result<Sample>
     load.await?
 }
 
-/// Answers until the other side has no more questions.
+/// Echoes requests until the peer closes the connection.
 async fn answer(mut stream: Stream) -> anyhow::Result<()> {
     let mut message = [0; ECHO_BYTES];
     loop {
@@ -123,7 +124,8 @@ async fn answer(mut stream: Stream) -> anyhow::Result<()> {
     }
 }
 
-/// Asks for as long as `part`, one question at a time. A question is so small that the socket takes it at once.
+/// Sends one request at a time for the duration `part`, and returns the latencies. A request is so small that writing
+/// it never blocks.
 fn ask(
     part: Duration,
     mut read: impl FnMut(&mut [u8]) -> io::Result<usize>,
@@ -137,7 +139,7 @@ fn ask(
         let mut filled = 0;
         while filled < ECHO_BYTES {
             match read(&mut message[filled..])? {
-                0 => anyhow::bail!("the core has closed the connection"),
+                0 => anyhow::bail!("the core closed the connection"),
                 count => filled += count,
             }
         }
@@ -148,7 +150,7 @@ fn ask(
     Ok(latencies)
 }
 
-/// What `call` comes to when the socket is ready for it, without sleeping meanwhile if the socket does not block.
+/// Retries `call` in a spin loop until it no longer returns `WouldBlock`, and returns its result.
 fn spinning(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
     loop {
         match call() {

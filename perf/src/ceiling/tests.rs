@@ -1,4 +1,4 @@
-//! Short measurements: that they come to something, end, and leave nothing behind.
+//! Tests that short measurements produce results, terminate, and leave no files.
 
 use std::sync::mpsc;
 
@@ -46,7 +46,7 @@ fn a_processor_that_is_not_ours_is_refused() {
     assert!(error.to_string().contains("may not use CPU 100000"), "{error:#}");
 }
 
-/// Prepares files of `file_bytes` in `place`; what is there then, or why it was refused.
+/// Prepares files of `file_bytes` in `place`. Returns whether `place` still exists afterwards, or the error message.
 fn prepared(place: &std::path::Path, file_bytes: u64) -> Result<bool, String> {
     let (sender, receiver) = mpsc::channel();
     let place = place.to_owned();

@@ -1,4 +1,4 @@
-//! Ceilings for people: how they were measured, and a table.
+//! Formats ceilings for display: a description of each measurement, and a table.
 
 use super::{Plan, disk, memory, tcp};
 use crate::quantity::to_f64;
@@ -7,7 +7,7 @@ use crate::statistics::median;
 use crate::table::Table;
 use crate::words::{self, quantity};
 
-/// How `name` is measured, and what it comes to in its other setting.
+/// Describes how the ceiling `name` was measured, and includes the secondary value if there is one.
 pub(super) fn detail(plan: &Plan, name: CeilingName, beside: Option<f64>) -> String {
     let beside = |setting: &str| {
         let shown = beside.map(|value| quantity(value, name.unit()));
@@ -15,27 +15,27 @@ pub(super) fn detail(plan: &Plan, name: CeilingName, beside: Option<f64>) -> Str
     };
     let spin = format!("core spins {} us", plan.spin.as_micros());
     let busy = |side: &str| {
-        if plan.one_cpu() { side.to_owned() } else { format!("{side} that never sleeps") }
+        if plan.one_cpu() { side.to_owned() } else { format!("spinning {side}") }
     };
     let cpu = plan.server_cpu;
     let (kib, mib) = (1 << 10, 1 << 20);
     match name {
         CeilingName::TcpReceive => {
-            let sides = plan.sides("sink of the runtime", &busy("sender"));
+            let sides = plan.sides("runtime sink", &busy("sender"));
             format!("one stream, read {} KiB at a time, {sides}", tcp::RECEIVE_BYTES / kib)
         }
         CeilingName::TcpSend => {
-            let sides = plan.sides("source of the runtime", &busy("receiver"));
+            let sides = plan.sides("runtime source", &busy("receiver"));
             format!("one stream, written {} MiB at a time, {sides}", tcp::SEND_BYTES / mib)
         }
         CeilingName::TcpEcho => {
-            let sides = plan.sides("echo of the runtime", "blocking client");
-            let spinning = beside("with a client that spins:");
+            let sides = plan.sides("runtime echo server", "blocking client");
+            let spinning = beside("with a spinning client:");
             format!("{} bytes each way, one at a time, {sides}, {spin}{spinning}", tcp::ECHO_BYTES)
         }
         CeilingName::DiskWriteFresh | CeilingName::DiskWriteInitialised => {
             let fresh = name == CeilingName::DiskWriteFresh;
-            let blocks = if fresh { "reserved, never written" } else { "written before" };
+            let blocks = if fresh { "preallocated, never written" } else { "already written" };
             let (each, file) = (disk::STREAM_BYTES / kib, plan.file_bytes >> 20);
             format!(
                 "direct writes of {each} KiB, {} at a time, blocks {blocks}, file of {file} MiB",
@@ -44,13 +44,13 @@ pub(super) fn detail(plan: &Plan, name: CeilingName, beside: Option<f64>) -> Str
         }
         CeilingName::DiskWriteSynced | CeilingName::DiskWriteSyncedFresh => {
             let fresh = name == CeilingName::DiskWriteSyncedFresh;
-            let blocks = if fresh { "reserved, never written" } else { "written before" };
+            let blocks = if fresh { "preallocated, never written" } else { "already written" };
             let each = disk::SYNCED_BYTES / mib;
             format!("{each} MiB with O_DSYNC, one at a time, blocks {blocks}")
         }
         CeilingName::DiskSync => {
             let each = disk::BLOCK_BYTES / kib;
-            format!("{each} KiB with O_DSYNC, one at a time, blocks written before, {spin}")
+            format!("{each} KiB with O_DSYNC, one at a time, blocks already written, {spin}")
         }
         CeilingName::DiskRead => {
             let (each, file) = (disk::READ_BYTES / mib, plan.file_bytes >> 20);
@@ -64,7 +64,7 @@ pub(super) fn detail(plan: &Plan, name: CeilingName, beside: Option<f64>) -> Str
         }
         CeilingName::MemoryTouch => {
             let each = memory::FRESH_BYTES / mib;
-            format!("first write to each page of {each} MiB new from the kernel, CPU {cpu}")
+            format!("first write to each page of {each} MiB of newly mapped memory, CPU {cpu}")
         }
         CeilingName::Crc32c | CeilingName::Blake3 => {
             let (large, small) = (memory::LARGE_BYTES / mib, memory::SMALL_BYTES / kib);
@@ -78,7 +78,7 @@ pub(super) fn detail(plan: &Plan, name: CeilingName, beside: Option<f64>) -> Str
     }
 }
 
-/// The ceilings as a table: name, median, lowest and highest sample, how it was measured.
+/// Returns a table of the ceilings, with their name, median, lowest and highest sample, and measurement method.
 pub(crate) fn table(ceilings: &[Ceiling]) -> Table {
     Table::new(&["ceiling", "median", "lowest to highest", "measured with"])
         .with(ceilings.iter().map(row))

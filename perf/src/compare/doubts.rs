@@ -1,4 +1,4 @@
-//! What speaks against believing a comparison.
+//! Warnings about the reliability of a comparison.
 
 use std::collections::BTreeSet;
 
@@ -7,30 +7,32 @@ use crate::result::{Environment, ResultFile, Run};
 use crate::statistics::{PAIRS_MAX, PAIRS_MIN, level};
 use crate::words;
 
-/// A ceiling that moved by less than this is a machine in its usual mood.
+/// The relative change of a ceiling below which the change counts as normal noise.
 const DRIFT_MIN: f64 = 0.03;
 
-/// What a file was built from, and when it was measured.
+/// Describes the version and commit that produced a result file, and its date.
 pub(super) fn origin(file: &ResultFile) -> String {
     let environment = &file.environment;
     let commit = environment.commit.as_deref().unwrap_or("unknown commit");
     format!("{} {commit}, {}", environment.version, words::date(file.began_us))
 }
 
-/// Before anything is compared: other machines, invalid runs, scenarios and repetitions of one side only.
+/// Returns warnings about the files: different machines, invalid runs, and scenarios or repetitions that only one file
+/// has.
 pub(super) fn of_files(first: &ResultFile, second: &ResultFile) -> Vec<String> {
     let mut doubts = environments(&first.environment, &second.environment);
     for (side, file) in [("first", first), ("second", second)] {
         if file.environment.profile != "release" {
             doubts.push(format!(
-                "the {side} was built as {:?}: its numbers say nothing about a release build",
+                "the {side} result was built with profile {:?}: its numbers do not represent a \
+                 release build",
                 file.environment.profile
             ));
         }
         for run in &file.runs {
             if let Some(reason) = &run.invalid {
                 doubts.push(format!(
-                    "{}, repetition {} of the {side}, is invalid and left out: {reason}",
+                    "{}, repetition {} of the {side} result, is invalid and was excluded: {reason}",
                     run.scenario,
                     u64::from(run.repetition) + 1
                 ));
@@ -55,7 +57,7 @@ pub(super) fn of_files(first: &ResultFile, second: &ResultFile) -> Vec<String> {
     doubts
 }
 
-/// Differences that make machines incomparable.
+/// Returns warnings about differences that make two machines incomparable.
 fn environments(first: &Environment, second: &Environment) -> Vec<String> {
     let list = |cpus: &[u32]| format!("{cpus:?}");
     [
@@ -74,7 +76,7 @@ fn environments(first: &Environment, second: &Environment) -> Vec<String> {
     .collect()
 }
 
-/// Doubts about one scenario.
+/// Returns warnings about one scenario.
 pub(super) fn of_pairs(name: &str, pairs: &[(&Run, &Run)]) -> Vec<String> {
     let mut doubts = Vec::new();
     let differs = pairs.iter().find(|(first, second)| first.toml != second.toml);
@@ -96,7 +98,8 @@ pub(super) fn of_pairs(name: &str, pairs: &[(&Run, &Run)]) -> Vec<String> {
     doubts
 }
 
-/// After all is compared: how many claims chance alone would make, and whether the machine moved more than the results.
+/// Returns warnings about the finished comparison, such as the number of differences expected by chance, or a machine
+/// that changed more than the results.
 pub(super) fn of_outcome(comparison: &Comparison) -> Vec<String> {
     let mut doubts = Vec::new();
     if comparison.scenarios.is_empty() {
@@ -120,7 +123,8 @@ pub(super) fn of_outcome(comparison: &Comparison) -> Vec<String> {
         comparison.measures().filter(|compared| compared.verdict.better().is_some()).count();
     if claims > 0 && by_chance >= 0.5 {
         doubts.push(format!(
-            "{claims} of {} measures differ; about {by_chance:.0} would by chance alone: believe what repeats",
+            "{claims} of {} measures differ, and about {by_chance:.0} would by chance alone: \
+             trust only reproducible differences",
             comparison.measures().count()
         ));
     }
@@ -133,7 +137,7 @@ pub(super) fn of_outcome(comparison: &Comparison) -> Vec<String> {
     doubts
 }
 
-/// Says of a ceiling that moved which results moved less.
+/// Returns a warning that lists the scenarios whose results changed less than the ceiling did.
 fn drift(comparison: &Comparison, moved: &CeilingMoved, by: f64) -> Option<String> {
     let share = Measure::Share(moved.name);
     let less: Vec<_> = comparison
@@ -141,7 +145,7 @@ fn drift(comparison: &Comparison, moved: &CeilingMoved, by: f64) -> Option<Strin
         .iter()
         .filter(|scenario| {
             let of_share = scenario.measures.iter().find(|compared| compared.measure == share);
-            // A share is result / ceiling, so the result moved by what the share and the ceiling did together.
+            // A share is result / ceiling, so the result's ratio is the share's ratio times the ceiling's ratio.
             of_share
                 .is_some_and(|compared| (compared.paired.ratio.ln() + moved.ratio.ln()).abs() < by)
         })

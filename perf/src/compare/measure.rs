@@ -1,4 +1,4 @@
-//! What of a run is compared.
+//! The measures by which runs are compared.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,25 +9,25 @@ use crate::quantity::{bytes, ns_human, percent, ratio};
 use crate::result::{CeilingName, Run, Unit};
 use crate::words;
 
-/// A number that a run has; larger or smaller is better, as its [`Kind`] says.
+/// A metric of a run. Its [`Kind`] determines whether larger or smaller values are better.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Measure {
-    /// Records done in a second.
+    /// Records completed per second.
     RecordRate,
-    /// Bytes of keys and values done in a second.
+    /// Bytes of keys and values completed per second.
     ByteRate,
     /// A quantile of a latency.
     Latency {
-        /// Which latency.
+        /// The name of the latency.
         name: String,
-        /// Which of its quantiles.
+        /// The quantile that is compared.
         quantile: Quantile,
     },
-    /// Seconds of processor time of the server for a million records.
+    /// The server's CPU time per million records, in seconds.
     ServerCpu,
-    /// Largest resident set of the server in bytes.
+    /// The server's peak resident set size, in bytes.
     ServerMemory,
-    /// Result / ceiling of the same call.
+    /// The ratio of a result to a ceiling measured in the same invocation.
     Share(CeilingName),
 }
 
@@ -36,27 +36,27 @@ pub enum Measure {
 pub enum Quantile {
     /// The median.
     P50,
-    /// One in a hundred takes longer.
+    /// The 99th percentile.
     P99,
-    /// One in a thousand takes longer.
+    /// The 99.9th percentile.
     P999,
-    /// The largest.
+    /// The maximum.
     Max,
 }
 
-/// Which direction of a measure is better, and how it is called.
+/// The kind of a measure, which determines the better direction and the wording of the verdict.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Kind {
-    /// More is faster.
+    /// A throughput: larger values are faster.
     Rate,
-    /// Less is faster.
+    /// A latency: smaller values are faster.
     Latency,
-    /// Less is better, and not faster.
+    /// Resource usage: smaller values are better, but are not called faster.
     Used,
 }
 
 impl Measure {
-    /// Every measure that some of these runs have, in order.
+    /// Returns all measures that any of these runs has, in order.
     pub(super) fn of(pairs: &[(&Run, &Run)]) -> BTreeSet<Self> {
         let mut all =
             BTreeSet::from([Self::RecordRate, Self::ByteRate, Self::ServerCpu, Self::ServerMemory]);
@@ -72,9 +72,9 @@ impl Measure {
         all
     }
 
-    /// Its value in a run; `None` if the run has none above 0.
+    /// Returns the measure's value in `run`, or `None` if the run has no positive value for it.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "counts below 2^53, and ratios need no more")]
+    #[expect(clippy::cast_precision_loss, reason = "counts are below 2^53, which is precise enough for ratios")]
     pub fn value(&self, run: &Run) -> Option<f64> {
         let records = run.totals.records as f64;
         let value = match self {
@@ -82,7 +82,7 @@ impl Measure {
             Self::ByteRate => run.totals.bytes as f64 / run.measured_seconds,
             Self::Latency { name, quantile } => {
                 let latency = run.latency.get(name)?;
-                // Without a value beyond it, a quantile is the largest value by another name.
+                // With too few samples to have one above the quantile, the quantile is just the maximum.
                 let beyond = latency.count as f64 * (1.0 - quantile.share());
                 if *quantile != Quantile::Max && beyond < 1.0 {
                     return None;
@@ -96,7 +96,7 @@ impl Measure {
         (value.is_finite() && value > 0.0).then_some(value)
     }
 
-    /// Which direction is better.
+    /// Returns the kind of the measure, which determines the better direction.
     #[must_use]
     pub fn kind(&self) -> Kind {
         let of_latency = |name: CeilingName| name.unit() == Unit::Nanoseconds;
@@ -114,7 +114,7 @@ impl Measure {
         }
     }
 
-    /// A value of it as people read it.
+    /// Formats a value of this measure for display.
     #[must_use]
     pub fn words(&self, value: f64) -> String {
         match self {
@@ -151,7 +151,7 @@ impl Serialize for Measure {
 }
 
 impl Quantile {
-    /// 0 to 1.
+    /// Returns the quantile as a fraction from 0 to 1.
     #[must_use]
     pub fn share(self) -> f64 {
         match self {
@@ -162,7 +162,7 @@ impl Quantile {
         }
     }
 
-    /// Its name.
+    /// Returns the name of the quantile, such as `p99`.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! What a comparison claims, and what it refuses to claim.
+//! Tests which verdicts a comparison gives, and which it withholds.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use super::{Comparison, Measure, Verdict, compare};
 use crate::result::{CeilingName, ResultFile};
 use crate::sample;
 
-/// The first measure with this name of this scenario.
+/// Returns the first measure named `measure` in `scenario`.
 fn of<'a>(comparison: &'a Comparison, scenario: &str, measure: &str) -> &'a super::Compared {
     let scenario = comparison.scenarios.iter().find(|found| found.name == scenario).unwrap();
     scenario.measures.iter().find(|found| found.measure.to_string() == measure).unwrap()
@@ -18,7 +18,7 @@ fn warned(comparison: &Comparison, text: &str) -> bool {
     comparison.warnings.iter().any(|warning| warning.contains(text))
 }
 
-/// Warnings about two files of which the second was changed.
+/// Returns the warnings about two identical files after `change` is applied to the second.
 fn warnings_after(change: impl FnOnce(&mut ResultFile)) -> Vec<String> {
     let first = sample::file(1, 5);
     let mut second = first.clone();
@@ -39,7 +39,7 @@ fn a_server_that_does_more_is_faster_in_rate_and_latency_and_uses_less() {
     );
     let share = of(&comparison, "single-synced", "of disk sync");
     assert_eq!(share.verdict, Verdict::Faster, "a latency's share is better when smaller");
-    // The rate of the paced scenario is what was asked for.
+    // The paced scenario runs at its configured rate in both files.
     assert_eq!(of(&comparison, "half-rate-synced", "records").verdict, Verdict::NoDifferenceShown);
 }
 
@@ -97,7 +97,8 @@ fn other_machines_are_warned_of_by_what_differs() {
             "the server's processors differs: [0] and [3]",
             "the file system differs: ext4 and xfs",
             "the build profile differs: release and debug",
-            "the second was built as \"debug\": its numbers say nothing about a release build",
+            "the second result was built with profile \"debug\": its numbers do not represent a \
+             release build",
         ]
     );
 }
@@ -112,7 +113,8 @@ fn invalid_runs_are_left_out_and_named() {
     assert_eq!(
         comparison.warnings,
         [
-            "ingest-1k-synced, repetition 1 of the second, is invalid and left out: the generator fell behind"
+            "ingest-1k-synced, repetition 1 of the second result, is invalid and was excluded: \
+             the generator fell behind"
         ]
     );
 }
@@ -154,7 +156,7 @@ fn what_only_one_side_has_is_named() {
     );
 }
 
-/// Warnings about a server that does `factor` times as much on a machine whose disk does `disk` times as much.
+/// Returns the warnings for a server that is `factor` times as fast, on a machine whose disk is `disk` times as fast.
 fn drift_warnings(factor: f64, disk: f64) -> Vec<String> {
     let first = sample::file(1, 5);
     let mut second = sample::faster(1, 5, factor);
@@ -171,7 +173,7 @@ fn drift_warnings(factor: f64, disk: f64) -> Vec<String> {
     compare(&first, &second).warnings
 }
 
-/// The disk doubled and the results hardly moved: what changed is the machine.
+/// The disk's speed doubled while the results barely changed, so the change is attributed to the machine.
 #[test]
 fn ceilings_that_moved_more_than_the_results_are_a_noisy_machine() {
     let warnings = drift_warnings(1.05, 2.0);
@@ -189,7 +191,7 @@ fn ceilings_that_moved_more_than_the_results_are_a_noisy_machine() {
 fn results_that_moved_more_than_the_ceilings_are_no_noise() {
     let warnings = drift_warnings(1.5, 1.1);
     let noise: Vec<_> = warnings.iter().filter(|text| text.contains("noisy machine")).collect();
-    // The paced scenario cannot become faster than it is asked to be.
+    // The paced scenario cannot exceed its configured rate.
     assert_eq!(noise.len(), 1);
     assert!(noise[0].contains("more than half-rate-synced did"), "{noise:?}");
     assert!(!drift_warnings(1.0, 1.02).iter().any(|text| text.contains("noisy machine")));

@@ -1,4 +1,4 @@
-//! A comparison in words.
+//! Formats a comparison as text.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use crate::table::Table;
 use crate::words;
 
 impl Comparison {
-    /// A table for each scenario and one for the ceilings, with their titles.
+    /// Returns a titled table for each scenario, and one for the ceilings.
     pub(crate) fn tables(&self) -> Vec<(String, Table)> {
         let head = |spread| Table::new(&["", "first", "second", "ratio", spread, ""]);
         let of_scenario = |scenario: &super::Scenario| {

@@ -1,8 +1,9 @@
-//! Waiting for acknowledgements: one task for each partition, because a partition answers in order.
+//! Waits for acknowledgements, with one task per partition, because a partition responds in order.
 //!
-//! Of an arrival whose records go to one partition only the last is waited for: what is appended there in order ends in
-//! order, so when the last is acknowledged, all are. (If an earlier batch fails and the last does not, the client's own
-//! count of failures shows it.) An arrival that is spread over partitions waits for the last record in each of them.
+//! If all records of an arrival go to one partition, only the last is awaited. Appends to a partition complete in
+//! order, so when the last record is acknowledged, all are. (If an earlier batch fails and the last does not, the
+//! client's own failure counter shows it.) An arrival that is spread over several partitions waits for its last record
+//! in each.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,65 +16,65 @@ use tokio::time::timeout_at;
 use super::{Answer, Local, spawn};
 use crate::recorder::{Done, Kind};
 
-/// An arrival that was handed over.
+/// An arrival that was passed to the target.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sent {
-    /// When it was due.
+    /// The scheduled time of the arrival.
     pub(crate) due_ns: u64,
-    /// When it was handed over.
+    /// The time at which the arrival was passed to the target.
     pub(crate) handed_ns: u64,
-    /// Records that were taken.
+    /// The number of records that the target accepted.
     pub(crate) records: u64,
-    /// Their bytes.
+    /// The total bytes of the accepted records.
     pub(crate) bytes: u64,
 }
 
-/// An arrival in several partitions.
+/// The combined outcome of an arrival that spans several partitions.
 struct Group {
     left: Cell<u32>,
     answer: Cell<Answer>,
 }
 
-/// A delivery in the queue of its partition. The queue is as long as the client's buffer allows (open loop) or the
-/// permits do (closed).
+/// A delivery in its partition's queue. The queue is bounded by the client's buffer in an open loop, and by the permits
+/// in a closed loop.
 struct Waiting<D> {
     delivery: D,
     sent: Sent,
     group: Option<Rc<Group>>,
 }
 
-/// What the waiting tasks of a producer share.
+/// The state shared by the tasks that wait for one producer's acknowledgements.
 struct Shared {
     local: Rc<Local>,
     latency: Kind,
-    /// Arrivals that may be in flight, in a closed loop.
+    /// The semaphore that limits the arrivals in flight in a closed loop.
     permits: Option<Rc<Semaphore>>,
     outstanding: Cell<u64>,
     ended: Cell<Ended>,
 }
 
-/// Records that have an outcome.
+/// Counts of the records that have completed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ended {
-    /// They are in the log.
+    /// The number of records appended to the log.
     pub(crate) appended: u64,
-    /// They failed.
+    /// The number of records that failed.
     pub(crate) failed: u64,
 }
 
-/// The acknowledgements that one producer waits for.
+/// The pending acknowledgements of one producer.
 pub(crate) struct Acks<D> {
     shared: Rc<Shared>,
     /// A queue for each partition that was written to.
     queues: Vec<Option<UnboundedSender<Waiting<D>>>>,
     tasks: Vec<JoinHandle<()>>,
-    /// The last delivery of the arrival being sent, by partition, and which partitions those are.
+    /// The current arrival's last delivery in each partition. `touched` lists the partitions that have one.
     latest: Vec<Option<D>>,
     touched: Vec<u32>,
 }
 
 impl<D: Future<Output = Answer> + 'static> Acks<D> {
-    /// None yet. The time to them is this `latency`.
+    /// Creates an empty tracker that records response times under `latency`.
     pub(crate) fn new(local: Rc<Local>, latency: Kind, permits: Option<Rc<Semaphore>>) -> Self {
         let shared =
             Shared { local, latency, permits, outstanding: Cell::new(0), ended: Cell::default() };
@@ -86,7 +87,7 @@ impl<D: Future<Output = Answer> + 'static> Acks<D> {
         }
     }
 
-    /// A tracked record of the arrival being sent.
+    /// Registers a tracked record of the arrival that is being sent.
     pub(crate) fn tracked(&mut self, partition: u32, delivery: D) {
         let index = partition as usize;
         if self.latest.len() <= index {
@@ -97,11 +98,11 @@ impl<D: Future<Output = Answer> + 'static> Acks<D> {
         }
     }
 
-    /// The arrival was sent; waits for its tracked records from here on.
+    /// Marks the current arrival as sent, and starts waiting for its tracked records.
     pub(crate) fn sent(&mut self, sent: Sent) {
         let parts = u32::try_from(self.touched.len()).unwrap_or(u32::MAX);
         if parts == 0 {
-            // Nothing was taken: why is counted already.
+            // The target accepted no record, and the failures are already counted.
             self.shared.permit();
             return;
         }
@@ -112,19 +113,19 @@ impl<D: Future<Output = Answer> + 'static> Acks<D> {
             let delivery = self.latest[partition as usize].take();
             let delivery = delivery.expect("a touched partition has a delivery");
             let waiting = Waiting { delivery, sent, group: group.clone() };
-            // The task ends after its queue, which is held here.
+            // The send cannot fail, because the task runs until this queue is closed.
             self.queue(partition).send(waiting).ok();
         }
     }
 
-    /// Waits until everything is acknowledged or given up; returns what was.
+    /// Waits until all records are acknowledged or abandoned, and returns the counts.
     pub(crate) async fn finish(mut self) -> Ended {
         self.queues.clear();
         let local = Rc::clone(&self.shared.local);
         let mut give_up = local.clock.at(local.give_up_ns);
         for mut task in self.tasks {
             if local.progress.stopped() {
-                // Somebody wants to go home: what is acknowledged within a moment counts, the rest does not matter.
+                // The run was stopped early, so wait at most one more second and ignore the remaining records.
                 give_up = give_up.min(local.clock.at(local.clock.now_ns() + 1_000_000_000));
             }
             if timeout_at(give_up, &mut task).await.is_err() {
@@ -160,7 +161,7 @@ impl Shared {
         }
     }
 
-    /// An arrival has its outcome.
+    /// Records the outcome of an arrival.
     fn ended(&self, sent: Sent, answer: Answer) {
         self.outstanding.set(self.outstanding.get() - sent.records);
         let mut ended = self.ended.get();

@@ -1,4 +1,4 @@
-//! The client that applications use, as a target.
+//! A `Target` that uses the client library, as applications do.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -16,11 +16,11 @@ use crate::scenario::{Keys, Partitioner, Scenario, Workload};
 
 use super::producer::Route;
 
-/// A producer of the client.
+/// A producer from the client library.
 pub(crate) struct ClientTarget(Producer);
 
 impl ClientTarget {
-    /// Producer number `index` of a scenario, and where its arrivals go.
+    /// Creates producer number `index` of a scenario, and returns it with the route of its arrivals.
     pub(crate) async fn new(
         client: &Client,
         log: &str,
@@ -33,7 +33,7 @@ impl ClientTarget {
     }
 }
 
-/// The outcome of a record.
+/// A future that resolves to the outcome of a record.
 pub(crate) struct Ack(Delivery);
 
 impl Future for Ack {
@@ -113,7 +113,7 @@ fn not_taken(error: &ClientError) -> NotTaken {
     }
 }
 
-/// The name under which an error is counted: the server's code where it sent one.
+/// Returns the name under which an error is counted. This is the server's error code if it sent one.
 pub(crate) fn code_of(error: &ClientError) -> &'static str {
     if let Some(reply) = error.reply() {
         return ErrorCode::from_number(reply.number).map_or("UnknownCode", ErrorCode::name);
@@ -136,7 +136,7 @@ pub(crate) fn code_of(error: &ClientError) -> &'static str {
     }
 }
 
-/// What a failed call means to the user of the benchmark.
+/// Converts a client error into the benchmark's `Failure`.
 pub(crate) fn explain(error: &ClientError) -> Failure {
     if error.is_unavailable() {
         Failure::Unavailable(error.to_string())
@@ -145,18 +145,18 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
     }
 }
 
-/// A client of the server at `address`.
+/// Connects to the server at `address`.
 pub(crate) async fn connect(address: &str) -> Result<Client, Failure> {
     connect_with(address, Security::default()).await
 }
 
-/// The same for a server that needs more than an address.
+/// Connects to the server at `address` with the given security settings.
 pub(crate) async fn connect_with(address: &str, security: Security) -> Result<Client, Failure> {
     let config = ClientConfig { name: "pyralog-bench".to_owned(), ..ClientConfig::default() };
     Client::connect_with([address], config, security).await.map_err(|error| explain(&error))
 }
 
-/// Makes the log of a scenario anew, so that every repetition begins with an empty one.
+/// Deletes and recreates a scenario's log, so that every repetition starts with an empty log.
 pub(crate) async fn recreate(
     client: &Client,
     log: &str,
@@ -167,7 +167,7 @@ pub(crate) async fn recreate(
     Ok(())
 }
 
-/// Removes a log, if there is one.
+/// Deletes a log if it exists.
 pub(crate) async fn remove(client: &Client, log: &str) -> Result<(), Failure> {
     match client.delete_log(log).await {
         Ok(_) | Err(ClientError::UnknownLog { .. }) => Ok(()),
@@ -175,7 +175,7 @@ pub(crate) async fn remove(client: &Client, log: &str) -> Result<(), Failure> {
     }
 }
 
-/// The log of a scenario.
+/// Returns the log configuration for a scenario.
 fn log_config(scenario: &Scenario) -> LogConfig {
     LogConfig {
         partitions: scenario.partitions,
@@ -190,7 +190,7 @@ fn log_config(scenario: &Scenario) -> LogConfig {
     }
 }
 
-/// The settings of producer `index`, and where it sends what.
+/// Returns the configuration of producer `index` and the route of its records.
 pub(super) fn producer_config(scenario: &Scenario, index: u32) -> (ProducerConfig, Route) {
     let partition = index % scenario.partitions;
     let keyed = scenario.keys != Keys::None;
@@ -216,7 +216,7 @@ pub(super) fn producer_config(scenario: &Scenario, index: u32) -> (ProducerConfi
     (config, route)
 }
 
-/// The client's settings in words.
+/// Describes the client's settings for display.
 pub(crate) fn client_facts(scenario: &Scenario) -> String {
     format!(
         "batches up to {}, linger {}, {} in flight per partition, codec {}",

@@ -1,4 +1,4 @@
-//! One blocking connection that speaks the native protocol and nothing more than a generator needs.
+//! A blocking connection that implements only as much of the native protocol as the load generator needs.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -14,13 +14,13 @@ use crate::failure::Failure;
 use crate::limits::DRAIN_MAX;
 use crate::usage::Snapshot;
 
-/// Files that a process has open beside connections: libraries, segments, sockets of its own.
+/// The allowance for open files other than connections, such as libraries, segments and the process's own sockets.
 const FILES_BESIDE: u64 = 4096;
 
-/// First size of a receive buffer: every answer to an append fits.
+/// The initial size of the receive buffer in bytes, which fits any append response.
 const RECEIVE_BYTES: usize = 64 << 10;
 
-/// A handshaken connection. Answers are read in the order in which the server sends them.
+/// A connection that has completed the handshake. Responses are read in the order in which the server sends them.
 pub(crate) struct Connection {
     stream: TcpStream,
     received: Vec<u8>,
@@ -31,7 +31,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects and shakes hands.
+    /// Connects and performs the handshake.
     pub(crate) fn open(address: &str) -> anyhow::Result<(Self, Welcome)> {
         let stream = TcpStream::connect(address)
             .with_context(|| format!("cannot connect to {address}: is `pyralog serve` running?"))?;
@@ -54,11 +54,11 @@ impl Connection {
         };
         match connection.call(&hello.into())? {
             Response::Hello(welcome) => Ok((connection, welcome)),
-            other => bail!("the server answered Hello with {other:?}"),
+            other => bail!("unexpected response to Hello: {other:?}"),
         }
     }
 
-    /// Sends a request and its payload; the answer comes from [`Connection::receive`].
+    /// Sends a request and its payload. Read the response with [`Connection::receive`].
     pub(crate) fn send(&mut self, request: &Request, payload: &[u8]) -> anyhow::Result<()> {
         self.correlation += 1;
         self.request.clear();
@@ -69,7 +69,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends the same request so many times, in one write.
+    /// Sends `count` copies of a request in one write.
     pub(crate) fn send_bundle(&mut self, request: &Request, count: u32) -> anyhow::Result<()> {
         self.request.clear();
         for _ in 0..count {
@@ -80,7 +80,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The next answer; its payload is skipped.
+    /// Receives the next response and skips its payload.
     pub(crate) fn receive(&mut self) -> anyhow::Result<Reply> {
         let decoder = FrameDecoder::new(FrameLimits::FULL);
         loop {
@@ -91,12 +91,12 @@ impl Connection {
                     return Ok(reply);
                 }
                 Decoded::NeedMore { at_least } => self.fill(at_least)?,
-                Decoded::Bad(error) => bail!("the server sent no frame: {error}"),
+                Decoded::Bad(error) => bail!("the server sent an invalid frame: {error}"),
             }
         }
     }
 
-    /// Sends and waits.
+    /// Sends a request and waits for the response.
     pub(crate) fn call(&mut self, request: &Request) -> anyhow::Result<Response> {
         self.send(request, &[])?;
         match self.receive()? {
@@ -105,7 +105,7 @@ impl Connection {
         }
     }
 
-    /// A half that sends and one that receives, for two threads.
+    /// Splits the connection into a sending half and a receiving half, for use on two threads.
     pub(crate) fn split(self) -> anyhow::Result<(Self, Self)> {
         let stream = self.stream.try_clone()?;
         let sender = Self { stream, received: Vec::new(), request: Vec::new(), ..self };
@@ -115,13 +115,13 @@ impl Connection {
         Ok((sender, receiver))
     }
 
-    /// Id of the log, and the shard of each partition.
+    /// Returns the id of a log and the shard of each of its partitions.
     pub(crate) fn route(&mut self, name: &str) -> anyhow::Result<pyralog_wire::message::LogRoute> {
         match self.call(&Metadata { names: vec![name.to_owned()] }.into())? {
             Response::Metadata(routes) => {
                 routes.logs.into_iter().next().with_context(|| format!("log {name} is unknown"))
             }
-            other => bail!("the server answered Metadata with {other:?}"),
+            other => bail!("unexpected response to Metadata: {other:?}"),
         }
     }
 
@@ -139,14 +139,14 @@ impl Connection {
     }
 }
 
-/// Connections that do nothing but be there.
+/// A set of connections that stay open and send nothing.
 pub(crate) struct Idle {
     connections: Vec<Connection>,
     bytes_each: Option<u64>,
 }
 
 impl Idle {
-    /// Opens so many.
+    /// Opens `count` idle connections.
     pub(crate) fn open(address: &str, count: u32, server: Option<u32>) -> Result<Self, Failure> {
         if count > 0 {
             raise_file_limit(count)?;
@@ -158,7 +158,7 @@ impl Idle {
             let (mut connection, _) = Connection::open(address)
                 .with_context(|| format!("idle connection {number} of {count}"))
                 .map_err(|error| Failure::Unavailable(format!("{error:#}")))?;
-            // Nothing more will be received.
+            // Free the buffer, because the connection receives nothing more.
             connection.received = Vec::new();
             connections.push(connection);
         }
@@ -167,14 +167,14 @@ impl Idle {
         Ok(Self { connections, bytes_each })
     }
 
-    /// How many, and bytes of the server's memory for each.
+    /// Returns the number of connections and the server's memory per connection, in bytes.
     pub(crate) fn cost(&self) -> Option<(u32, u64)> {
         let count = u32::try_from(self.connections.len()).ok().filter(|count| *count > 0)?;
         Some((count, self.bytes_each?))
     }
 }
 
-/// Makes room for so many connections, in this process and in the servers that it starts.
+/// Raises the open file limit to allow for `connections`, in this process and in the servers that it starts.
 pub(crate) fn raise_file_limit(connections: u32) -> Result<(), Failure> {
     let wanted = u64::from(connections) + FILES_BESIDE;
     let limit = getrlimit(Resource::Nofile);
@@ -189,6 +189,6 @@ pub(crate) fn raise_file_limit(connections: u32) -> Result<(), Failure> {
         )));
     }
     setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit }).map_err(|error| {
-        Failure::Failed(anyhow::anyhow!("cannot raise the limit of open files: {error}"))
+        Failure::Failed(anyhow::anyhow!("cannot raise the open file limit: {error}"))
     })
 }

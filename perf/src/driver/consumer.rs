@@ -1,4 +1,4 @@
-//! Consumers: at the tail, for the time from producer to consumer, and from the beginning, for the rate of reading.
+//! Benchmark consumers. Tailing consumers measure end-to-end latency, and catch-up consumers measure read throughput.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use crate::payload::stamp_of;
 use crate::recorder::{Done, Kind};
 use crate::scenario::{Keys, Scenario, Sizes};
 
-/// How long a consumer at the tail waits before it looks whether all is there.
+/// The time that a tailing consumer waits for records before it checks whether it has received them all.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Failures in a row after which a consumer gives up: the run is of no use then.
+/// The number of failures after which a consumer gives up, because the run is then useless.
 const FAILURES_MAX: u32 = 10;
 
-/// Begins at the tail. What is appended after this resolves will be read.
+/// Creates a consumer at the end of the log. It reads every record that is appended after this call resolves.
 pub(crate) async fn at_tail(
     client: &Client,
     log: &str,
@@ -37,7 +37,7 @@ fn fetch_bytes(scenario: &Scenario) -> u32 {
     u32::try_from(scenario.fetch_bytes).unwrap_or(u32::MAX)
 }
 
-/// Reads at the tail until every record that was acknowledged has come.
+/// Reads at the tail until every acknowledged record has been received.
 pub(crate) async fn tail(mut consumer: Consumer, local: Rc<Local>) {
     let (mut received, mut failures) = (0, 0);
     loop {
@@ -71,14 +71,15 @@ pub(crate) async fn tail(mut consumer: Consumer, local: Rc<Local>) {
     }
 }
 
-/// Records the time from when each record was due to now. Neighbours that were due together are recorded together.
+/// Records each record's latency from its scheduled time until now. Adjacent records with the same scheduled time are
+/// recorded together.
 fn end_to_end(batch: &FetchedBatch, local: &Local) {
     let end_ns = local.clock.now_ns();
     let mut recorder = local.recorder.borrow_mut();
     let mut run: Option<Done> = None;
     for record in batch.records() {
         let value = record.value.unwrap_or_default();
-        // Records of somebody else carry no stamp.
+        // Records from other producers have no timestamp in their value.
         let Some(due_ns) = stamp_of(value) else { continue };
         let bytes = (value.len() + record.key.map_or(0, <[u8]>::len)) as u64;
         match &mut run {
@@ -99,8 +100,8 @@ fn end_to_end(batch: &FetchedBatch, local: &Local) {
     }
 }
 
-/// Reads everything from the beginning, again and again until the time is up. Checksums are verified by the client; of
-/// records of one size the values are not looked at.
+/// Reads the whole log from the start, repeatedly, until the run ends. The client verifies checksums. The values of
+/// fixed-size records are not inspected.
 pub(crate) async fn catch_up(
     client: Client,
     log: Rc<str>,
@@ -150,7 +151,7 @@ pub(crate) async fn catch_up(
     }
 }
 
-/// Bytes of keys and values.
+/// Returns the total bytes of the keys and values in `batch`.
 fn bytes_of(batch: &FetchedBatch, scenario: &Scenario) -> u64 {
     if let (Sizes::Fixed(size), Keys::None) = (scenario.record_size, scenario.keys) {
         return size * batch.len() as u64;

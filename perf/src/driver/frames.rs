@@ -1,8 +1,8 @@
-//! Bare frames: a batch that was built before, sent again and again without a session.
+//! The `frames` driver, which repeatedly sends one prebuilt batch without a producer session.
 //!
-//! What this measures is the server: no batching, checksumming or retrying of a client is in the way. A thread for each
-//! connection sends and receives by blocking calls (two threads in an open loop, so that waiting for an answer does not
-//! make anything late). Producer i writes partition i, modulo their number.
+//! This driver measures the server alone, without a client's batching, checksums or retries. Each connection has a
+//! thread that sends and receives with blocking calls. An open loop uses two threads, so that waiting for a response
+//! never delays a send. Producer i writes to partition i modulo the number of partitions.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{SyncSender, TrySendError};
@@ -22,36 +22,36 @@ use crate::recorder::{Done, Kind, Recorder, Slice};
 use crate::scenario::Scenario;
 use crate::schedule::{Arrival, Schedule};
 
-/// Below this, a timer is not worth setting.
+/// The shortest wait for which the thread sleeps instead of spinning.
 const SLEEP_MIN: Duration = Duration::from_micros(10);
 
-/// What a connection sends.
+/// A connection and the prebuilt request that it sends.
 pub(crate) struct Frames {
     connection: Connection,
     request: Request,
     payload: Vec<u8>,
     records: u64,
     bytes: u64,
-    /// Requests that may be in flight: what the server grants.
+    /// The maximum number of requests in flight, as granted by the server's credit.
     in_flight_max: usize,
 }
 
-/// A request on its way: when it was due, and when it was handed over.
+/// The scheduled time and the actual send time of a request in flight.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Due {
     due_ns: u64,
     handed_ns: u64,
 }
 
-/// What a thread needs of the run.
+/// The state of the run that one thread needs.
 pub(crate) struct Run<'a> {
     pub(crate) clock: Clock,
     pub(crate) recorder: Recorder,
     pub(crate) progress: &'a Progress,
-    /// Hands finished seconds on.
+    /// A callback that receives the statistics of completed seconds.
     pub(crate) tell: &'a mut dyn FnMut(Vec<Slice>),
     pub(crate) give_up_ns: u64,
-    /// Bytes after which this connection ends; 0 for no such end.
+    /// The bytes after which this connection stops, or 0 for no limit.
     pub(crate) bytes_max: u64,
 }
 
@@ -68,7 +68,7 @@ impl Frames {
         let partition = index % scenario.partitions;
         let shard = *route.shards.get(partition as usize).context("the partition has no owner")?;
         let port = welcome.shards.get(usize::from(shard)).context("the shard has no port")?.port;
-        let host = address.rsplit_once(':').context("an address is host:port")?.0;
+        let host = address.rsplit_once(':').context("expected an address of the form host:port")?.0;
         let (connection, welcome) = Connection::open(&format!("{host}:{port}"))?;
         let durability = Some(scenario.durability.into());
         let request = Append {
@@ -90,7 +90,7 @@ impl Frames {
         })
     }
 
-    /// Keeps `in_flight` requests on their way until the end of the run.
+    /// Runs a closed loop that keeps `in_flight` requests in flight until the run ends.
     pub(crate) fn closed(mut self, in_flight: u32, mut run: Run<'_>) -> anyhow::Result<Recorder> {
         let end_ns = run.recorder.window().end;
         let depth = (in_flight as usize).min(self.in_flight_max);
@@ -114,7 +114,8 @@ impl Frames {
         }
     }
 
-    /// Sends what is due when it is due; the other half receives. `waiting` has room for what the server grants.
+    /// Sends each arrival at its scheduled time, while the other half receives. The capacity of `waiting` is the
+    /// server's credit.
     pub(crate) fn send(
         mut self,
         schedule: Schedule,
@@ -143,7 +144,7 @@ impl Frames {
             if let Err(TrySendError::Full(entry)) = waiting.try_send(Due { due_ns, handed_ns }) {
                 run.recorder.waited(due_ns);
                 excused = true;
-                waiting.send(entry).ok().context("the receiving half has ended")?;
+                waiting.send(entry).ok().context("the receiving thread has stopped")?;
             }
             if measured {
                 measured_bytes += self.bytes;
@@ -156,7 +157,7 @@ impl Frames {
         Ok(run.recorder)
     }
 
-    /// Receives one answer, to what was due and handed over then.
+    /// Receives one response and records it for the request that `due` describes.
     pub(crate) fn receive(&mut self, run: &mut Run<'_>, due: Due) -> anyhow::Result<()> {
         let Due { due_ns, handed_ns } = due;
         let reply = self.connection.receive()?;
@@ -183,7 +184,7 @@ impl Frames {
         Ok(())
     }
 
-    /// Two halves of it, for two threads.
+    /// Splits the driver into a sending half and a receiving half, for use on two threads.
     pub(crate) fn split(self) -> anyhow::Result<(Self, Self)> {
         let (sender, receiver) = self.connection.split()?;
         let (request, payload) = (self.request.clone(), self.payload.clone());
@@ -197,13 +198,14 @@ impl Frames {
         Ok((sender, receiver))
     }
 
-    /// Requests that may be in flight.
+    /// Returns the maximum number of requests in flight.
     pub(crate) fn in_flight_max(&self) -> usize {
         self.in_flight_max
     }
 }
 
-/// One batch without a session: the server takes it as often as it comes. Also the bytes of keys and values in it.
+/// Builds one batch without a producer session, so the server appends it every time. Also returns the bytes of its keys
+/// and values.
 fn batch(scenario: &Scenario, index: u32) -> anyhow::Result<(Vec<u8>, u64)> {
     let config = BuilderConfig {
         codec: scenario.codec.into(),
@@ -218,14 +220,14 @@ fn batch(scenario: &Scenario, index: u32) -> anyhow::Result<(Vec<u8>, u64)> {
         bytes += made.bytes();
         let create_time = Timestamp::new(1_735_689_600_000_000);
         let record = Record { key: made.key, value: Some(made.value), create_time, headers: &[] };
-        builder.push(&record).context("an arrival does not fit a batch: lower per_arrival")?;
+        builder.push(&record).context("an arrival does not fit in one batch: lower per_arrival")?;
     }
     let mut payload = Vec::new();
     builder.finish_into(&mut payload, None)?;
     Ok((payload, bytes))
 }
 
-/// Blocks until then, or a little longer.
+/// Blocks until `due_ns`, or slightly longer.
 fn sleep_until(clock: Clock, due_ns: u64) {
     loop {
         let left = Duration::from_nanos(due_ns.saturating_sub(clock.now_ns()));

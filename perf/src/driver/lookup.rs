@@ -1,7 +1,8 @@
-//! Lookups of the newest record with a key, as a target: what is sent is a key, and the answer is its record.
+//! A `Target` that looks up the newest record of a key. It sends the key, and the response is the record.
 //!
-//! A [`KeyReader`] asks for one key at a time, so a target has several, each a *lane*. To those who wait for answers a lane
-//! is what a partition is to appends: its answers come in order, and no answer waits for one of another lane.
+//! A [`KeyReader`] looks up one key at a time, so a target has several readers, each called a *lane*. The tasks that
+//! wait for responses treat a lane like a partition: its responses arrive in order, and never wait for those of another
+//! lane.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,14 +17,14 @@ use crate::payload::Records;
 use crate::recorder::Kind;
 use crate::scenario::{Scenario, Workload};
 
-/// Records between two looks at whether somebody wants to stop.
+/// The number of records written between two checks for an interrupt.
 const RECORDS_PER_LOOK: u64 = 1024;
 
-/// Looks keys up.
+/// A target that looks up keys.
 pub(crate) struct LookupTarget {
-    /// Lanes without a key. There is one entry for each lane at most.
+    /// The queue of idle lanes. It has at most one entry per lane.
     free: UnboundedReceiver<Lane>,
-    /// Where they come back.
+    /// The sender that returns a lane to `free` after its lookup.
     back: UnboundedSender<Lane>,
 }
 
@@ -33,7 +34,7 @@ struct Lane {
 }
 
 impl LookupTarget {
-    /// One with as many lanes as the scenario has lookups in flight.
+    /// Creates a target with one lane for each lookup that the scenario keeps in flight.
     pub(crate) async fn new(
         client: &Client,
         log: &str,
@@ -54,11 +55,11 @@ impl LookupTarget {
         let lookup = async move {
             let answer = match lane.reader.latest(&key).await {
                 Ok(Some(found)) => Ok(found.record().value.map_or(0, <[u8]>::len) as u64),
-                // Every key was written before.
+                // Every key was written before the run, so a missing key is an error.
                 Ok(None) => Err("NotFound"),
                 Err(error) => Err(code_of(&error)),
             };
-            // If the target is gone, the run is over.
+            // The send fails only if the target was dropped, which means that the run is over.
             back.send(lane).ok();
             answer
         };
@@ -66,7 +67,7 @@ impl LookupTarget {
     }
 }
 
-/// A lookup on its way; it begins when it is waited for.
+/// A pending lookup, which starts when it is first polled.
 type Lookup = Pin<Box<dyn Future<Output = Answer>>>;
 
 impl Target for LookupTarget {
@@ -79,29 +80,29 @@ impl Target for LookupTarget {
         Ok(Some(self.look_up(lane, record)))
     }
 
-    /// The client's reader does not say what it does again.
+    /// Returns zeros, because the client's key reader does not report its retries.
     fn counters(&self) -> Counters {
         Counters::default()
     }
 
     async fn send(&mut self, record: Outgoing<'_>) -> Result<Taken<Lookup>, NotTaken> {
         let lane =
-            self.free.recv().await.expect("the other end of the queue is in the same target");
+            self.free.recv().await.expect("the target also holds the queue's sender");
         Ok(Some(self.look_up(lane, record)))
     }
 }
 
-/// Writes a record for each key of the scenario.
+/// Writes one record for each key of the scenario.
 ///
 /// # Errors
-/// If one cannot be written, or `interrupted` is set.
+/// Fails if a record cannot be written or if `interrupted` is set.
 pub(crate) async fn write_keys(
     client: &Client,
     log: &str,
     scenario: &Scenario,
     interrupted: &AtomicBool,
 ) -> Result<(), Failure> {
-    // By key, however many partitions there are: that is where it will be looked for.
+    // Always partition by key hash, because lookups search the partition that the key hashes to.
     let config =
         ProducerConfig { partitioner: Partitioner::KeyHash, ..producer_config(scenario, 0).0 };
     let mut producer = client.producer(log, config).await.map_err(|error| explain(&error))?;

@@ -1,8 +1,10 @@
-//! The loop of one producer: hands arrivals over when they are due, and knows whose fault it is if that is late.
+//! The loop of one producer. It sends arrivals at their scheduled time, and attributes any delay to the server or the
+//! load generator.
 //!
-//! An arrival counts from when it was due. If it is handed over late because the target had no room (backpressure), that
-//! is the server's doing and stays so until the producer has caught up: it is *excused*. Otherwise the generator itself
-//! was late, and its lateness is recorded, so that a run whose generator was too slow can be thrown away.
+//! An arrival's latency counts from its scheduled time. If it is sent late because the target had no room
+//! (backpressure), the delay is attributed to the server until the producer has caught up: the arrival is *excused*.
+//! Any other delay is recorded as lateness of the load generator, so that a run with a too slow generator can be
+//! discarded.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,59 +20,59 @@ use crate::payload::Records;
 use crate::recorder::Kind;
 use crate::schedule::{Arrival, Schedule};
 
-/// How long a closed loop waits for an acknowledgement before it looks at the clock.
+/// The time that a closed loop waits for an acknowledgement before it checks the clock.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// When a producer sends.
+/// The policy that determines when a producer sends.
 pub(crate) enum Plan {
-    /// At these moments.
+    /// An open loop, which sends at the scheduled times.
     Open(Schedule),
-    /// When fewer than so many arrivals of so many records are in flight.
+    /// A closed loop, which sends whenever fewer than `in_flight` arrivals of `per_arrival` records are in flight.
     Closed { in_flight: u32, per_arrival: u32 },
 }
 
-/// Where arrivals go.
+/// The routing of arrivals to partitions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Route {
-    /// All to one partition, which the target knows.
+    /// All arrivals go to one partition, which the target determines.
     One,
-    /// Each arrival to the next of so many partitions, from this one on.
+    /// Arrivals go round-robin to `of` partitions, starting with `next`.
     Spread { next: u32, of: u32 },
-    /// Wherever the target puts them.
+    /// The target chooses the partition of each record.
     Any,
 }
 
-/// One producer.
+/// One producer of the load generator.
 pub(crate) struct Producer<T: Target, P> {
     pub(crate) target: T,
     pub(crate) pacer: P,
     pub(crate) records: Records,
     pub(crate) route: Route,
-    /// Bytes after which it ends; 0 for no such end.
+    /// The bytes after which the producer stops, or 0 for no limit.
     pub(crate) bytes_max: u64,
     pub(crate) local: Rc<Local>,
 }
 
-/// What happened to an arrival on its way to the target.
+/// The result of passing an arrival to the target.
 struct Handed {
     sent: Sent,
     waited: bool,
 }
 
-/// State of the loop.
+/// The state of the producer loop.
 #[derive(Default)]
 struct Turn {
-    /// Handed over since the client's tasks last ran.
+    /// The bytes sent since the loop last yielded to the client's tasks.
     bytes: u64,
     arrivals: u32,
-    /// What the target had counted when the measured part began.
+    /// The target's counters at the start of the measurement window.
     before: Option<Counters>,
-    /// Bytes due in the measured part so far.
+    /// The bytes scheduled within the measurement window so far.
     measured_bytes: u64,
 }
 
 impl<T: Target, P: Pacer> Producer<T, P> {
-    /// Sends everything and waits for it.
+    /// Sends all arrivals and waits for their outcomes.
     pub(crate) async fn run(mut self, plan: Plan) {
         let mut turn = Turn::default();
         let ended = match plan {
@@ -82,7 +84,8 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         let (before, after) = (turn.before.unwrap_or_default(), self.target.counters());
         let mut recorder = self.local.recorder.borrow_mut();
         recorder.client(after.batches - before.batches, after.retries - before.retries);
-        // Records that nobody waited for, because a later one of their arrival stood for them.
+        // Count the failures of untracked records, which were not awaited because a later record represented their
+        // arrival.
         let unseen = after.failed.saturating_sub(ended.failed);
         if unseen > 0 {
             let due_ns = recorder.window().end.saturating_sub(1);
@@ -131,10 +134,10 @@ impl<T: Target, P: Pacer> Producer<T, P> {
             if now_ns >= end_ns || self.ended(turn) {
                 break;
             }
-            // In vain if the server stands: look whether it is time to end, and wait on.
+            // The wait times out if the server stalls. Then check whether the run is over, and wait again.
             let wait = timeout(LOOK_AGAIN, permits.acquire());
             let Ok(Ok(permit)) = wait.await else { continue };
-            // It comes back with the acknowledgement.
+            // The acknowledgement returns the permit.
             permit.forget();
             let now_ns = local.clock.now_ns();
             if now_ns >= end_ns {
@@ -152,7 +155,7 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         acks.finish().await
     }
 
-    /// Counts a wait, and how late the arrival was if that is the generator's own fault.
+    /// Records whether the arrival waited for room, and its lateness unless it is excused.
     fn note(&self, handed: &Handed, excused: bool) {
         let Sent { due_ns, handed_ns, records, .. } = handed.sent;
         let mut recorder = self.local.recorder.borrow_mut();
@@ -169,7 +172,7 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         enough || self.local.progress.stopped()
     }
 
-    /// Hands the records of an arrival over, waiting for room where there is none.
+    /// Passes the records of an arrival to the target, waiting for room if necessary.
     async fn hand(
         &mut self,
         arrival: Arrival,
@@ -209,13 +212,13 @@ impl<T: Target, P: Pacer> Producer<T, P> {
                 Err(NotTaken::Failed(code)) => {
                     self.local.recorder.borrow_mut().failed(due_ns, code, 1);
                 }
-                Err(NotTaken::Full) => unreachable!("sending waits for room"),
+                Err(NotTaken::Full) => unreachable!("`send` waits for room and never returns Full"),
             }
         }
         Handed { sent, waited }
     }
 
-    /// Lets the client's tasks run after a while: on a runtime of one thread nothing is sent otherwise.
+    /// Periodically yields to the client's tasks, which could not send otherwise on a single-threaded runtime.
     async fn turn(&self, turn: &mut Turn, handed: &Handed) {
         if self.local.recorder.borrow().window().contains(&handed.sent.due_ns) {
             turn.before.get_or_insert_with(|| self.target.counters());
@@ -229,7 +232,7 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         }
     }
 
-    /// There is no time left for this arrival and those behind it: they were due, and they failed.
+    /// Counts this arrival and all later ones as offered and failed, because no time is left to send them.
     fn not_sent(&self, first: Arrival, rest: Schedule) {
         let mut recorder = self.local.recorder.borrow_mut();
         let end_ns = recorder.window().end;

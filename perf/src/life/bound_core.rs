@@ -1,4 +1,4 @@
-//! A core of the runtime for one piece of work, on the CPU of the server.
+//! Runs a single job on a runtime core that is pinned to the server's CPU.
 
 use std::future::Future;
 use std::path::Path;
@@ -17,17 +17,17 @@ use crate::bench::Grounds;
 use crate::own_core::{self, SPIN};
 use crate::server::pin;
 
-/// Records of a batch, and bytes of each.
+/// The number of records per batch, and the size of each value in bytes.
 const RECORDS: usize = 1000;
 const VALUE_BYTES: usize = 1 << 10;
 
-/// Bytes between two waits for the disk while a partition is filled.
+/// The bytes appended between two flushes while a partition is filled.
 const BURST_BYTES: usize = 8 << 20;
 
-/// Runs `work` on a core that is bound to the CPU of the server.
+/// Runs `work` on a core that is pinned to the server's CPU.
 ///
 /// # Errors
-/// What the work says; if the machine has no `io_uring`; if the work panicked.
+/// Fails if `work` fails or panics, or if `io_uring` is unavailable.
 pub(super) fn on_core<T: Send + 'static, F>(
     grounds: &Grounds,
     work: impl FnOnce(Core) -> F + Clone + Send + 'static,
@@ -38,10 +38,10 @@ where
     on_core_spinning(grounds, SPIN, work)
 }
 
-/// As [`on_core`], with a core that spins for so long before it sleeps: what it spins is processor time as well.
+/// Runs `work` like [`on_core`], on a core that spins for `spin` before it sleeps. Spinning counts as CPU time.
 ///
 /// # Errors
-/// As [`on_core`].
+/// Fails in the same cases as [`on_core`].
 pub(super) fn on_core_spinning<T: Send + 'static, F>(
     grounds: &Grounds,
     spin: Duration,
@@ -50,21 +50,21 @@ pub(super) fn on_core_spinning<T: Send + 'static, F>(
 where
     F: Future<Output = anyhow::Result<T>> + 'static,
 {
-    // A load that ran before has bound this thread to its own.
+    // An earlier load run may have pinned this thread to the load generator's CPUs.
     pin(grounds.all_cpus())?;
     own_core::run(grounds.server_cpus(1)[0] as usize, spin, work)
 }
 
-/// Nothing is waited for by ticket.
+/// A completion handler for a benchmark that never waits for an individual append.
 struct Ignore;
 
 impl Completions for Ignore {
     fn completed(&self, _ticket: Ticket, _outcome: Result<Appended, AppendError>) {
-        // A filling that failed is found by the flush behind it.
+        // The flush that follows the appends reports any failure.
     }
 }
 
-/// Appends what `next` writes until it writes nothing, and waits until it is on stable storage.
+/// Appends the batches that `next` writes until it writes none, and waits until they are on stable storage.
 pub(super) async fn fill(
     partition: &Partition,
     mut next: impl FnMut(&mut Vec<u8>) -> anyhow::Result<()>,
@@ -89,10 +89,10 @@ pub(super) async fn fill(
     }
 }
 
-/// A batch of a megabyte that no file system and no disk makes smaller.
+/// Returns a batch of one megabyte that neither a file system nor a disk can compress.
 ///
 /// # Errors
-/// If its limits were too small for it.
+/// Fails if the batch exceeds the builder's limits.
 pub(super) fn batch() -> anyhow::Result<Vec<u8>> {
     let config = BuilderConfig { batch_bytes_max: BATCH_BYTES_MAX, ..BuilderConfig::default() };
     let (mut builder, mut rng) = (RowsBuilder::new(config), fastrand::Rng::with_seed(1));
@@ -105,15 +105,15 @@ pub(super) fn batch() -> anyhow::Result<Vec<u8>> {
     Ok(builder.finish(None)?)
 }
 
-/// A sink for a partition.
+/// Returns a completion handler that ignores all outcomes.
 pub(super) fn ignore() -> Rc<dyn Completions> {
     Rc::new(Ignore)
 }
 
-/// A directory that is removed in the end.
+/// Creates a temporary directory in `parent`, which is removed when it is dropped.
 ///
 /// # Errors
-/// If it cannot be made.
+/// Fails if the directory cannot be created.
 pub(super) fn scratch(parent: &Path) -> anyhow::Result<tempfile::TempDir> {
     Ok(tempfile::Builder::new().prefix("pyralog-bench-life-").tempdir_in(parent)?)
 }

@@ -1,4 +1,4 @@
-//! A compaction of 1 GiB with ten million keys, on a core without a server, within two budgets of memory.
+//! Measures the compaction of 1 GiB with ten million keys under two memory budgets, on a core without a server.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,22 +18,22 @@ use super::bound_core::{fill, ignore, on_core, scratch};
 use crate::failure::Failure;
 use crate::quantity::to_f64;
 
-/// Different keys; each is written twice, the second time in another order.
+/// The number of distinct keys. Each is written twice, the second time in a different order.
 const KEYS: u64 = 10_000_000;
-/// Bytes of a value: with its key of 8 bytes and what the batch says of it, 20 million records are 1 GiB.
+/// The size of a value in bytes. With an 8-byte key and the batch's per-record overhead, 20 million records are 1 GiB.
 const VALUE_BYTES: usize = 26;
-/// Records of a batch.
+/// The number of records per batch.
 const BATCH_RECORDS: u64 = 8192;
 const SEGMENT_BYTES: u64 = 128 << 20;
-/// Has no divisor in common with ten million, or with that divided by a divisor of it.
+/// The step between keys in the second pass. It is coprime to ten million and to all its divisors.
 const STRIDE: u64 = 7_368_787;
-/// No bound: what is measured is how fast it can be.
+/// An effectively unlimited I/O rate, because the benchmark measures the maximum speed.
 const UNPACED: u64 = 1 << 50;
 
-/// Figures of a budget: rate, time, passes, memory.
+/// The figure names for one budget: throughput, time, passes and memory.
 type Names = [&'static str; 4];
 
-/// The default, and what all keys need at once: 24 bytes a slot, three quarters full.
+/// The memory budgets: the default, and enough for all keys in one pass (24 bytes per slot, three quarters full).
 const BUDGETS: [(usize, Names); 2] = [
     (
         COMPACTION_MEMORY_BYTES_DEFAULT,
@@ -42,12 +42,12 @@ const BUDGETS: [(usize, Names); 2] = [
     (320 << 20, ["compaction, 320 MiB", "time, 320 MiB", "passes, 320 MiB", "memory, 320 MiB"]),
 ];
 
-/// What a compaction was.
+/// The measurements of one compaction.
 struct Compacted {
     log_bytes: u64,
     taken: Duration,
     stats: CompactionStats,
-    /// How much the resident set grew at most.
+    /// The peak growth of the resident set, in bytes.
     memory: u64,
 }
 
@@ -78,7 +78,7 @@ async fn compact(place: &Path, keys: u64, memory_bytes: usize) -> anyhow::Result
     let storage = Storage::Durable { dir: place.join("partition"), recycle: place.join("recycle") };
     let config = PartitionConfig {
         segment_bytes: SEGMENT_BYTES,
-        // So that the last segment can be closed, too.
+        // A short segment age allows the last segment to be closed too.
         life: Life { segment_age: Some(Duration::from_millis(1)), ..Life::default() },
         ..PartitionConfig::new(LogId::new(1), PartitionId::new(0), storage)
     };
@@ -94,11 +94,11 @@ async fn compact(place: &Path, keys: u64, memory_bytes: usize) -> anyhow::Result
     let taken = time::now().since(began);
     let memory = resident(false).await?.saturating_sub(before);
     let stats = partition.compaction_stats();
-    // The last record of a segment is kept, also if it is an older one.
+    // Compaction keeps the last record of each segment, even if it is superseded.
     let kept = stats.replaced_segments + 1;
     anyhow::ensure!(
         stats.removed_records + kept >= keys,
-        "only {} of {keys} older records went: {stats:?}",
+        "compaction removed only {} of {keys} superseded records: {stats:?}",
         stats.removed_records
     );
     partition.close().await;
@@ -129,12 +129,13 @@ async fn fill_twice(partition: &Partition, keys: u64) -> anyhow::Result<()> {
     .await
 }
 
-/// Bytes of this process in memory: now, after which the peak counts anew, or at the peak since then.
+/// Returns this process's resident set size in bytes. If `now` is set, returns the current size and resets the peak.
+/// Otherwise returns the peak since that reset.
 async fn resident(now: bool) -> anyhow::Result<u64> {
     let looked = spawn_blocking(move || -> std::io::Result<u64> {
         let status = std::fs::read_to_string("/proc/self/status")?;
         if now {
-            // See proc(5): 5 resets the peak.
+            // Writing 5 resets the peak; see proc(5).
             std::fs::write("/proc/self/clear_refs", "5")?;
         }
         let field = if now { "VmRSS:" } else { "VmHWM:" };

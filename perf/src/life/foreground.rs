@@ -1,8 +1,9 @@
-//! What a compaction costs the foreground: ingest beside one that runs and beside none, in turn, on one server.
+//! Measures the impact of compaction on foreground traffic, by alternating ingest with and without a running compaction
+//! on one server.
 //!
-//! The server is at its defaults: compaction is of the background class and reads and writes no more than
-//! `housekeeping.io_bytes_per_second`. Both loads find a second log with the same records; only that its compaction was
-//! switched on tells them apart. What the server's process wrote beside the load says that the compaction did run.
+//! The server uses its defaults: compaction runs in the background class, and its I/O is limited to
+//! `housekeeping.io_bytes_per_second`. Both runs have a second log with the same records, and differ only in whether
+//! its compaction is enabled. The server's disk reads during the load confirm that the compaction ran.
 
 use std::time::Duration;
 
@@ -18,23 +19,24 @@ use crate::run::{self, Setting, administer};
 use crate::scenario::{Arrivals, Scenario, built_in};
 use crate::usage::disk_read_bytes;
 
-/// The log that is compacted.
+/// The name of the log that is compacted.
 const LOG: &str = "pyralog-bench-keys";
-/// Records of it, of some 50 bytes: 256 MiB, which at 64 MiB/s are read twice and written half in ten seconds.
+/// The number of records in that log, at about 50 bytes each. At 64 MiB/s, reading these 256 MiB twice and writing half
+/// of them takes ten seconds.
 const RECORDS: u64 = 5_000_000;
 const VALUE_BYTES: usize = 26;
-/// Each key is there five times.
+/// The number of distinct keys. Each occurs five times.
 const KEYS: u64 = RECORDS / 5;
-/// Records until the client's tasks may run.
+/// The number of records sent between two yields to the client's tasks.
 const TURN: u64 = 1024;
-/// How long each load lasts.
+/// The duration of each load run.
 const SLICE: Duration = Duration::from_secs(3);
-/// From the switch until it is measured.
+/// The delay between enabling compaction and starting the measurement.
 const SETTLE: Duration = Duration::from_millis(300);
-/// About half of what a core takes.
+/// The paced rate in records per second, about half of what one core can ingest.
 const PACED: f64 = 400_000.0;
 
-/// Figures of a load: without and with a compaction.
+/// The figure names of a load, each without and with a compaction.
 struct Names {
     rate: [&'static str; 2],
     p50: [&'static str; 2],
@@ -56,9 +58,9 @@ const OPEN: Names = Names {
 };
 const READ: &str = "compaction reads meanwhile";
 
-/// A load of frames that were built before: as much as goes, or at a rate.
+/// Returns a scenario that sends prebuilt frames, either as fast as possible or at a paced rate.
 fn scenario(bench: &Bench<'_>, is_paced: bool) -> Result<Scenario, Failure> {
-    let frames = built_in("ingest-1k-synced-frames").expect("it comes with the program")?;
+    let frames = built_in("ingest-1k-synced-frames").expect("the scenario is built in")?;
     let arrivals = if is_paced { Arrivals::Poisson { rate: PACED } } else { frames.arrivals };
     let per_arrival = if is_paced { 100 } else { frames.per_arrival };
     let (warm_up, measure) = (bench.span(SETTLE), bench.span(SLICE));
@@ -105,7 +107,7 @@ fn note(bench: &mut Bench<'_>, names: &Names, side: usize, run: &Run) {
     bench.figures.add(names.cpu[side], "%", busy * 100.0);
 }
 
-/// One load beside the other log, compacted or not, and megabytes a second that the server read from the disk.
+/// Runs one load while the second log exists, with or without compaction. Also returns the server's disk reads in MB/s.
 fn beside(
     bench: &mut Bench<'_>,
     scenario: &Scenario,
@@ -121,7 +123,7 @@ fn beside(
     let read_bytes = || setting.server_pid.map_or(0, disk_read_bytes);
     let before = read_bytes();
     let run = run::scenario(scenario, 0, setting, &mut bench.live)?;
-    // The load reads nothing.
+    // The load itself causes no disk reads, so these come from the compaction.
     let read = read_bytes().saturating_sub(before);
     administer(async { remove(&connect(&setting.address).await?, LOG).await })?;
     let seconds = (scenario.warm_up + scenario.measure).as_secs_f64();
@@ -147,7 +149,7 @@ async fn fill(address: &str, records: u64) -> Result<(), Failure> {
     producer.close().await.map_err(said)
 }
 
-/// Has the log compacted from now on.
+/// Enables compaction for the log.
 async fn switch_on(address: &str) -> Result<(), Failure> {
     let changes = LogChanges { compaction: Some(true), ..LogChanges::default() };
     let altered = connect(address).await?.alter_log(LOG, changes).await;

@@ -1,9 +1,10 @@
-//! What hashing costs synced ingest: the same load on logs with and without proofs, in turn, on one server.
+//! Measures the cost of hashing for synced ingest, by alternating the same load on logs with and without proofs on one
+//! server.
 //!
-//! The server's core has the first CPU. The thread that hashes has the others, unless `--server-cpus` names one alone: then the
-//! core hashes, when it has nothing else to do. The load has the others as well, so with two CPUs none is free for the
-//! thread. Two things are measured besides for that: a load that leaves most of its CPU idle, and a core without any load.
-//! The server's core does not spin: what it uses is work.
+//! The server's core uses the first CPU, and the hashing thread uses the others. If `--server-cpus` names only one CPU,
+//! the core does the hashing when it is otherwise idle. The load generator also uses the other CPUs, so with two CPUs
+//! none is free for the hashing thread. Two more cases are therefore measured: a load that leaves most of its CPU idle,
+//! and a core without a load generator. The server's core does not spin, so all its CPU time is real work.
 
 mod alone;
 
@@ -21,14 +22,14 @@ use crate::run::{self, Setting, administer};
 use crate::scenario::{Arrivals, Proofs, Scenario, built_in};
 use crate::usage::disk_read_bytes;
 
-/// The figures of a level.
+/// The figure names for one integrity level.
 struct Names {
     rate: &'static str,
     ack: &'static str,
-    /// Processor time of the server's core, and of all its threads.
+    /// The CPU time of the server's core. `threads` is the CPU time of all its threads.
     core: &'static str,
     threads: &'static str,
-    /// What the server had from the disk.
+    /// The bytes that the server read from disk.
     read: &'static str,
     paced_core: &'static str,
     paced_ack: &'static str,
@@ -76,26 +77,27 @@ const LAG: &str = "lag when the load ends";
 const CAUGHT_UP: &str = "all of it hashed after";
 const COVERED: &str = "checkpoint over all after";
 
-/// Records a second of the load that leaves most of its CPU idle: an eighth of what the server takes.
+/// The paced rate in records per second, which leaves the load generator's CPU mostly idle. It is an eighth of the
+/// server's capacity.
 const PACED: f64 = 200_000.0;
-/// How long each level is loaded in a round.
+/// The duration of the load for each level in a round.
 const SLICE: Duration = Duration::from_secs(3);
-/// Between two looks at the tree.
+/// The interval at which the Merkle tree's state is polled.
 const LOOK: Duration = Duration::from_millis(2);
-/// Longest time for a tree to catch up.
+/// The maximum time to wait for the Merkle tree to catch up.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// How the tree came after the load.
+/// The Merkle tree's lag at the end of the load, and the time that it needed to catch up.
 struct Lag {
     records: u64,
     caught_up: Duration,
     covered: Duration,
 }
 
-/// The load: batches built before, so that the load's CPU is not what is measured.
+/// Returns the load scenario. It sends prebuilt batches, so that the load generator's CPU is not the bottleneck.
 fn scenario(bench: &Bench<'_>, integrity: Proofs) -> Result<Scenario, Failure> {
     let name = "ingest-1k-synced-frames";
-    let frames = built_in(name).expect("it comes with the program")?;
+    let frames = built_in(name).expect("the scenario is built in")?;
     let (warm_up, measure) = (bench.span(Duration::from_millis(500)), bench.span(SLICE));
     let spin = Duration::ZERO;
     Ok(Scenario { integrity, warm_up, measure, measure_bytes: 0, spin, ..frames })
@@ -103,7 +105,7 @@ fn scenario(bench: &Bench<'_>, integrity: Proofs) -> Result<Scenario, Failure> {
 
 pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
     let server = bench.grounds.serve_on_all(&scenario(bench, Proofs::None)?)?;
-    // Each log is written over the blocks of the one before; the first has none.
+    // Each log reuses the blocks of the previous one. The first log cannot, so round 0 is discarded.
     for round in 0..=bench.rounds {
         for turn in 0..LEVELS.len() {
             let (level, names) = &LEVELS[(turn + round as usize) % LEVELS.len()];
@@ -142,7 +144,7 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
     alone::measure(bench)
 }
 
-/// A load; bytes that the server had from the disk meanwhile, and how its tree came after it.
+/// Runs one load. Also returns the bytes that the server read from disk meanwhile, and the lag of the Merkle tree.
 fn loaded(
     bench: &mut Bench<'_>,
     setting: &Setting,
@@ -176,7 +178,7 @@ fn note(bench: &mut Bench<'_>, names: &Names, full: &Run, paced: &Run) {
     figures.add(names.paced_ack, "ms", to_f64(ack(paced)) / 1e6);
 }
 
-/// Waits until everything is hashed, and then until a checkpoint says so.
+/// Waits until all records are hashed, and then until a checkpoint covers them.
 async fn lag(address: &str, log: &str) -> Result<Lag, Failure> {
     let client = connect(address).await?;
     let (clock, mut caught_up, mut first) = (Clock::start(), None, None);
@@ -185,7 +187,7 @@ async fn lag(address: &str, log: &str) -> Result<Lag, Failure> {
         let state = state.map_err(|error| explain(&error))?;
         let passed = clock.elapsed();
         if let Some(fault) = state.fault {
-            return Err(anyhow::anyhow!("the tree stands still: {fault}").into());
+            return Err(anyhow::anyhow!("the Merkle tree has stopped advancing: {fault}").into());
         }
         let records = *first.get_or_insert(state.lag_records);
         if state.lag_records == 0 {
@@ -196,7 +198,7 @@ async fn lag(address: &str, log: &str) -> Result<Lag, Failure> {
             }
         }
         if passed > PATIENCE {
-            return Err(anyhow::anyhow!("the tree did not catch up within a minute").into());
+            return Err(anyhow::anyhow!("the Merkle tree did not catch up within a minute").into());
         }
         tokio::time::sleep(LOOK).await;
     }

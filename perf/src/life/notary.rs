@@ -1,7 +1,7 @@
-//! Commitments into a signed log with one partition, until a signed checkpoint holds them all.
+//! Measures appending commitments to a signed log with one partition, until a signed checkpoint covers them all.
 //!
-//! A commitment is what `pyralog notarize` writes: 40 bytes that bind a salt and the hash, length and name of a file.
-//! The hash of the file itself is not counted: it is whatever BLAKE3 takes for it.
+//! A commitment is the record that `pyralog notarize` writes: 40 bytes that bind a salt and a file's hash, length and
+//! name. Hashing the file itself is not measured, because it depends only on the speed of BLAKE3.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -23,13 +23,13 @@ const MADE: &str = "commitments made alone";
 const ACKNOWLEDGED: &str = "notarised, acknowledged";
 const COVERED: &str = "notarised, in a signed root";
 
-/// Commitments of a round.
+/// The number of commitments per round.
 const COUNT: u64 = 10_000_000;
-/// Commitments until the client's tasks may run.
+/// The number of commitments sent between two yields to the client's tasks.
 const TURN: u64 = 1024;
-/// Between two looks at the checkpoint.
+/// The interval at which the signed checkpoint is polled.
 const LOOK: Duration = Duration::from_millis(2);
-/// Longest time for a checkpoint over all of them.
+/// The maximum time to wait for a signed checkpoint that covers all commitments.
 const PATIENCE: Duration = Duration::from_mins(1);
 
 pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
@@ -52,7 +52,7 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The value of a record about a file that nobody has.
+/// Returns the record value of a commitment to a fictitious file.
 fn commitment(rng: &mut fastrand::Rng, number: u64) -> Vec<u8> {
     let (mut salt, mut hash) = ([0; 32], [0; 32]);
     rng.fill(&mut salt);
@@ -69,7 +69,8 @@ fn made(count: u64) -> Duration {
     clock.elapsed()
 }
 
-/// Time until all were acknowledged, and until a signed checkpoint holds them.
+/// Appends `count` commitments. Returns the time until all were acknowledged, and until a signed checkpoint covered
+/// them.
 async fn notarise(address: &str, count: u64) -> Result<(Duration, Duration), Failure> {
     let client = connect(address).await?;
     remove(&client, LOG).await?;
@@ -100,13 +101,13 @@ async fn until_signed(client: &Client, count: u64, clock: Clock) -> Result<(), F
     loop {
         let state = client.checkpoint(LOG, PartitionId::new(0)).await;
         let state = state.map_err(|error| explain(&error))?;
-        // Its signature was checked when it was read.
+        // The client verified the signature when it read the checkpoint.
         if state.signed.is_some_and(|signed| signed.checkpoint().end_offset.get() >= count) {
             return Ok(());
         }
         if clock.elapsed().saturating_sub(began) > PATIENCE {
             return Err(
-                anyhow::anyhow!("no checkpoint over {count} records within a minute").into()
+                anyhow::anyhow!("no signed checkpoint covered {count} records within a minute").into()
             );
         }
         tokio::time::sleep(LOOK).await;

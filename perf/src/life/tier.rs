@@ -1,9 +1,11 @@
-//! Reads of segments in an object store, beside reads of the same objects through the store's own client, in turn.
+//! Compares reads of tiered segments through the log with reads of the same objects through the object store's own
+//! client.
 //!
-//! The store is a local directory. What it gives depends on whether the kernel has the files in memory, so both are
-//! measured: *cold* is after the kernel was told to forget them, *warm* right after a read of all. The log reads from the
-//! first offset on, as a server does for a reader far behind, and checks every batch; the client reads the same objects by the same ranges of
-//! 1 MiB, as many at once as the log fetches ahead, on as many threads as the server has for it, and looks at nothing.
+//! The store is a local directory. Its speed depends on whether the files are in the page cache, so both cases are
+//! measured: *cold* after evicting the files, and *warm* right after reading them all. The log reads from the first
+//! offset and verifies every batch, as a server does for a lagging consumer. The client reads the same objects in the
+//! same 1 MiB ranges, with the same concurrency as the log's read-ahead and the same number of threads as the server.
+//! It does not inspect the data.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -33,19 +35,19 @@ use crate::failure::Failure;
 use crate::quantity::to_f64;
 use crate::server::pin;
 
-/// Bytes of values in the store.
+/// The total bytes of values in the store.
 const BYTES: u64 = 1 << 30;
-/// What the objects of segments end with.
+/// The file extension of segment objects.
 const SEGMENT: &str = "seg";
 const SEGMENT_BYTES: u64 = 256 << 20;
-/// No bound: uploads are not what is measured.
+/// An effectively unlimited I/O rate, because uploads are not measured.
 const UNPACED: u64 = 1 << 50;
 
-/// Figures: of the store's client, of the log.
+/// The figure names for the store's client and for the log.
 const COLD: [&str; 2] = ["store read, cold", "tiered segment read, cold"];
 const WARM: [&str; 2] = ["store read, warm", "tiered segment read, warm"];
 
-/// Samples of a round: name, bytes a second.
+/// The samples of a round, each a figure name and bytes per second.
 type Samples = Vec<(&'static str, f64)>;
 
 pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
@@ -54,11 +56,11 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
     let scratch = scratch(&bench.grounds.parent)?;
     let (place, rounds) = (scratch.path().to_owned(), bench.rounds);
     let objects = place.join("objects");
-    std::fs::create_dir_all(&objects).context("no directory for objects")?;
+    std::fs::create_dir_all(&objects).context("cannot create the directory for objects")?;
     let url = format!("file://{}", objects.display());
-    // Its threads are bound as the one that starts them.
+    // The store's threads inherit the CPU affinity of the thread that starts them.
     pin(&bench.grounds.load_cpus)?;
-    let store = Store::open(&StoreConfig::new(&url), 1).context("no store")?;
+    let store = Store::open(&StoreConfig::new(&url), 1).context("cannot open the object store")?;
     let load_cpus = bench.grounds.load_cpus.clone();
     let work = move |core| async move {
         let log = Log::make(&core, &store, &place, bytes, load_cpus).await?;
@@ -79,15 +81,15 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A partition of which all closed segments are in the store only.
+/// A partition whose closed segments exist only in the object store.
 struct Log {
     partition: Partition,
     tier: Tier,
-    /// Where the objects are.
+    /// The directory of the object store.
     objects: PathBuf,
-    /// Bytes of its segments there.
+    /// The total bytes of the segments in the object store.
     bytes: u64,
-    /// CPUs of the store's threads.
+    /// The CPUs of the store's threads.
     load_cpus: Vec<u32>,
 }
 
@@ -123,7 +125,7 @@ impl Log {
         .await?;
         let unbound = Pace::new(UNPACED);
         while partition.tier(&unbound).await? {}
-        // What was uploaded last leaves the directory now.
+        // One more pass deletes the local copy of the last uploaded segment.
         partition.tier(&unbound).await?;
         let used = partition.tier_use();
         anyhow::ensure!(used.waiting == 0 && used.remote_only == used.segments, "{used:?}");
@@ -131,7 +133,7 @@ impl Log {
         Ok(Self { partition, tier, objects: place.join("objects"), bytes, load_cpus })
     }
 
-    /// Each by each, in an order that changes.
+    /// Measures both read paths, cold and warm, in an order that alternates between rounds.
     async fn round(&self, round: u32) -> anyhow::Result<Samples> {
         let mut samples = Samples::new();
         for (names, is_cold) in [(COLD, true), (WARM, false)] {
@@ -147,35 +149,35 @@ impl Log {
         Ok(samples)
     }
 
-    /// Through the log.
+    /// Reads the tiered segments through the log, and returns the bytes and the elapsed time.
     async fn read(&self) -> anyhow::Result<(u64, Duration)> {
         let before = self.tier.stats().downloaded_bytes;
         let (mut next, mut bytes) = (Offset::ZERO, 0);
         let began = time::now();
-        // The rest is in the segment that is still written.
+        // Stop at the end of the tiered data, because the remaining records are in the active segment.
         while bytes + FETCH_READ_BYTES_MAX as u64 <= self.bytes {
             let read = self.partition.read(next, FETCH_READ_BYTES_MAX).await?;
-            anyhow::ensure!(read.next_offset > next, "a read of nothing at {next}");
+            anyhow::ensure!(read.next_offset > next, "the read at offset {next} returned no records");
             (next, bytes) = (read.next_offset, bytes + read.len() as u64);
         }
         let taken = time::now().since(began);
         let loaded = self.tier.stats().downloaded_bytes - before;
-        // Blocks that are still held from the round before are not fetched again.
+        // Blocks that are still cached from the previous round are not downloaded again.
         anyhow::ensure!(
             loaded + TIER_CACHE_BYTES_DEFAULT >= bytes,
-            "{loaded} bytes were fetched of {bytes}"
+            "only {loaded} of {bytes} bytes were downloaded"
         );
         Ok((bytes, taken))
     }
 
-    /// Through the client alone.
+    /// Reads the objects through the store's client, and returns the bytes and the elapsed time.
     async fn direct(&self) -> anyhow::Result<(u64, Duration)> {
         let (objects, load_cpus) = (self.objects.clone(), self.load_cpus.clone());
         let reading = move || {
             pin(&load_cpus)?;
             direct(&objects)
         };
-        // On a thread of its own, which may be bound.
+        // Use a separate thread, so that it can be pinned.
         blocking(move || match std::thread::spawn(reading).join() {
             Ok(read) => read,
             Err(_) => anyhow::bail!("the reading thread panicked"),
@@ -190,7 +192,7 @@ async fn blocking<T: Send + 'static>(
     spawn_blocking(call).await.map_err(|panicked| anyhow::anyhow!("{panicked}"))?
 }
 
-/// Makes the kernel forget the objects, or know them.
+/// Evicts the objects from the page cache if `is_cold` is set, and loads them into it otherwise.
 fn prepare(objects: &Path, is_cold: bool) -> anyhow::Result<()> {
     for path in files(objects)? {
         let mut file = std::fs::OpenOptions::new().read(true).open(&path)?;
@@ -203,7 +205,7 @@ fn prepare(objects: &Path, is_cold: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The files below a directory, but for indexes.
+/// Lists the segment files under a directory, without the indexes.
 fn files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory)? {
@@ -218,7 +220,7 @@ fn files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Reads all objects by ranges, and says how many bytes there were.
+/// Reads all segment objects in ranges, and returns the bytes and the elapsed time.
 fn direct(objects: &Path) -> anyhow::Result<(u64, Duration)> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).build()?;
     let store = LocalFileSystem::new_with_prefix(objects)?;

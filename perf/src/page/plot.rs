@@ -1,50 +1,50 @@
-//! Lines over two axes, as SVG that is drawn without a script.
+//! Renders line charts as SVG that needs no script.
 
 use std::fmt::Write as _;
 
 use crate::quantity::{many, ns_human};
 use crate::table::escape;
 
-/// Size of the area for lines, and the room for labels at its left and below it.
+/// The width of the plot area. `HEIGHT` is its height, and `LEFT` is the margin for labels on its left.
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 200.0;
 const LEFT: f64 = 60.0;
 
-/// Colours that there are.
+/// The number of available colours.
 pub(super) const HUES: usize = 8;
 
-/// How values are laid out along an axis.
+/// The scale of an axis.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Axis {
-    /// Seconds from 0 to this.
+    /// A linear scale of seconds, from 0 to the given value.
     Seconds(f64),
-    /// Things a second, from 0 to this.
+    /// A linear scale of items per second, from 0 to the given value.
     Rate(f64),
-    /// Nanoseconds by their logarithm, from and to.
+    /// A logarithmic scale of nanoseconds, between the given bounds.
     Latency(f64, f64),
-    /// Quantiles: 90 % and 99 % are as far apart as 99 % and 99.9 %. Up to so many nines.
+    /// A quantile scale up to the given number of nines, on which 90 % and 99 % are as far apart as 99 % and 99.9 %.
     Nines(f64),
 }
 
 /// One line of a plot.
 pub(super) struct Line {
-    /// Its name, for the legend.
+    /// The name shown in the legend.
     pub(super) name: String,
-    /// Its colour.
+    /// The index of the line's colour.
     pub(super) hue: usize,
-    /// Whether it has dashes.
+    /// True if the line is dashed.
     pub(super) is_dashed: bool,
-    /// Its points, in the units of the axes.
+    /// The points, in the units of the axes.
     pub(super) points: Vec<(f64, f64)>,
 }
 
-/// 1, 2 and 5 of every power of ten that an axis can need.
+/// Returns 1, 2 and 5 times every power of ten that an axis can need.
 fn round_numbers() -> impl Iterator<Item = f64> {
     (-3..15).flat_map(|power| [1.0, 2.0, 5.0].map(|digit| digit * 10_f64.powi(power)))
 }
 
 impl Axis {
-    /// An axis of latencies that has room for the heights of all these lines.
+    /// Returns a latency axis that covers the y values of all `lines`.
     pub(super) fn around(lines: &[Line]) -> Self {
         let heights = || lines.iter().flat_map(|line| &line.points).map(|point| point.1);
         let (least, most) = (heights().fold(f64::MAX, f64::min), heights().fold(1.0, f64::max));
@@ -53,7 +53,7 @@ impl Axis {
         Self::Latency(low.unwrap_or(1.0), high.unwrap_or(1e15))
     }
 
-    /// From 0 to 1.
+    /// Returns the position of `value` on the axis, from 0 to 1.
     fn place(self, value: f64) -> f64 {
         let place = match self {
             Self::Seconds(most) | Self::Rate(most) => value / most,
@@ -63,7 +63,7 @@ impl Axis {
         if place.is_nan() { 0.0 } else { place.clamp(0.0, 1.0) }
     }
 
-    /// Values with their labels.
+    /// Returns the tick values with their labels.
     fn ticks(self) -> Vec<(f64, String)> {
         let even = |most: f64| {
             let step = round_numbers().find(|step| *step >= 1.0 && most / step <= 5.0);
@@ -88,7 +88,7 @@ impl Axis {
     }
 }
 
-/// A figure with these lines.
+/// Renders `lines` as an HTML figure with a title and a legend.
 pub(super) fn figure(title: &str, x: Axis, y: Axis, lines: &[Line]) -> String {
     let mut svg = String::new();
     for (value, label) in y.ticks() {
@@ -98,7 +98,7 @@ pub(super) fn figure(title: &str, x: Axis, y: Axis, lines: &[Line]) -> String {
             "<path d=\"M0 {at:.1}H{WIDTH}\"/><text x=\"-6\" y=\"{:.1}\" text-anchor=\"end\">{label}</text>",
             at + 4.0
         )
-        .expect("a string takes all");
+        .expect("writing to a String cannot fail");
     }
     for (value, label) in x.ticks() {
         let at = x.place(value) * WIDTH;
@@ -107,7 +107,7 @@ pub(super) fn figure(title: &str, x: Axis, y: Axis, lines: &[Line]) -> String {
             "<path d=\"M{at:.1} 0V{HEIGHT}\"/><text x=\"{at:.1}\" y=\"{}\" text-anchor=\"middle\">{label}</text>",
             HEIGHT + 16.0
         )
-        .expect("a string takes all");
+        .expect("writing to a String cannot fail");
     }
     let mut legend = String::new();
     for line in lines {
@@ -117,14 +117,14 @@ pub(super) fn figure(title: &str, x: Axis, y: Axis, lines: &[Line]) -> String {
         });
         let mut places: Vec<_> = places.collect();
         if let [one] = &places[..] {
-            // A line of no length with round ends is a dot.
+            // Repeat the single point, because a zero-length line with round caps is drawn as a dot.
             places.push(one.clone());
         }
         let places = places.join(" ");
         write!(svg, "<polyline class=\"{class}\" points=\"{places}\"/>")
-            .expect("a string takes all");
+            .expect("writing to a String cannot fail");
         write!(legend, " <span class=\"{class}\">{}</span>", escape(&line.name))
-            .expect("a string takes all");
+            .expect("writing to a String cannot fail");
     }
     format!(
         "<figure><figcaption><b>{title}</b>{legend}</figcaption><svg viewBox=\"-{LEFT} -8 {} {}\" role=\"img\" \

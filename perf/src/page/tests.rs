@@ -1,10 +1,10 @@
-//! What a page shows, and what it must not.
+//! Tests what the HTML page must and must not contain.
 
 use super::{Axis, html};
 use crate::result::{Latency, ResultFile, Second, Totals};
 use crate::sample;
 
-/// The page of one repetition of everything, after a change.
+/// Renders a sample result with one repetition of each scenario, after applying `change`.
 fn page_after(change: impl FnOnce(&mut ResultFile)) -> String {
     let mut file = sample::file(1, 1);
     change(&mut file);
@@ -47,7 +47,7 @@ fn several_results_are_drawn_over_each_other_and_compared() {
     }
 }
 
-/// Every text of a file is put where it could do harm. None comes out as an element, an attribute or the end of one.
+/// Puts hostile markup in every text field of a result. None of it may open or close an element or an attribute.
 #[test]
 fn no_text_of_a_file_becomes_markup() {
     const EVIL: &str = "</pre><script>alert(1)</script><img src=x onerror=alert(1)>\"'>&";
@@ -81,7 +81,7 @@ fn no_text_of_a_file_becomes_markup() {
     for tag in ["<script", "<img", "onerror=alert(1)>\""] {
         assert!(!page.contains(tag), "{tag}");
     }
-    // Elements that are opened are closed, in order: a page that a stray quote broke would not be.
+    // Check that all elements are closed in order, which would fail if a stray quote had broken the page.
     let mut open = Vec::new();
     for tag in page.split_once("<body>").unwrap().1.split('<').skip(1) {
         let end = |letter: char| !letter.is_alphanumeric() && letter != '/';
@@ -96,7 +96,7 @@ fn no_text_of_a_file_becomes_markup() {
     assert_eq!(open, Vec::<&str>::new());
 }
 
-/// A run that did nothing has no rate, latency or share.
+/// A run that completed no records has no rate, latency or share.
 #[test]
 fn a_run_in_which_nothing_happened_is_drawn() {
     let page = page_after(|file| {

@@ -1,10 +1,10 @@
-//! Rounded forms for tables, reports and progress bars; none of them is meant to be read back.
+//! Rounded number formats for tables, reports and progress bars. They are not meant to be parsed.
 
 use std::time::Duration;
 
 use super::{nanoseconds, to_f64};
 
-/// A count with thousands separated: `3,000,000`.
+/// Formats a count with thousands separators: `3,000,000`.
 #[must_use]
 pub fn count_human(count: u64) -> String {
     let digits = count.to_string();
@@ -18,7 +18,7 @@ pub fn count_human(count: u64) -> String {
     out
 }
 
-/// `1 log`, `1,200 logs`, `2 batches`, `0 entries`.
+/// Formats a count with a singular or plural noun: `1 log`, `1,200 logs`, `2 batches`, `0 entries`.
 #[must_use]
 pub fn counted(count: u64, what: &str) -> String {
     let number = count_human(count);
@@ -32,57 +32,57 @@ pub fn counted(count: u64, what: &str) -> String {
     }
 }
 
-/// Bytes in decimal units, as disks and networks are sold: `512 MB`.
+/// Formats bytes in decimal units, as is usual for disks and networks: `512 MB`.
 #[must_use]
 pub fn bytes_human(bytes: u64) -> String {
     self::bytes(to_f64(bytes))
 }
 
-/// The same of a measured amount.
+/// Formats a measured, possibly fractional number of bytes in decimal units.
 #[must_use]
 pub fn bytes(value: f64) -> String {
     scaled(value, &[(1e12, " TB"), (1e9, " GB"), (1e6, " MB"), (1e3, " kB"), (1.0, " B")])
 }
 
-/// How many of something a measurement found: `5.62 M`.
+/// Formats a measured count with an SI prefix: `5.62 M`.
 #[must_use]
 pub fn many(value: f64) -> String {
     scaled(value, &[(1e9, " G"), (1e6, " M"), (1e3, " k"), (1.0, "")])
 }
 
-/// A rate of `count` things in `elapsed`, as a whole number per second; zero if no time passed.
+/// Returns `count` divided by `elapsed` as a whole number per second, or zero if no time passed.
 #[must_use]
 pub fn rate_human(count: u64, elapsed: Duration) -> u64 {
     let rate = (u128::from(count) * 1_000_000_000).checked_div(elapsed.as_nanos());
     u64::try_from(rate.unwrap_or(0)).unwrap_or(u64::MAX)
 }
 
-/// A latency in the unit that fits: `420 us`, `1.30 ms`, `2.00 s`.
+/// Formats a latency in a suitable unit: `420 us`, `1.30 ms`, `2.00 s`.
 #[must_use]
 pub fn duration_human(duration: Duration) -> String {
     ns_human(to_f64(nanoseconds(duration)))
 }
 
-/// The same of a number of nanoseconds.
+/// Formats a latency given in nanoseconds, in a suitable unit.
 #[must_use]
 pub fn ns_human(value: f64) -> String {
     scaled(value, &[(1e9, " s"), (1e6, " ms"), (1e3, " us"), (1.0, " ns")])
 }
 
-/// Seconds with two decimals, for how long a command took: `4.21 s`.
+/// Formats a command's running time as seconds with two decimals: `4.21 s`.
 #[must_use]
 pub fn seconds_human(duration: Duration) -> String {
     format!("{:.2} s", duration.as_secs_f64())
 }
 
-/// A share of 1: `61 %`, with one digit more below a tenth.
+/// Formats a fraction as a percentage, such as `61 %`, with one decimal below 10 %.
 #[must_use]
 pub fn percent(share: f64) -> String {
     let value = share * 100.0;
     if value.abs() < 9.95 { format!("{value:.1} %") } else { format!("{value:.0} %") }
 }
 
-/// Three digits without a unit: `1.63`.
+/// Formats a number with about three significant digits and no unit: `1.63`.
 #[must_use]
 pub fn ratio(value: f64) -> String {
     match value.abs() {
@@ -93,7 +93,8 @@ pub fn ratio(value: f64) -> String {
     }
 }
 
-/// In the largest unit of which there is at least one after rounding. What has no smaller unit is not divided.
+/// Formats `value` in the largest unit in which it rounds to at least 1. A whole number in the base unit gets no
+/// decimals.
 fn scaled(value: f64, units: &[(f64, &str)]) -> String {
     let found = units.iter().find(|(size, _)| value.abs() / size >= 0.9995);
     match found.or(units.last()) {

@@ -1,4 +1,4 @@
-//! Files that are results, and the many that are not.
+//! Tests reading valid result files and rejecting invalid ones.
 
 use std::path::Path;
 
@@ -80,7 +80,7 @@ fn what_contradicts_itself_is_refused() {
         |text: &str| first(&format!("scenario \"ingest-1k-synced\", repetition 0: {text}"));
     assert_eq!(
         refusal_after(|file| file.runs[7].repetition = 0),
-        first("scenario \"ingest-1k-synced\", repetition 0: is there twice")
+        first("scenario \"ingest-1k-synced\", repetition 0: appears twice")
     );
     assert_eq!(
         refusal_after(|file| file.runs[0].measured_seconds = -1.0),
@@ -112,15 +112,15 @@ fn what_contradicts_itself_is_refused() {
     );
     assert_eq!(
         refusal_after(|file| file.ceilings.push(file.ceilings[0].clone())),
-        first("the ceiling TcpReceive is there twice")
+        first("the ceiling TcpReceive appears twice")
     );
     assert_eq!(
         refusal_after(|file| file.runs[0].generator.cpu_seconds = -1.0),
-        of_run("processor time below 0")
+        of_run("negative CPU time")
     );
     assert_eq!(
         refusal_after(|file| file.runs[0].steal = Some(1.5)),
-        of_run("steal is below 0 or above all there is")
+        of_run("steal is outside the range 0 to 1")
     );
 }
 

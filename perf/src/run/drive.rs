@@ -1,4 +1,4 @@
-//! One pass over a scenario: starts the threads, lets them begin together, watches until they end.
+//! Executes one pass of a scenario: spawns the load threads, starts them together, and monitors them until they finish.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,51 +25,51 @@ use crate::scenario::{Arrivals, Driver, Scenario, Workload};
 use crate::server::pin;
 use crate::usage::{Snapshot, Ticks};
 
-/// From the start signal to the beginning of a run: enough for every thread to see it.
+/// The delay between the start signal and the start of the run, long enough for every thread to see the signal.
 const START_DELAY: Duration = Duration::from_millis(20);
 
-/// How often the watching thread looks around.
+/// The polling interval of the monitoring thread.
 const LOOK_AROUND: Duration = Duration::from_millis(100);
 
-/// What is to be done.
+/// The parameters of one pass of a scenario.
 #[derive(Clone, Debug)]
 pub(super) struct Job {
     pub(super) scenario: Scenario,
     pub(super) setting: Setting,
     pub(super) log: String,
-    /// Time after the end for what is left.
+    /// The time allowed after the end for outstanding records.
     pub(super) drain: Duration,
 }
 
-/// What a thread tells the watching one.
+/// A message from a load thread to the monitoring thread.
 pub(super) enum Event {
-    /// It is connected and waits for the start.
+    /// The thread is connected and waits for the start signal.
     Ready,
-    /// Seconds that it has finished.
+    /// The statistics of the seconds that the thread has completed.
     Slices(Vec<Slice>),
-    /// It has ended.
+    /// The thread has finished.
     Done(Box<Recorded>),
-    /// It cannot go on.
+    /// The thread has failed and cannot continue.
     Failed(Failure),
 }
 
-/// What a thread of the load is given.
+/// The context of a load thread.
 #[derive(Clone)]
 pub(super) struct Load {
     pub(super) job: Arc<Job>,
     pub(super) events: UnboundedSender<Event>,
-    /// The clock of the run, once it begins. Closed when the threads may end.
+    /// The run's clock, which is set when the run starts. The channel closes when the threads may exit.
     pub(super) started: watch::Receiver<Option<Clock>>,
     pub(super) progress: Arc<Progress>,
 }
 
 impl Load {
-    /// Tells the watching thread. If that is gone, the run is over anyway.
+    /// Sends an event to the monitoring thread. Errors are ignored, because the run is over if that thread is gone.
     pub(super) fn tell(&self, event: Event) {
         self.events.send(event).ok();
     }
 
-    /// Waits for the start.
+    /// Waits for the start signal and returns the run's clock.
     pub(super) async fn start(&self) -> Result<Clock, Failure> {
         let mut started = self.started.clone();
         match started.wait_for(Option::is_some).await {
@@ -78,14 +78,14 @@ impl Load {
         }
     }
 
-    /// Waits until this thread may end: its processor time is looked at before.
+    /// Waits until this thread may exit, which is after its CPU time has been sampled.
     pub(super) async fn released(&self) -> Result<(), Failure> {
         let mut started = self.started.clone();
         while started.changed().await.is_ok() {}
         Ok(())
     }
 
-    /// An empty recorder of this run.
+    /// Creates an empty recorder for this run.
     pub(super) fn recorder(&self) -> Recorder {
         let scenario = &self.job.scenario;
         let start_ns = nanoseconds(scenario.warm_up);
@@ -95,7 +95,7 @@ impl Load {
     }
 }
 
-/// The latency that a workload is about.
+/// Returns the primary latency of the scenario's workload.
 pub(super) fn shown(scenario: &Scenario) -> Kind {
     match scenario.workload {
         Workload::Append | Workload::Mixed | Workload::Idle => Kind::Ack,
@@ -105,9 +105,9 @@ pub(super) fn shown(scenario: &Scenario) -> Kind {
     }
 }
 
-/// Does it.
+/// Executes `job` and returns its measurements.
 pub(super) fn drive(job: &Job, live: &mut Live) -> Result<Outcome, Failure> {
-    // The watching thread, and whatever starts from it, stays away from the server.
+    // Keep the monitoring thread, and the threads that it spawns, off the server's CPUs.
     pin(&job.setting.load_cpus)?;
     let idle =
         Idle::open(&job.setting.address, job.scenario.idle_connections, job.setting.server_pid)?;
@@ -128,7 +128,7 @@ pub(super) fn drive(job: &Job, live: &mut Live) -> Result<Outcome, Failure> {
         Watching { job, live, progress, received, left: units, seen: Seen::default() };
     let outcome = runtime.block_on(watching.run(start));
     let seen = watching.seen;
-    // The start signal is gone, so every thread ends.
+    // The start channel is closed now, so every thread exits.
     join(threads)?;
     outcome?;
     Ok(Outcome { idle: idle.cost(), ..seen.outcome(job) })
@@ -139,10 +139,10 @@ fn join(threads: Vec<JoinHandle<()>>) -> Result<(), Failure> {
     for thread in threads {
         panicked |= thread.join().is_err();
     }
-    if panicked { Err(anyhow::anyhow!("a thread of the load panicked").into()) } else { Ok(()) }
+    if panicked { Err(anyhow::anyhow!("a load thread panicked").into()) } else { Ok(()) }
 }
 
-/// What has been seen of a run.
+/// The observations collected during a run.
 #[derive(Default)]
 struct Seen {
     recorded: Recorded,
@@ -150,13 +150,13 @@ struct Seen {
     generator: Used,
     server: Used,
     machine: Ends<Ticks>,
-    /// The server's process ended.
+    /// True if the server's process exited.
     server_ended: bool,
-    /// Everybody had ended before the measured time was over.
+    /// True if all threads finished before the end of the measurement window.
     early: bool,
 }
 
-/// Where a run is.
+/// The phase of a run.
 #[derive(Clone, Copy)]
 enum Phase {
     WarmUp,
@@ -164,7 +164,7 @@ enum Phase {
     Over,
 }
 
-/// A thing as it was at the beginning and at the end of the measured part.
+/// Samples of a value at the start and at the end of the measurement window.
 struct Ends<T> {
     before: Option<T>,
     after: Option<T>,
@@ -177,7 +177,7 @@ impl<T> Default for Ends<T> {
 }
 
 impl<T> Ends<T> {
-    /// Takes `now` if it is the first at either end.
+    /// Stores `now` if it is the first sample after the start, or the first after the end.
     fn see(&mut self, now: T, phase: Phase) {
         match phase {
             Phase::Measured | Phase::Over if self.before.is_none() => self.before = Some(now),
@@ -191,7 +191,7 @@ impl<T> Ends<T> {
     }
 }
 
-/// What a process used: when it was looked at, and what was seen.
+/// The resource usage of a process: timestamped snapshots and the peak resident set size.
 #[derive(Default)]
 struct Used {
     ends: Ends<(u64, Snapshot)>,
@@ -213,13 +213,13 @@ impl Used {
     }
 }
 
-/// The watching thread.
+/// The state of the monitoring thread.
 struct Watching<'a> {
     job: &'a Job,
     live: &'a mut Live,
     progress: Arc<Progress>,
     received: UnboundedReceiver<Event>,
-    /// Threads that have not ended.
+    /// The number of load threads that are still running.
     left: usize,
     seen: Seen,
 }
@@ -228,7 +228,7 @@ impl Watching<'_> {
     async fn run(&mut self, start: watch::Sender<Option<Clock>>) -> Result<(), Failure> {
         self.ready().await?;
         let clock = Clock::start().later(START_DELAY);
-        // Nobody listens if all have failed: they say so.
+        // The send fails only if all threads have failed, and they report that themselves.
         start.send(Some(clock)).ok();
         let mut failure = None;
         let end_ns = nanoseconds(self.job.scenario.warm_up + self.job.scenario.measure);
@@ -267,13 +267,13 @@ impl Watching<'_> {
                 Some(Event::Ready) => waiting -= 1,
                 Some(Event::Failed(error)) => return Err(error),
                 Some(_) => {}
-                None => return Err(anyhow::anyhow!("a thread of the load ended").into()),
+                None => return Err(anyhow::anyhow!("a load thread exited before the run started").into()),
             }
         }
         Ok(())
     }
 
-    /// Until the next thing to look at.
+    /// Returns the time until the next poll or the next boundary of the measurement window.
     fn wait(&self, clock: Clock) -> Duration {
         let now_ns = clock.now_ns();
         let start_ns = nanoseconds(self.job.scenario.warm_up);
@@ -348,7 +348,7 @@ impl Seen {
     }
 }
 
-/// One entry for every second, also for those in which nothing was done.
+/// Returns one entry per second, including the seconds in which nothing completed.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

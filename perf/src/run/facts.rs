@@ -1,11 +1,11 @@
-//! A run's settings, and what else there is to say, in words.
+//! Describes a run's settings and additional measurements in human-readable form.
 
 use super::outcome::Outcome;
 use crate::driver::client::client_facts;
 use crate::quantity::{bytes, bytes_human, counted, duration_exact, size_exact, to_f64};
 use crate::scenario::{Driver, Level, Proofs, Scenario, Storage, Workload};
 
-/// Pairs of a name and a text.
+/// Returns the descriptions as pairs of a name and a text.
 pub(super) fn facts(scenario: &Scenario, outcome: &Outcome) -> Vec<(String, String)> {
     let mut facts = Vec::new();
     let mut fact = |name: &str, text: String| facts.push((name.to_owned(), text));
@@ -13,9 +13,9 @@ pub(super) fn facts(scenario: &Scenario, outcome: &Outcome) -> Vec<(String, Stri
         fact("about", scenario.about.clone());
     }
     let driver = match scenario.driver {
-        Driver::Client => "the client that applications use".to_owned(),
+        Driver::Client => "the client library that applications use".to_owned(),
         Driver::Frames => {
-            "frames built before, without a session: the server without the client's work"
+            "prebuilt frames without a session, to measure the server without client overhead"
                 .to_owned()
         }
     };

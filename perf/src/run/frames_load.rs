@@ -1,8 +1,8 @@
-//! Threads of the load that use bare frames: one for each producer, two in an open loop.
+//! Load threads for the `frames` driver: one per producer, or two in an open loop.
 
 #![expect(
     clippy::disallowed_types,
-    reason = "ordinary threads of the generator, which block anyway"
+    reason = "these are ordinary load generator threads, which block anyway"
 )]
 
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -19,7 +19,7 @@ use crate::scenario::Arrivals;
 use crate::schedule::{Part, Schedule};
 use crate::server::pin;
 
-/// Starts one for each producer, on the CPUs of the load in turn.
+/// Spawns one thread per producer, assigned round-robin to the load generator's CPUs.
 pub(super) fn spawn(load: &Load) -> Result<Vec<JoinHandle<()>>, Failure> {
     let cpus = &load.job.setting.load_cpus;
     let thread = |index: u32| {
@@ -31,7 +31,7 @@ pub(super) fn spawn(load: &Load) -> Result<Vec<JoinHandle<()>>, Failure> {
                 Err(failure) => load.tell(Event::Failed(failure)),
             }
             load.progress.producer_ended(0);
-            // Without a runtime there is nothing to wait with; the thread then ends at once.
+            // If no runtime can be created to wait on, the thread exits immediately.
             administer(load.released()).ok();
         };
         Builder::new().name(format!("frames-{index}")).spawn(body)
@@ -77,7 +77,7 @@ fn run_of<'a>(load: &'a Load, clock: Clock, tell: &'a mut dyn FnMut(Vec<Slice>))
     Run { clock, recorder, progress: &load.progress, tell, give_up_ns, bytes_max }
 }
 
-/// Receives an answer for everything that was sent.
+/// Receives the response to every request that was sent.
 fn receive(
     load: &Load,
     mut frames: Frames,

@@ -1,45 +1,46 @@
-//! Whether the numbers of a run may be used, decided from facts alone.
+//! Decides whether a run is valid, as a pure function of its measurements.
 
 use crate::limits::{KEPT_UP_MIN, LATENESS_MAX, THREAD_BUSY_MAX};
 use crate::quantity::{nanoseconds, ns_human, to_f64};
 use crate::result::{Latency, Totals};
 
-/// What a run asks of the server, and in what order.
+/// The kind of load that a run puts on the server.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Asked {
-    /// Nothing: it looks at an idle server.
+    /// No load: the run observes an idle server.
     Nothing,
-    /// One thing after the other.
+    /// A closed loop, in which each request waits for an earlier one.
     Closed,
-    /// Things on a schedule, until something is too slow: being too slow proves nothing.
+    /// A search, which raises a scheduled rate until it is too high. Falling behind therefore does not invalidate the
+    /// run.
     Searched,
-    /// Things on a schedule.
+    /// An open loop with a fixed schedule.
     Scheduled,
 }
 
-/// What there is to know.
+/// The measurements that determine whether a run is valid.
 pub(super) struct Facts<'a> {
     pub(super) asked: Asked,
-    /// How late the generator was by its own fault.
+    /// The lateness that the load generator itself caused.
     pub(super) late: Latency,
-    /// The latency that the workload is about.
+    /// The workload's primary latency.
     pub(super) latency: Latency,
     pub(super) totals: &'a Totals,
     pub(super) busiest_thread: f64,
     pub(super) server_ended: bool,
 }
 
-/// The decision.
+/// The validity of a run.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum Verdict {
     Valid,
     Invalid(String),
 }
 
-const MORE: &str = "give the load more CPUs (--load-cpus), larger arrivals (--per-arrival), a lower rate, or \
-                    --driver frames";
+const MORE: &str = "use more CPUs for the load (--load-cpus), larger arrivals (--per-arrival), a lower rate, or \
+     --driver frames";
 
-/// Decides. The first reason that applies is told.
+/// Checks whether a run is valid. If it is not, returns the first reason that applies.
 pub(super) fn judge(facts: &Facts) -> Verdict {
     let invalid = |why: String| Verdict::Invalid(why);
     if facts.server_ended {
@@ -47,8 +48,8 @@ pub(super) fn judge(facts: &Facts) -> Verdict {
     }
     if facts.asked != Asked::Nothing && facts.totals.records == 0 {
         let names: Vec<&str> = facts.totals.errors.keys().map(String::as_str).collect();
-        let why = if names.is_empty() { "no answer came".to_owned() } else { names.join(", ") };
-        return invalid(format!("not one record was done: {why}"));
+        let why = if names.is_empty() { "no response was received".to_owned() } else { names.join(", ") };
+        return invalid(format!("not one record completed: {why}"));
     }
     if facts.asked != Asked::Scheduled {
         return Verdict::Valid;
@@ -58,8 +59,8 @@ pub(super) fn judge(facts: &Facts) -> Verdict {
     let offered = to_f64(facts.totals.offered_records);
     if saturated && done < offered * KEPT_UP_MIN {
         return invalid(format!(
-            "the generator fell behind its schedule ({:.0} % done) with a thread at {:.0} % of a core, so it may be \
-             what was measured: {MORE}",
+            "the generator fell behind its schedule ({:.0} % completed) with a thread at {:.0} % \
+             CPU, so the result may reflect the generator and not the server: {MORE}",
             100.0 * done / offered,
             100.0 * facts.busiest_thread
         ));
@@ -68,7 +69,8 @@ pub(super) fn judge(facts: &Facts) -> Verdict {
     let late_ns = facts.late.at(0.99);
     if late_ns > allowed_ns {
         return invalid(format!(
-            "the generator was late by its own fault (p99 {}, allowed {}), so it may be what was measured: {MORE}",
+            "the generator itself sent late (p99 {}, allowed {}), so the result may reflect the \
+             generator and not the server: {MORE}",
             ns_human(to_f64(late_ns)),
             ns_human(to_f64(allowed_ns))
         ));
@@ -110,7 +112,7 @@ mod tests {
     fn a_generator_that_kept_its_schedule_is_believed() {
         let totals = totals(1000, 1000);
         assert_eq!(judge(&sound(&totals)), Verdict::Valid);
-        // Late because the server kept it waiting is not late.
+        // A delay that the server caused does not count as lateness of the generator.
         let slow = super::tests::totals(1000, 100);
         assert_eq!(judge(&sound(&slow)), Verdict::Valid);
     }

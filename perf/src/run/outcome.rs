@@ -1,4 +1,4 @@
-//! What came of a run, on its way into a result.
+//! The measurements of a run, and their conversion into a result.
 
 use super::judge::{self, Asked, Facts};
 use super::{facts, judge::Verdict};
@@ -8,7 +8,7 @@ use crate::recorder::{Kind, Recorded, latency_of};
 use crate::result::{Run, Second, Step, Use};
 use crate::scenario::{Arrivals, Scenario};
 
-/// Numbers of a run.
+/// The measurements of a run.
 pub(super) struct Outcome {
     pub(super) shown: Kind,
     pub(super) recorded: Recorded,
@@ -17,17 +17,17 @@ pub(super) struct Outcome {
     pub(super) steps: Vec<Step>,
     pub(super) generator: Use,
     pub(super) server: Option<Use>,
-    /// Share of all processors that the host withheld.
+    /// The fraction of all CPU time that the hypervisor withheld (steal).
     pub(super) steal: Option<f64>,
     pub(super) server_ended: bool,
-    /// Idle connections, and bytes of the server's memory for each.
+    /// The number of idle connections, and the server's memory per connection in bytes.
     pub(super) idle: Option<(u32, u64)>,
-    /// Why the numbers must not be used.
+    /// The reason why the run is invalid, if it is.
     pub(super) invalid: Option<String>,
 }
 
 impl Outcome {
-    /// The outcome of one constant rate as a step of a search.
+    /// Converts the outcome of one constant rate into a step of a search.
     pub(super) fn step(&self, offered_rate: f64) -> Step {
         let totals = &self.recorded.totals;
         let rate = to_f64(totals.records) / self.measured_seconds;
@@ -41,7 +41,7 @@ impl Outcome {
         }
     }
 
-    /// Appends the next step of a search. What counts as the run is their sum.
+    /// Adds the next step of a search. The run's result is the sum of its steps.
     pub(super) fn add(&mut self, next: Self) {
         let weight = |used: &Use, seconds: f64| used.busiest_thread * seconds;
         let seconds = self.measured_seconds + next.measured_seconds;
@@ -68,7 +68,7 @@ impl Outcome {
         self.recorded.add(next.recorded);
     }
 
-    /// Decides whether the numbers may be used.
+    /// Decides whether the run is valid.
     pub(super) fn judge(&mut self, scenario: &Scenario) {
         let facts = Facts {
             asked: asked(scenario),
@@ -85,7 +85,7 @@ impl Outcome {
         self.ramp(scenario);
     }
 
-    /// The parts of a ramp as steps.
+    /// Converts the parts of a ramp into steps.
     fn ramp(&mut self, scenario: &Scenario) {
         let count = self.recorded.parts.len();
         if count == 0 {
@@ -104,7 +104,7 @@ impl Outcome {
         }
     }
 
-    /// As a result has it; shares of ceilings and the memory budget come later.
+    /// Converts the outcome into a `Run`. The shares of the ceilings and the memory budget are added later.
     pub(super) fn into_run(self, scenario: &Scenario, repetition: u32) -> Run {
         Run {
             scenario: scenario.name.clone(),

@@ -1,4 +1,4 @@
-//! A thread of the load that uses the client: its share of the connections, producers and consumers.
+//! A load thread for the `client` driver, which runs its share of the connections, producers and consumers.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -25,7 +25,7 @@ use crate::scenario::{Arrivals, Scenario, Workload};
 use crate::schedule::{Part, Schedule};
 use crate::server::pin;
 
-/// Starts one for each CPU of the load.
+/// Spawns one thread per load generator CPU.
 pub(super) fn spawn(load: &Load) -> Result<Vec<thread::JoinHandle<()>>, Failure> {
     let cpus = load.job.setting.load_cpus.clone();
     let of = u32::try_from(cpus.len()).unwrap_or(u32::MAX);
@@ -54,19 +54,20 @@ fn work(load: &Load, part: Part) -> Result<(), Failure> {
     })
 }
 
-/// What one thread drives.
+/// The producers and consumers that one thread runs.
 struct Share {
     producers: Vec<(u32, ClientTarget, Route)>,
     callers: Vec<(u32, LookupTarget)>,
     tailers: Vec<Consumer>,
     readers: Vec<Client>,
-    /// Kept open for the producers.
+    /// The connections that the producers use, held to keep them open.
     _clients: Vec<Client>,
 }
 
 impl Share {
-    /// Connects. Connection c belongs to thread c modulo their number, producer i uses connection i modulo theirs;
-    /// consumers are dealt from the last thread on, with a connection each.
+    /// Opens this thread's connections. Connection c belongs to thread c modulo the thread count, and producer i uses
+    /// connection i modulo the connection count. Consumers are assigned from the last thread backwards, and each has
+    /// its own connection.
     async fn connect(load: &Load, part: Part) -> Result<Self, Failure> {
         let (scenario, setting) = (&load.job.scenario, &load.job.setting);
         let log = &load.job.log;
@@ -99,7 +100,7 @@ impl Share {
         Ok(Self { producers, callers, tailers, readers, _clients: clients })
     }
 
-    /// Waits for the start, does everything, and returns what was recorded.
+    /// Waits for the start signal, runs all tasks, and returns the recording.
     async fn run(self, load: &Load, part: Part) -> Result<Recorded, Failure> {
         let scenario = Rc::new(load.job.scenario.clone());
         let clock = load.start().await?;
@@ -125,7 +126,7 @@ impl Share {
         }
         let ticker = start(tick(Rc::clone(&local), load.clone()));
         for task in tasks {
-            task.await.map_err(|error| anyhow::anyhow!("a task of the load failed: {error}"))?;
+            task.await.map_err(|error| anyhow::anyhow!("a load task failed: {error}"))?;
         }
         ticker.abort();
         let empty = RefCell::new(load.recorder());
@@ -153,7 +154,7 @@ fn produce<T: Target + 'static>(
     Ok(start(producer.run(plan(scenario, index))))
 }
 
-/// When producer `index` sends.
+/// Returns the send plan of producer `index`.
 fn plan(scenario: &Scenario, index: u32) -> Plan {
     let part = Part { index, of: scenario.producers };
     let over = scenario.warm_up + scenario.measure;
@@ -167,14 +168,14 @@ fn plan(scenario: &Scenario, index: u32) -> Plan {
     Plan::Open(schedule.expect("an open loop has a schedule"))
 }
 
-/// A server that nobody talks to is watched for as long.
+/// Waits until the end of the run, so that an idle server is observed for the full duration.
 async fn nothing(local: Rc<Local>) {
     while local.clock.now_ns() < local.end_ns() && !local.progress.stopped() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Hands out every second when it is over.
+/// Sends the statistics of each second to the monitoring thread when that second ends.
 async fn tick(local: Rc<Local>, load: Load) {
     let start_ns = local.recorder.borrow().window().start;
     for second in 1.. {

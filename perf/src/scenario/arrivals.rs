@@ -1,6 +1,6 @@
-//! Values of a scenario that are a word with numbers: arrivals, sizes, keys, payload.
+//! Scenario values that consist of a keyword and numbers: arrivals, sizes, keys and payload.
 //!
-//! One grammar: `word` or `word:number,number`, a range as `from..to`.
+//! They share one syntax: `word` or `word:number,number`, with a range written as `from..to`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,107 +10,107 @@ use crate::quantity::{
     count_exact, duration_exact, parse_count, parse_duration, parse_size, size_exact,
 };
 
-/// When records arrive. Rates are records a second of all producers together.
+/// The arrival process of records. Rates are in records per second, summed over all producers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Arrivals {
-    /// `closed:4`: each producer keeps that many arrivals in flight and sends the next one when one is acknowledged.
+    /// `closed:4`: each producer keeps that many arrivals in flight, and sends the next when one is acknowledged.
     Closed {
-        /// Arrivals in flight of each producer.
+        /// The number of arrivals in flight per producer.
         in_flight: u32,
     },
-    /// `constant:100k`: evenly spaced.
+    /// `constant:100k`: evenly spaced arrivals.
     Constant {
-        /// Records a second.
+        /// The rate in records per second.
         rate: f64,
     },
-    /// `poisson:100k`: independent of each other, as users are.
+    /// `poisson:100k`: independent random arrivals, like those of many users.
     Poisson {
-        /// Records a second on average.
+        /// The mean rate in records per second.
         rate: f64,
     },
-    /// `bursts:50k,10k,1s`: evenly spaced, and a burst of that many at once in every period.
+    /// `bursts:50k,10k,1s`: evenly spaced arrivals, plus one burst of simultaneous arrivals in every period.
     Bursts {
-        /// Records a second between the bursts.
+        /// The rate between bursts, in records per second.
         rate: f64,
-        /// Records of a burst.
+        /// The number of records in a burst.
         burst: f64,
-        /// From one burst to the next.
+        /// The time between two bursts.
         period: Duration,
     },
-    /// `ramp:10k..200k`: evenly spaced at a rate that grows (or falls) steadily over the measurement.
+    /// `ramp:10k..200k`: evenly spaced arrivals, at a rate that rises or falls linearly during the measurement.
     Ramp {
-        /// Records a second at the beginning.
+        /// The rate at the start, in records per second.
         from: f64,
-        /// Records a second at the end.
+        /// The rate at the end, in records per second.
         to: f64,
     },
-    /// `search:10k,1.5,5ms`: evenly spaced in steps, each so many times as fast as the one before, until the 99th
-    /// percentile exceeds the limit or the server does not keep up.
+    /// `search:10k,1.5,5ms`: evenly spaced arrivals in steps, each `factor` times as fast as the previous one. The
+    /// search ends when the 99th percentile exceeds the limit or the server does not keep up.
     Search {
-        /// Records a second of the first step.
+        /// The rate of the first step, in records per second.
         from: f64,
-        /// From one step to the next.
+        /// The factor by which the rate grows in each step.
         factor: f64,
-        /// Limit of the 99th percentile.
+        /// The limit for the 99th percentile of the latency.
         p99: Duration,
     },
 }
 
-/// How large values are.
+/// The size distribution of record values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Sizes {
-    /// `1KiB`.
+    /// `1KiB`: a fixed size.
     Fixed(u64),
-    /// `uniform:100..2000`: both ends can occur.
+    /// `uniform:100..2000`: a uniform distribution that includes both bounds.
     Uniform {
-        /// The smallest.
+        /// The smallest size, in bytes.
         min: u64,
-        /// The largest.
+        /// The largest size, in bytes.
         max: u64,
     },
-    /// `lognormal:300,1.0,64KiB`: median, sigma of the logarithm, and the largest.
+    /// `lognormal:300,1.0,64KiB`: a log-normal distribution, given by its median, sigma and maximum.
     LogNormal {
-        /// The median.
+        /// The median size, in bytes.
         median: u64,
-        /// Standard deviation of the natural logarithm.
+        /// The standard deviation of the size's natural logarithm.
         sigma: f64,
-        /// Larger ones are made so small.
+        /// The maximum size in bytes, to which larger samples are clamped.
         max: u64,
     },
 }
 
-/// Which keys records have.
+/// The distribution of record keys.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Keys {
     /// None.
     None,
-    /// `uniform:1M`: each of so many equally often.
+    /// `uniform:1M`: all keys are equally frequent.
     Uniform {
-        /// Different keys.
+        /// The number of distinct keys.
         count: u64,
     },
-    /// `zipf:1M,1.1`: the k-th most frequent in proportion to `k^-s`.
+    /// `zipf:1M,1.1`: the frequency of the k-th most frequent key is proportional to `k^-s`.
     Zipf {
-        /// Different keys.
+        /// The number of distinct keys.
         count: u64,
         /// The exponent.
         s: f64,
     },
 }
 
-/// What is in the values.
+/// The content of record values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Payload {
     /// Random bytes.
     Incompressible,
-    /// `compressible:4`: random bytes and repetitions, about four times as long as what they say.
+    /// `compressible:4`: random and repeated bytes, which compress by about the given ratio.
     Compressible {
-        /// Length over information.
+        /// The ratio of a value's length to its information content.
         ratio: f64,
     },
 }
 
-/// The word and its numbers.
+/// Splits a value into its keyword and its arguments.
 fn words(text: &str) -> (&str, Vec<&str>) {
     let (word, rest) = text.trim().split_once(':').unwrap_or((text.trim(), ""));
     let arguments = rest.split(',').map(str::trim).filter(|part| !part.is_empty());
@@ -118,14 +118,14 @@ fn words(text: &str) -> (&str, Vec<&str>) {
 }
 
 fn range(text: &str) -> Result<(&str, &str), String> {
-    text.split_once("..").ok_or_else(|| format!("{text:?} is no range: write from..to"))
+    text.split_once("..").ok_or_else(|| format!("{text:?} is not a valid range: write from..to"))
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked to be whole")]
 fn whole(text: &str) -> Result<u64, String> {
     let count = parse_count(text)?;
     if count.fract() != 0.0 || count > 9e15 {
-        return Err(format!("{text:?} is no whole number"));
+        return Err(format!("{text:?} is not a whole number"));
     }
     Ok(count as u64)
 }
@@ -157,8 +157,8 @@ impl FromStr for Arrivals {
                 p99: parse_duration(p99)?,
             }),
             _ => Err(format!(
-                "{text:?} are no arrivals: write closed:IN_FLIGHT, constant:RATE, poisson:RATE, \
-                 bursts:RATE,BURST,PERIOD, ramp:FROM..TO or search:FROM,FACTOR,P99"
+                "{text:?} is not a valid arrival process: write closed:IN_FLIGHT, constant:RATE, \
+                 poisson:RATE, bursts:RATE,BURST,PERIOD, ramp:FROM..TO or search:FROM,FACTOR,P99"
             )),
         }
     }
@@ -199,7 +199,8 @@ impl FromStr for Sizes {
             }),
             (size, []) => Ok(Self::Fixed(parse_size(size)?)),
             _ => Err(format!(
-                "{text:?} is no size: write SIZE, uniform:MIN..MAX or lognormal:MEDIAN,SIGMA,MAX"
+                "{text:?} is not a valid size: write SIZE, uniform:MIN..MAX or \
+                 lognormal:MEDIAN,SIGMA,MAX"
             )),
         }
     }
@@ -219,7 +220,7 @@ impl fmt::Display for Sizes {
 }
 
 impl Sizes {
-    /// The smallest that can occur.
+    /// Returns the smallest possible size.
     #[must_use]
     pub fn min(self) -> u64 {
         match self {
@@ -229,7 +230,7 @@ impl Sizes {
         }
     }
 
-    /// The largest that can occur.
+    /// Returns the largest possible size.
     #[must_use]
     pub fn max(self) -> u64 {
         match self {
@@ -240,7 +241,7 @@ impl Sizes {
 }
 
 impl Keys {
-    /// How many different ones there are.
+    /// Returns the number of distinct keys.
     #[must_use]
     pub fn count(self) -> u64 {
         match self {
@@ -259,7 +260,8 @@ impl FromStr for Keys {
             ("none", []) => Ok(Self::None),
             ("uniform", [count]) => Ok(Self::Uniform { count: whole(count)? }),
             ("zipf", [count, s]) => Ok(Self::Zipf { count: whole(count)?, s: parse_count(s)? }),
-            _ => Err(format!("{text:?} are no keys: write none, uniform:COUNT or zipf:COUNT,S")),
+            _ => Err(format!("{text:?} is not a valid key distribution: write none, uniform:COUNT or \
+                 zipf:COUNT,S")),
         }
     }
 }
@@ -282,7 +284,7 @@ impl FromStr for Payload {
         match (word, arguments.as_slice()) {
             ("incompressible", []) => Ok(Self::Incompressible),
             ("compressible", [ratio]) => Ok(Self::Compressible { ratio: parse_count(ratio)? }),
-            _ => Err(format!("{text:?} is no payload: write incompressible or compressible:RATIO")),
+            _ => Err(format!("{text:?} is not a valid payload: write incompressible or compressible:RATIO")),
         }
     }
 }

@@ -1,20 +1,20 @@
-//! Scenarios that come with the program: one for each number of the performance page.
+//! The built-in scenarios, one for each figure on the performance page.
 
 use super::Scenario;
 use crate::failure::Failure;
 
-/// A scenario that comes with the program.
+/// A built-in scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct BuiltIn {
-    /// Its name.
+    /// The name.
     pub name: &'static str,
-    /// Its text, as in `perf/scenarios`.
+    /// The TOML text from `perf/scenarios`.
     pub text: &'static str,
 }
 
 macro_rules! scenarios {
     ($($name:literal,)+) => {
-        /// All of them, in the order of the performance page.
+        /// All built-in scenarios, in the order of the performance page.
         const BUILT_INS: &[BuiltIn] = &[$(BuiltIn {
             name: $name,
             text: include_str!(concat!("../../scenarios/", $name, ".toml")),
@@ -46,16 +46,16 @@ scenarios! {
     "single-synced-frames",
 }
 
-/// All of them, in the order of the performance page.
+/// Returns all built-in scenarios, in the order of the performance page.
 #[must_use]
 pub fn built_ins() -> &'static [BuiltIn] {
     BUILT_INS
 }
 
-/// The one of that name, read.
+/// Parses the built-in scenario `name`, or returns `None` if there is no such scenario.
 ///
 /// # Errors
-/// None for a released program: a test reads them all.
+/// Never fails in a release, because a test parses all built-in scenarios.
 #[must_use]
 pub fn built_in(name: &str) -> Option<Result<Scenario, Failure>> {
     let found = BUILT_INS.iter().find(|built_in| built_in.name == name)?;

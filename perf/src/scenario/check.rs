@@ -1,4 +1,5 @@
-//! Whether the values of a scenario are in their ranges and agree. Complaints name the key and what would do.
+//! Checks that a scenario's values are in range and consistent with each other. An error names the key and the allowed
+//! values.
 
 use std::ops::RangeInclusive;
 
@@ -13,7 +14,7 @@ use crate::limits::{
 use crate::quantity::{count_exact, duration_exact, size_exact};
 
 impl Scenario {
-    /// The first complaint.
+    /// Validates the scenario and returns the first error.
     pub(super) fn check(&self) -> Result<(), String> {
         self.check_name()?;
         self.check_counts()?;
@@ -27,7 +28,7 @@ impl Scenario {
         let sound = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_' || c == '.';
         if self.name.is_empty() || self.name.len() > 100 || !self.name.chars().all(sound) {
             return Err(format!(
-                "name = {:?}: up to 100 letters, digits and - _ . are a name",
+                "name = {:?}: expected 1 to 100 letters, digits or the characters - _ .",
                 self.name
             ));
         }
@@ -67,24 +68,25 @@ impl Scenario {
             ));
         }
         if stamped && matches!(self.record_size, super::Sizes::LogNormal { .. }) {
-            // Values are lengthened to hold the stamp.
+            // No minimum applies, because short values are extended to hold the timestamp.
         } else if min < least {
             return Err(format!(
-                "record_size: at least {least} bytes, they carry the start of a record"
+                "record_size: must be at least {least} bytes (with tailing consumers, each value \
+                 holds its scheduled send time)"
             ));
         }
         match self.keys {
             Keys::Uniform { count } | Keys::Zipf { count, .. }
                 if !(1..=KEYS_MAX).contains(&count) =>
             {
-                Err(format!("keys: from 1 to {KEYS_MAX} different ones"))
+                Err(format!("keys: expected a count from 1 to {KEYS_MAX}"))
             }
             Keys::Zipf { s, .. } if !(0.01..=10.0).contains(&s) => {
-                Err("keys: the exponent of zipf is from 0.01 to 10".to_owned())
+                Err("keys: the zipf exponent must be from 0.01 to 10".to_owned())
             }
             _ => match self.payload {
                 Payload::Compressible { ratio } if !(1.0..=100.0).contains(&ratio) => {
-                    Err("payload: a ratio from 1 to 100".to_owned())
+                    Err("payload: expected a ratio from 1 to 100".to_owned())
                 }
                 _ => Ok(()),
             },
@@ -101,7 +103,7 @@ impl Scenario {
                 rate(r)?;
                 if !(1.0..=1e9).contains(&burst) || period.is_zero() || period > MEASURE_MAX {
                     return Err(
-                        "arrivals bursts: a burst from 1 to 1G, a period above 0".to_owned()
+                        "arrivals bursts: expected a burst from 1 to 1G and a period above 0".to_owned()
                     );
                 }
                 Ok(())
@@ -111,7 +113,8 @@ impl Scenario {
                 rate(from)?;
                 if !(1.01..=10.0).contains(&factor) || p99.is_zero() {
                     return Err(
-                        "arrivals search: a factor from 1.01 to 10, a limit above 0".to_owned()
+                        "arrivals search: expected a factor from 1.01 to 10 and a p99 limit above \
+                         0".to_owned()
                     );
                 }
                 Ok(())
@@ -142,20 +145,20 @@ impl Scenario {
 
     fn check_agreement(&self) -> Result<(), String> {
         if self.storage == Storage::Memory && self.durability != Level::Memory {
-            return Err("storage = \"memory\" goes with durability = \"memory\" only".to_owned());
+            return Err("storage = \"memory\" requires durability = \"memory\"".to_owned());
         }
         if self.storage == Storage::Memory && self.retention_bytes > 0 {
-            return Err("retention_bytes goes with storage = \"durable\"; memory_bytes bounds a log in memory".to_owned());
+            return Err("retention_bytes requires storage = \"durable\"; memory_bytes bounds an in-memory log".to_owned());
         }
         if self.readers() > 0 && self.retention_bytes > 0 {
-            return Err("retention_bytes: catch-up reads need all that was written".to_owned());
+            return Err("retention_bytes: must be 0, because catch-up consumers read all that was written".to_owned());
         }
         if self.readers() > 0 && self.fill == 0 {
-            return Err("fill: catch-up reads need something to read".to_owned());
+            return Err("fill: must be above 0, so that catch-up consumers have something to read".to_owned());
         }
         let idle = self.workload == Workload::Idle;
         if !idle && self.idle_connections > 0 {
-            return Err("idle_connections goes with workload = \"idle\" only".to_owned());
+            return Err("idle_connections requires workload = \"idle\"".to_owned());
         }
         if self.workload == Workload::Lookup && self.keys == Keys::None {
             return Err(
@@ -164,7 +167,7 @@ impl Scenario {
         }
         if self.workload == Workload::Lookup && self.per_arrival > 1 {
             return Err(
-                "workload = \"lookup\" asks for one key at a time: per_arrival = 1".to_owned()
+                "workload = \"lookup\" requests one key at a time: set per_arrival = 1".to_owned()
             );
         }
         if self.driver == Driver::Frames {
@@ -175,10 +178,11 @@ impl Scenario {
 
     fn check_frames(&self) -> Result<(), String> {
         if self.workload != Workload::Append {
-            return Err("driver = \"frames\" only does workload = \"append\"".to_owned());
+            return Err("driver = \"frames\" supports only workload = \"append\"".to_owned());
         }
         if matches!(self.arrivals, Arrivals::Search { .. }) {
-            return Err("driver = \"frames\" cannot search: use ramp, or the client".to_owned());
+            return Err("driver = \"frames\" does not support search arrivals: use ramp, or driver = \
+                 \"client\"".to_owned());
         }
         let arrival = u64::from(self.per_arrival) * (self.record_size.max() + 32);
         if arrival > pyralog_client::limits::BATCH_BYTES_MAX as u64 {
@@ -211,5 +215,5 @@ fn rate(value: f64) -> Result<(), String> {
     if (RATE_MIN..=RATE_MAX).contains(&value) {
         return Ok(());
     }
-    Err(format!("arrivals: a rate from one a minute to {} records a second", count_exact(RATE_MAX)))
+    Err(format!("arrivals: expected a rate from one record per minute to {} records per second", count_exact(RATE_MAX)))
 }

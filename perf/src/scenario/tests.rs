@@ -1,4 +1,4 @@
-//! Reading scenarios, and refusing what is none.
+//! Tests parsing valid scenarios and rejecting invalid ones.
 
 use super::*;
 

@@ -1,8 +1,8 @@
-//! How values of a scenario are written in TOML: as the text that a flag takes. Plain numbers do as well.
+//! The TOML form of scenario values: a string in the syntax of the flag, or a plain number.
 
 use serde::{Deserialize, Deserializer};
 
-/// A text or a number.
+/// A TOML value that is a string or a number.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Written {
@@ -19,13 +19,13 @@ fn written<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Erro
     })
 }
 
-/// Bytes.
+/// Serializes and deserializes a size in bytes.
 pub(super) mod bytes {
     use serde::{Deserializer, Serializer, de::Error as _};
 
     use crate::quantity::{parse_size, size_exact};
 
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands references")]
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     pub(crate) fn serialize<S: Serializer>(value: &u64, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&size_exact(*value))
     }
@@ -35,7 +35,7 @@ pub(super) mod bytes {
     }
 }
 
-/// Durations.
+/// Serializes and deserializes a duration.
 pub(super) mod duration {
     use std::time::Duration;
 
@@ -52,7 +52,7 @@ pub(super) mod duration {
     }
 }
 
-/// Whatever reads and prints itself.
+/// Serializes and deserializes any type that implements `Display` and `FromStr`.
 pub(super) mod parsed {
     use std::fmt::Display;
     use std::str::FromStr;

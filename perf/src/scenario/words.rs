@@ -1,77 +1,77 @@
-//! Choices of a scenario that are one word.
+//! Scenario values that consist of a single keyword.
 
 use clap::ValueEnum;
 use pyralog_client::{Codec, Durability, LogStorage};
 use pyralog_wire::config::Integrity;
 use serde::{Deserialize, Serialize};
 
-/// What is done to the server.
+/// The operations that a scenario performs on the server.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Workload {
     /// Records are appended.
     Append,
-    /// Records are appended, and read as they come: latency from producer to consumer.
+    /// Records are appended and read at the tail, to measure the latency from producer to consumer.
     Tail,
-    /// Records that are there already are read from the beginning.
+    /// Existing records are read from the start of the log.
     CatchUp,
-    /// All three at once.
+    /// The append, tail and catch-up workloads run at the same time.
     Mixed,
-    /// Many connections do nothing while the producers append.
+    /// Many connections stay idle while the producers append.
     Idle,
-    /// The newest records with keys are looked up, in a log that has every key.
+    /// The newest record of a key is looked up, in a log that contains every key.
     Lookup,
 }
 
-/// What speaks to the server.
+/// The driver that sends the load to the server.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Driver {
-    /// The client that applications use.
+    /// The client library that applications use.
     Client,
-    /// Batches that were built before, in raw frames, without a session: the server alone.
+    /// Prebuilt batches in raw frames without a producer session, to measure the server alone.
     Frames,
 }
 
-/// When an append is acknowledged.
+/// The durability required to acknowledge an append.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Level {
-    /// In the server's memory.
+    /// The records are in the server's memory.
     Memory,
-    /// Written to the file.
+    /// The records are written to the file.
     Written,
-    /// On stable storage.
+    /// The records are on stable storage.
     Synced,
 }
 
-/// Where the log lives.
+/// The storage of the log.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Storage {
-    /// In files.
+    /// The log is stored in files.
     Durable,
-    /// In memory, within a budget.
+    /// The log is kept in memory, within a budget.
     Memory,
 }
 
-/// Where records without a key go.
+/// The partitioner for records without a key.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Partitioner {
-    /// To one partition until its batch is sent, then to the next: the client's default.
+    /// Records go to one partition until its batch is sent, and then to the next. This is the client's default.
     Sticky,
-    /// Producer i to partition i, modulo their number.
+    /// Producer i writes to partition i modulo the number of partitions.
     Fixed,
-    /// Each arrival to the next partition.
+    /// Each arrival goes to the next partition.
     Spread,
 }
 
-/// How the client compresses batches.
+/// The codec with which the client compresses batches.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     None,
     /// LZ4.
     Lz4,
@@ -79,15 +79,15 @@ pub enum Compression {
     Zstd,
 }
 
-/// What can be proven of the records.
+/// The log's integrity level, which determines the available proofs.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Proofs {
-    /// Nothing.
+    /// No proofs.
     None,
     /// Every batch is hashed into a Merkle tree.
     Hash,
-    /// The same, and the node signs the roots.
+    /// Every batch is hashed into a Merkle tree, and the node signs the roots.
     Signed,
 }
 

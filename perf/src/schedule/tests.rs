@@ -1,4 +1,4 @@
-//! Rates come out right, time does not go back, and a seed says it all.
+//! Tests that schedules have the right rate, never go back in time, and depend only on the seed.
 
 use quickcheck::quickcheck;
 
@@ -11,7 +11,7 @@ fn schedule(arrivals: &str, per_arrival: u32, part: Part, seed: u64) -> Schedule
     Schedule::new(arrivals.parse().unwrap(), per_arrival, part, over, seed).unwrap()
 }
 
-/// Records due before `end`, over all producers.
+/// Counts the records scheduled before `end`, summed over all producers.
 fn records(arrivals: &str, per_arrival: u32, producers: u32, end: Duration) -> u64 {
     let parts = (0..producers).map(|index| Part { index, of: producers });
     parts
@@ -48,7 +48,7 @@ fn a_ramp_has_its_rate_at_every_moment() {
         let within = from * 1_000_000_000..to * 1_000_000_000;
         due.take_while(|a| a.due_ns < within.end).filter(|a| within.contains(&a.due_ns)).count()
     };
-    // The mean rate of second k is 100 + 100 * (k + 1/2); behind the end it stays.
+    // The mean rate of second k is 100 + 100 * (k + 1/2). After the end of the ramp, the rate is constant.
     assert!(second(0, 1).abs_diff(150) <= 1, "{}", second(0, 1));
     assert!(second(9, 10).abs_diff(1050) <= 1, "{}", second(9, 10));
     assert!(second(10, 12).abs_diff(2200) <= 1, "{}", second(10, 12));
@@ -84,7 +84,8 @@ quickcheck! {
             let found = records(process, per_arrival, producers, Duration::from_secs(seconds.into()));
             (to_f64(found) - expected).abs() <= tolerance + f64::from(per_arrival * producers)
         };
-        // A Poisson count of n arrivals deviates by its root; six of these do not happen.
+        // A Poisson count of n arrivals has a standard deviation of sqrt(n), and six standard deviations practically
+        // never occur.
         let spread = 6.0 * (expected * f64::from(per_arrival)).sqrt();
         near(&format!("constant:{rate}"), 1.0) && near(&format!("poisson:{rate}"), spread)
     }

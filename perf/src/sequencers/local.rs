@@ -1,4 +1,4 @@
-//! What sequencers cost on a core of the runtime, without a server.
+//! Measures the cost of sequencers on a runtime core, without a server.
 
 use std::fmt::Display;
 use std::hint::black_box;
@@ -32,24 +32,24 @@ pub(super) const GROUP: &str = "mode group, 64 waiting";
 pub(super) const FILE: &str = "file of a million blocks";
 pub(super) const RECOVERY: &str = "opening 10,000 counters";
 
-/// Numbers dealt between two looks at the clock.
+/// The number of values issued between two clock reads.
 const DEALT: u32 = 1_000_000;
-/// How long each durable figure is sampled in a round.
+/// The sampling time of each durable figure in a round.
 const SLICE: Duration = Duration::from_millis(500);
-/// Who waits for a group.
+/// The number of concurrent callers in the `group` mode measurement.
 const WAITERS: usize = 64;
-/// Counters that are opened: as the issue has it.
+/// The number of counters that the recovery measurement opens.
 const COUNTERS: usize = 10_000;
-/// Counters that are opened at the same time, as a server does.
+/// The number of counters opened concurrently, as on a server.
 const AT_ONCE: usize = 8;
 
-/// Samples of one round: name, unit, value.
+/// The samples of one round, each a name, a unit and a value.
 type Samples = Vec<(&'static str, &'static str, f64)>;
 
-/// Measures on a core of its own, on `cpu`, with files below `parent`.
+/// Runs the measurements on a dedicated core on `cpu`, with files under `parent`.
 ///
 /// # Errors
-/// If the machine has no `io_uring`, or the directory cannot be written.
+/// Fails if `io_uring` is unavailable or the directory is not writable.
 pub(super) fn measure(
     parent: &Path,
     cpu: usize,
@@ -86,12 +86,12 @@ async fn round(place: &Path) -> anyhow::Result<Samples> {
     Ok(samples)
 }
 
-/// An error of a core, in words that may leave it.
+/// Converts a core-local error into a message that can be sent to another thread.
 fn said(error: impl Display) -> anyhow::Error {
     anyhow::anyhow!("{error}")
 }
 
-/// From memory: nanoseconds a number.
+/// Measures issuing numbers and ids from memory, in nanoseconds per operation.
 async fn dealing(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
     let options = Options { mode: Mode::reserve(BLOCK_MAX), ..Options::default() };
     let counter = Counter::open(place, "reserve", options).await?;
@@ -127,7 +127,7 @@ async fn dealing(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// From the disk: microseconds a number, and numbers a second.
+/// Measures the durable modes, in microseconds per number and in numbers per second.
 async fn durable(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
     let path = place.join("plain");
     let plain = std::thread::spawn(move || -> anyhow::Result<f64> {
@@ -139,11 +139,11 @@ async fn durable(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
         }
         Ok(time::now().since(began).as_secs_f64() * 1e6 / f64::from(count))
     });
-    // The core has nothing to do meanwhile; it looks now and then.
+    // The core is idle meanwhile, and polls the thread occasionally.
     while !plain.is_finished() {
         time::sleep(Duration::from_millis(5)).await;
     }
-    let sync = plain.join().map_err(|_| anyhow::anyhow!("the plain thread panicked"))??;
+    let sync = plain.join().map_err(|_| anyhow::anyhow!("the baseline thread panicked"))??;
     samples.push((SYNC, "us", sync));
 
     let always = Options { mode: Mode::Always, ..Options::default() };
@@ -184,7 +184,7 @@ async fn durable(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens ten thousand counters, copies of one that was made in order.
+/// Measures opening ten thousand counters, which are copies of one properly created counter.
 async fn recovery(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
     let made = place.join("long");
     let copies = place.join("copies");
@@ -197,7 +197,7 @@ async fn recovery(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
                 let entry = entry?;
                 let len = entry.metadata()?.len();
                 let path = copy.join(entry.file_name());
-                // A copy of a hole would be written out.
+                // Copying a sparse file would write out its holes, so only the sidecar is copied.
                 if entry.file_name() == "sidecar" {
                     std::fs::copy(entry.path(), path)?;
                 } else {

@@ -1,7 +1,7 @@
-//! What a server answers: requests of the id service against pings, sent and received in the same way.
+//! Measures a server's request rate for the id service, against pings that are sent and received in the same way.
 //!
-//! One connection, one thread: a bundle of requests in one write, then their answers, then the next bundle. What the
-//! client costs is the same for a ping and for an id, so the ratio is the server's.
+//! One thread uses one connection. It sends a bundle of requests in one write, reads their responses, and then sends
+//! the next bundle. The client's cost is the same for a ping and for an id, so the ratio reflects the server.
 
 use std::time::Duration;
 
@@ -20,16 +20,16 @@ pub(super) const ONE: &str = "requests for an id";
 pub(super) const NUMBER: &str = "requests for a number";
 pub(super) const BLOCKS: &str = "ids in blocks of 10,000";
 
-/// Requests in one write: below the credit of a connection.
+/// The number of requests per write, which is below a connection's credit.
 const BUNDLE: u32 = 64;
-/// How long each is sampled in a round.
+/// The sampling time of each request type in a round.
 const SLICE: Duration = Duration::from_millis(500);
 const BLOCK: u32 = 10_000;
 
 /// Measures a running server.
 ///
 /// # Errors
-/// If it does not answer, or refuses.
+/// Fails if the server does not respond or rejects a request.
 pub(super) fn measure(address: &str, rounds: u32, figures: &mut Figures) -> anyhow::Result<()> {
     let (mut connection, _) = Connection::open(address)?;
     let (name, config) = ("bench".to_owned(), CounterConfig::default());
@@ -40,7 +40,7 @@ pub(super) fn measure(address: &str, rounds: u32, figures: &mut Figures) -> anyh
         (NUMBER, "requests/s", TakeNumbers { name, count: 1 }.into(), 1.0),
         (BLOCKS, "ids/s", DealIds { count: BLOCK }.into(), f64::from(BLOCK)),
     ];
-    // The round before the first is thrown away.
+    // Round 0 is a warm-up and is discarded.
     for round in 0..=rounds {
         for (name, unit, request, each) in &kinds {
             let rate = rate(&mut connection, request)? * each;
@@ -52,7 +52,7 @@ pub(super) fn measure(address: &str, rounds: u32, figures: &mut Figures) -> anyh
     Ok(())
 }
 
-/// Requests a second.
+/// Measures the rate of `request`, in requests per second.
 fn rate(connection: &mut Connection, request: &Request) -> anyhow::Result<f64> {
     let clock = Clock::start();
     let mut answered = 0.0;
@@ -60,7 +60,7 @@ fn rate(connection: &mut Connection, request: &Request) -> anyhow::Result<f64> {
         connection.send_bundle(request, BUNDLE)?;
         for _ in 0..BUNDLE {
             match connection.receive()? {
-                Reply::Done(Response::Hello(_)) => bail!("a second Welcome"),
+                Reply::Done(Response::Hello(_)) => bail!("the server sent an unexpected second Welcome"),
                 Reply::Done(_) => answered += 1.0,
                 Reply::Refused(error) => bail!("{}", error.message),
             }

@@ -1,4 +1,4 @@
-//! What pairs may and may not show.
+//! Tests which conclusions may be drawn from paired measurements.
 
 use quickcheck::{Arbitrary, Gen, TestResult, quickcheck};
 
@@ -8,7 +8,7 @@ fn near(a: f64, b: f64) -> bool {
     (a - b).abs() <= 1e-9 * a.abs().max(b.abs()).max(1.0)
 }
 
-/// Pairs of positive numbers of every magnitude that a measurement has.
+/// Pairs of positive numbers that cover all magnitudes of real measurements.
 #[derive(Clone, Debug)]
 struct Pairs(Vec<(f64, f64)>);
 
@@ -46,7 +46,7 @@ fn spread_is_half_the_quartile_distance_as_a_share_of_the_median() {
     assert_eq!(spread(&[90.0, 100.0, 110.0]), Some(0.05));
 }
 
-/// The distribution of the smaller rank sum for three values is 0, 1, 2, 3, 3, .. of 8; the published tables agree.
+/// For three values, the eight possible rank sums start with 0, 1, 2, 3, 3, as in the published tables.
 #[test]
 fn signed_rank_p_is_that_of_the_published_tables() {
     for (differences, p) in [
@@ -58,7 +58,7 @@ fn signed_rank_p_is_that_of_the_published_tables() {
         (vec![1.0, 2.0, 3.0, 4.0, 5.0, 6.0], 0.03125),
         // n = 10 and a smaller rank sum of 8: the table's critical value for 0.05, exactly 50 / 1024.
         (vec![1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0, -8.0, 9.0, 10.0], 50.0 / 1024.0),
-        // Two equal ones share the rank 1.5: sums 0, 1.5, 1.5, 3, 3, .. of 8.
+        // Two tied values share the rank 1.5, so the eight possible sums start with 0, 1.5, 1.5, 3, 3.
         (vec![1.0, -1.0, 3.0], 0.75),
         // Ranks 1.5, 1.5, 3 and 4: six of sixteen sums are at most 4.
         (vec![1.0, 1.0, 2.0, -3.0], 0.75),
@@ -90,7 +90,7 @@ fn five_pairs_that_all_agree_show_a_difference_and_one_that_does_not_prevents_it
     assert_eq!(Paired::of(&faster.map(|(a, b)| (b, a))).unwrap().shows(), Shown::Smaller);
 }
 
-/// The ranks alone are far from chance here, yet nearly half of the pairs did not move: the interval ends at 1.
+/// The rank test is significant here, but nearly half of the pairs did not change, so the interval ends at 1.
 #[test]
 fn an_interval_that_reaches_one_prevents_a_claim() {
     let mut pairs = vec![(1.0, 1.0); 6];
@@ -102,7 +102,8 @@ fn an_interval_that_reaches_one_prevents_a_claim() {
     assert_eq!(Paired::of(&exchanged).unwrap().shows(), Shown::Nothing);
 }
 
-/// Seven pairs are a little faster and one is a hundred times slower: the median is sure, the ranks are not.
+/// Seven pairs are slightly faster and one is a hundred times slower. The interval excludes 1, but the rank test is not
+/// significant.
 #[test]
 fn ranks_that_may_be_chance_prevent_a_claim() {
     let mut pairs: Vec<_> = (1..8).map(|at| (1.0, 1.0 + 0.01 * f64::from(at))).collect();
@@ -126,7 +127,7 @@ fn more_pairs_than_the_limit_are_cut() {
     assert_eq!(Paired::of(&vec![(1.0, 2.0); PAIRS_MAX + 1]).unwrap().pairs, PAIRS_MAX);
 }
 
-/// The promise of the interval, on a hundred comparisons of eight noisy pairs whose true ratio is 1: few claims.
+/// Checks that few of a hundred comparisons report a difference, when each has eight noisy pairs whose true ratio is 1.
 #[test]
 fn no_difference_is_claimed_about_as_rarely_as_promised() {
     let mut rng = fastrand::Rng::with_seed(7);

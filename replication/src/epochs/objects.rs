@@ -1,8 +1,9 @@
-//! What partitions have in the object store. A new leader has to know it: see `docs/internals/decisions/0017-tiered-replicas.md`.
+//! The objects that each partition has in the object store, which a new leader must know. See
+//! `docs/internals/decisions/0017-tiered-replicas.md`.
 //!
-//! The group agrees on it, and not the manifests of the replicas, because the next leader is the one with the most records and not the one
-//! with the newest manifest. As the beginning of an epoch comes through the same log, a leader knows all objects of earlier epochs when it
-//! begins.
+//! The list is kept in the Raft group and not only in the replicas' manifests, because the next leader is the replica
+//! with the most records, not the one with the newest manifest. The start of an epoch goes through the same Raft log,
+//! so a new leader knows all objects of earlier epochs.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use crate::limits::OBJECTS_MAX;
 use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, encode_fields};
 
-/// The objects of the partitions of a group.
+/// The objects of all partitions of a Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Objects(BTreeMap<PartitionKey, AgreedObjects>);
 
@@ -32,7 +33,8 @@ impl Objects {
         self.0.is_empty()
     }
 
-    /// Names more objects of a partition, and removes records before `low`. Not if there would be more than a snapshot holds.
+    /// Adds objects to a partition and removes its records before `low`. Returns false and changes nothing if the
+    /// objects would no longer fit in a snapshot.
     pub(super) fn change(
         &mut self,
         partition: PartitionKey,
@@ -68,7 +70,7 @@ impl Encoded for Objects {
     }
 }
 
-/// Whether the file is still there is each replica's own affair.
+/// The encoding omits `is_local`, because each replica tracks for itself whether it still has the file.
 impl Encoded for RemoteSegment {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.base.put(bytes);
@@ -91,7 +93,7 @@ impl Encoded for RemoteSegment {
         let (hash, rest) = bytes.split_first_chunk().ok_or(Malformed::Length)?;
         *bytes = rest;
         if base >= end {
-            return Err(Malformed::Field("the records of an object"));
+            return Err(Malformed::Field("the offset range of an object"));
         }
         let (hash, is_local) = (*hash, false);
         Ok(Self {

@@ -1,4 +1,4 @@
-//! Where objects are cut into blocks.
+//! Tests the block boundaries of objects.
 
 use quickcheck::QuickCheck;
 
@@ -8,7 +8,7 @@ use crate::testing::header;
 
 const UNIT: u64 = REMOTE_BLOCK_BYTES as u64;
 
-/// An index of batches of these body lengths, where they begin, and where they end.
+/// Builds an index of batches with these body lengths. Also returns their start positions and the end position.
 fn index(lens: &[u32]) -> (Index, Vec<u64>, u64) {
     let (mut index, mut starts) = (Index::new(Offset::ZERO), Vec::new());
     let (mut offset, mut position) = (Offset::ZERO, FilePosition::STREAM_START.plus(64));

@@ -1,4 +1,5 @@
-//! A server that stands for a second, in virtual time: an open loop shows it in full, a closed one hides it.
+//! Tests a server that stalls for one second of virtual time. An open loop shows the whole stall, and a closed loop
+//! hides it.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -16,10 +17,10 @@ use crate::schedule::Part;
 
 const SECOND: u64 = 1_000_000_000;
 
-/// What every request takes that does not meet the stall.
+/// The service time of a request that the stall does not affect.
 const SERVICE: Duration = Duration::from_millis(1);
 
-/// Waits by Tokio's clock, which moves when nothing else can happen.
+/// A pacer that uses Tokio's paused clock, which advances only when all tasks are idle.
 struct Virtual;
 
 impl Pacer for Virtual {
@@ -28,16 +29,16 @@ impl Pacer for Virtual {
     }
 }
 
-/// The outcome of a record.
+/// A future that resolves to the outcome of a record.
 type Outcome = Pin<Box<dyn Future<Output = Answer>>>;
 
-/// A server that answers after [`SERVICE`], but nothing during a stall, and has room for so many records.
+/// A fake server that responds after [`SERVICE`], except during a stall, and has room for `room` records.
 struct Fake {
     stall: std::ops::Range<Instant>,
     room: Option<usize>,
-    /// When the records are done that take up room.
+    /// The completion times of the records that occupy room.
     busy: Vec<Instant>,
-    /// What its answer is.
+    /// The result that the server returns for every record.
     answer: Answer,
 }
 
@@ -85,7 +86,7 @@ impl Target for Fake {
     }
 }
 
-/// What a run of five seconds recorded, on a server that stands for the third.
+/// Returns the recording of a five-second run on a server that stalls during the third second.
 fn run(scenario: &str, room: Option<usize>, stall: Duration) -> Recorded {
     run_with(scenario, room, Ok(0), stall)
 }
@@ -128,11 +129,11 @@ fn an_open_loop_shows_a_stall_in_full() {
     let recorded = run(OPEN, None, Duration::from_secs(1));
     let ack = recorded.latency(Kind::Ack);
     assert_eq!((ack.count, recorded.totals.offered_records), (5000, 5000));
-    // One second of five: each of its 1000 records waited for what was left of it.
+    // The stall covers one second of five, and each of its 1000 records waited for the rest of the stall.
     assert!(ack.at(0.99) > 900 * SECOND / 1000, "p99 {}", ack.at(0.99));
     assert!((280..420).contains(&(ack.at(0.87) / 1_000_000)), "p87 {}", ack.at(0.87));
     assert!(ack.at(0.79) < 5 * SECOND / 1000, "p79 {}", ack.at(0.79));
-    // What was due just before it was done at its first moment; after that nothing was.
+    // The record scheduled just before the stall completed at its first instant, and no other did during that second.
     let stalled = recorded.slices.iter().find(|slice| slice.second == 2);
     assert_eq!(stalled.map(|slice| slice.counts.records), Some(1));
 }
@@ -144,9 +145,9 @@ fn an_open_loop_shows_it_also_when_the_buffer_made_the_generator_wait() {
     assert_eq!(ack.count, 5000);
     assert!(ack.at(0.99) > 900 * SECOND / 1000, "p99 {}", ack.at(0.99));
     assert!(recorded.totals.waits > 0);
-    // Only ten were on their way when it stood.
+    // Only ten records were in flight during the stall.
     assert!(service.at(0.99) < 900 * SECOND / 1000, "service p99 {}", service.at(0.99));
-    // The server made it wait, so the generator was not late.
+    // The wait was caused by the server, so it does not count as lateness of the generator.
     assert!(recorded.latency(Kind::Late).max < 5 * SECOND / 1000);
 }
 
@@ -183,7 +184,7 @@ fn failures_are_counted_by_name_and_have_no_latency() {
 fn an_arrival_ends_with_its_last_record() {
     let recorded =
         run("arrivals = 'constant:10k'\nper_arrival = 10\npartitions = 3", None, Duration::ZERO);
-    // The last one was due within the measured time and done a moment after it.
+    // The last arrival was scheduled within the measurement window and completed just after it.
     assert_eq!((recorded.totals.offered_records, recorded.totals.records), (50_000, 49_990));
     let ack = recorded.latency(Kind::Ack);
     assert_eq!((ack.count, ack.max / 1_000_000), (50_000, 1));

@@ -1,8 +1,8 @@
-//! What hashing costs a core to which nobody sends anything: a partition takes synced batches from its own core, as fast as it
-//! can, with and without proofs in turn.
+//! Measures the cost of hashing on a core without network traffic. The core appends synced batches to its own partition
+//! as fast as it can, alternately with and without proofs.
 //!
-//! There is no server and no load, so on a machine with two CPUs one is free: the thread that hashes has it for itself. Half of
-//! the runs have the tail that a partition gets on a server with few, half the one that it gets among many.
+//! There is no server and no load generator, so on a machine with two CPUs the hashing thread has its own CPU. Half of
+//! the runs use the tail size of a server with few partitions, and half use that of a server with many.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
@@ -28,8 +28,8 @@ use crate::life::bound_core::{batch, on_core_spinning, scratch};
 use crate::quantity::to_f64;
 use crate::usage::Snapshot;
 
-/// A run: the tail, whether there are proofs, and the names of its figures: rate, processor time of the core and of all threads,
-/// and how much was read back.
+/// One variant: its tail size, whether it hashes, and its figure names (throughput, CPU time of the core, CPU time of
+/// all threads, and data read back).
 struct Kind {
     tail_bytes: usize,
     is_hashed: bool,
@@ -64,13 +64,13 @@ const KINDS: [Kind; 4] = [
     },
 ];
 
-/// How long each is measured in a round, and not measured before.
+/// The measurement time of each variant in a round. `SETTLE` is the warm-up before it.
 const SLICE: Duration = Duration::from_secs(2);
 const SETTLE: Duration = Duration::from_millis(500);
-/// Appends that are not answered, as many as the load of a server has.
+/// The number of appends in flight, the same as in the load against a server.
 const IN_FLIGHT: u32 = 16;
 
-/// What one run came to.
+/// The measurements of one run.
 struct Sample {
     bytes: u64,
     seconds: f64,
@@ -128,7 +128,7 @@ fn config(place: &Path, tail_bytes: usize, is_hashed: bool) -> PartitionConfig {
     }
 }
 
-/// How many appends are not answered.
+/// A completion handler that counts the appends in flight.
 #[derive(Default)]
 struct Acks {
     waiting: Cell<u32>,
@@ -147,7 +147,7 @@ impl Completions for Acks {
 }
 
 impl Acks {
-    /// Waits until no more than so many are not answered.
+    /// Waits until at most `most` appends are in flight.
     async fn down_to(&self, most: u32) -> anyhow::Result<()> {
         loop {
             let changed = self.changed.listen();
@@ -162,7 +162,8 @@ impl Acks {
     }
 }
 
-/// Loads a new partition for the first span, measures the second, and deletes it; its files are written over by the next.
+/// Appends to a new partition for a warm-up and then a measured period, and deletes it. The next partition reuses its
+/// files.
 async fn run(config: PartitionConfig, [settle, slice]: [Duration; 2]) -> anyhow::Result<Sample> {
     let acks = Rc::new(Acks::default());
     let sink: Rc<dyn Completions> = acks.clone();
@@ -188,10 +189,10 @@ async fn run(config: PartitionConfig, [settle, slice]: [Duration; 2]) -> anyhow:
 }
 
 fn used() -> anyhow::Result<Snapshot> {
-    Snapshot::of(std::process::id()).context("no /proc")
+    Snapshot::of(std::process::id()).context("cannot read this process's resource usage from /proc")
 }
 
-/// Appends for so long. Returns how many bytes.
+/// Appends for the duration `span`, and returns the bytes appended.
 async fn load(
     partition: &Partition,
     acks: &Acks,
@@ -206,12 +207,12 @@ async fn load(
                 acks.waiting.set(acks.waiting.get() + 1);
                 bytes += sample.len() as u64;
             }
-            // The gather is full: room comes with the next answer.
+            // The write buffer is full, and the next completion frees room.
             AppendNow::Refused(AppendError::Busy) if acks.waiting.get() > 0 => {
                 acks.down_to(acks.waiting.get() - 1).await?;
             }
             AppendNow::Refused(error) => return Err(error.into()),
-            AppendNow::Done(_) => anyhow::bail!("a synced append was done at once"),
+            AppendNow::Done(_) => anyhow::bail!("a synced append unexpectedly completed immediately"),
         }
         pyralog_runtime::yield_if_needed().await;
     }
