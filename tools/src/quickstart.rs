@@ -1,9 +1,9 @@
-//! `pyralog quickstart`: see it work in half a minute.
+//! `pyralog quickstart`: a demonstration that takes about half a minute.
 //!
-//! A server in a temporary directory takes a made-up access log, gives it back, is stopped and
-//! started again and gives it back once more. Both times every partition is compared with what was
-//! sent: number of records, dense offsets, and a digest over keys and values in order. The directory
-//! is removed on every way out: success, failure, Ctrl-C. With `--cluster` it shows three nodes instead, as [`cluster`] says.
+//! A server in a temporary directory ingests a synthetic access log. The quickstart reads the log back, restarts the
+//! server and reads the log again. After each read it compares every partition with the records that were sent: the
+//! record count, contiguous offsets, and a digest of the keys and values in order. The directory is removed on every
+//! exit path: success, failure and Ctrl-C. With `--cluster` the quickstart runs three nodes instead; see [`cluster`].
 
 mod access_log;
 mod cluster;
@@ -35,18 +35,18 @@ use report::{Findings, Report};
 use scratch::Scratch;
 use stream::Stream;
 
-/// The log that is ingested at full speed, and the one that is written a record at a time.
+/// Log names. `LOG` is ingested at full speed, and `SINGLE` is written one record at a time.
 const LOG: &str = "access";
 const SINGLE: &str = "single";
 
-/// Segments of the quickstart: small enough that files are rolled and indexed while one watches.
+/// The segment size of the quickstart, small enough that segments are rolled and indexed during the run.
 const SEGMENT_BYTES: u64 = 128 << 20;
 
-/// Runs the command.
+/// Runs `pyralog quickstart`.
 ///
 /// # Errors
-/// If the disk is too small, the server fails, it is interrupted (130), or what comes back is not
-/// what was sent (4).
+/// Fails if the disk has too little free space, the server fails, the user interrupts the run (exit code 130), or the
+/// records read back differ from the records sent (exit code 4).
 pub(crate) fn run(session: &Session, args: &QuickstartArgs) -> Result<(), Failure> {
     let output = session.output;
     let interrupted = take_signals()?;
@@ -59,7 +59,8 @@ pub(crate) fn run(session: &Session, args: &QuickstartArgs) -> Result<(), Failur
         tour(&show, args, scratch.path()).map(|report| Box::new(report) as _)
     };
     let kept = scratch.end(args.keep)?;
-    // Ctrl-C reaches the nodes too, so that a client may have met an error before the tour looked.
+    // Ctrl-C also reaches the nodes, so a client may fail before the tour notices the signal. Report the interruption
+    // first.
     show.check()?;
     let report = outcome?;
     if output.json() {
@@ -72,7 +73,7 @@ pub(crate) fn run(session: &Session, args: &QuickstartArgs) -> Result<(), Failur
     report.next_steps(output)
 }
 
-/// Everything between making the directory and removing it.
+/// Runs the single-node demonstration in `directory`, which the caller creates and removes.
 fn tour(show: &Show, args: &QuickstartArgs, directory: &Path) -> Result<Report, Failure> {
     let config = server_config(args, directory);
     let mut report = Report::new(args, config.shards);
@@ -99,7 +100,7 @@ fn tour(show: &Show, args: &QuickstartArgs, directory: &Path) -> Result<Report, 
     report.read = read(show, &client, "read back", &stream)?;
     drop(client);
     let watch = Stopwatch::start();
-    server.shutdown().map_err(|error| Failure::failed(format!("the stop failed: {error}")))?;
+    server.shutdown().map_err(|error| Failure::failed(format!("cannot stop the server: {error}")))?;
     let server = start(&config)?;
     report.restart = watch.elapsed();
     show.step("restart", &format!("stopped and ready again in {}", report.restart_human()))?;
@@ -107,11 +108,11 @@ fn tour(show: &Show, args: &QuickstartArgs, directory: &Path) -> Result<Report, 
     let client = connect(&server)?;
     report.reread = read(show, &client, "read again", &stream)?;
     drop(client);
-    server.shutdown().map_err(|error| Failure::failed(format!("the stop failed: {error}")))?;
+    server.shutdown().map_err(|error| Failure::failed(format!("cannot stop the server: {error}")))?;
     Ok(report)
 }
 
-/// Reads everything back, compares it, and says so.
+/// Reads both logs back, compares them with the records that were sent, and prints the result.
 fn read(
     show: &Show,
     client: &Client,
@@ -126,7 +127,7 @@ fn read(
     Ok(pass)
 }
 
-/// Compares what was sent with what came back.
+/// Compares the digests of the records that were sent with the digests of the records that were read back.
 fn compare(expected: &[Digest], found: &[Digest]) -> Result<(), Failure> {
     let differences: Vec<String> = expected
         .iter()
@@ -166,7 +167,7 @@ fn server_config(args: &QuickstartArgs, directory: &Path) -> ServerConfig {
 fn start(config: &ServerConfig) -> Result<Server, Failure> {
     Server::start(config.clone()).map_err(|error| {
         Failure::failed(format!("the server did not start: {error}"))
-            .hint("`pyralog doctor` checks kernel, io_uring, limits and disk")
+            .hint("`pyralog doctor` checks the kernel, io_uring, resource limits and the disk")
     })
 }
 
@@ -176,7 +177,8 @@ fn connect(server: &Server) -> Result<Client, Failure> {
     Client::connect([address], config).map_err(|error| explain(&error))
 }
 
-/// What the server measured from the arrival of an append to its acknowledgement: the worst shard.
+/// Returns the p50, p99 and p99.9 append latency on the server, from arrival to acknowledgement. Each value is the
+/// maximum over all shards.
 fn acknowledged(client: &Client) -> Result<[Duration; 3], Failure> {
     let stats = client.stats().map_err(|error| explain(&error))?;
     let worst = |of: fn(&ShardStats) -> u64| {
@@ -185,17 +187,18 @@ fn acknowledged(client: &Client) -> Result<[Duration; 3], Failure> {
     Ok([worst(|s| s.append_p50_us), worst(|s| s.append_p99_us), worst(|s| s.append_p999_us)])
 }
 
-/// Bytes of all batches of the log, as they lie on disk.
+/// Returns the total on-disk size of the log's batches, in bytes.
 fn batch_bytes(client: &Client) -> Result<u64, Failure> {
     let log = client.describe_log(LOG).map_err(|error| explain(&error))?;
     Ok(log.partitions.iter().map(|partition| partition.bytes).sum())
 }
 
-/// The first signal asks the tour to end and clean up; the second ends the process.
+/// Installs the signal handlers. The first signal sets the returned flag, which makes the tour stop and clean up. The
+/// second signal terminates the process.
 fn take_signals() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        // The order matters: at the first signal the flag is not yet set when this looks at it.
+        // The conditional shutdown must be registered first, so that it sees the flag still unset on the first signal.
         signal_hook::flag::register_conditional_shutdown(
             signal,
             Status::Interrupted as i32,
@@ -207,7 +210,7 @@ fn take_signals() -> Result<Arc<AtomicBool>, Failure> {
     Ok(flag)
 }
 
-/// What the tour shows while it runs, and whether it was interrupted.
+/// The progress output of the tour and its interrupt flag.
 #[derive(Debug)]
 struct Show {
     output: Output,
@@ -225,7 +228,7 @@ impl Show {
         self.output.line(&format!("{title}  durability {level}, data in {place}\n"))
     }
 
-    /// A finished step.
+    /// Prints the line for a finished step.
     fn step(&self, title: &str, text: &str) -> Result<(), Failure> {
         if self.output.json() {
             return Ok(());
@@ -234,7 +237,7 @@ impl Show {
         self.output.line(&format!("  {mark}  {title:<11} {text}"))
     }
 
-    /// Ends the tour if somebody asked for it.
+    /// Returns an error if a signal has interrupted the tour.
     fn check(&self) -> Result<(), Failure> {
         if self.interrupted.load(Ordering::Relaxed) {
             return Err(Failure::new(Status::Interrupted, "interrupted; everything is cleaned up"));

@@ -1,4 +1,4 @@
-//! `pyralog restore`: a data directory from a backup, without a server.
+//! `pyralog restore`: creates a data directory from a backup, without a running server.
 
 use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_seq::clock::BACK_MS_MAX;
@@ -20,20 +20,20 @@ use crate::quantity::{bytes_human, counted, seconds_human};
 use crate::session::Session;
 use crate::stopwatch::Stopwatch;
 
-/// Runs the command.
+/// Runs `pyralog restore`.
 ///
 /// # Errors
-/// If the backup is damaged (exit code 4), or the directory not empty, or something cannot be written; the directory is to be
-/// removed then.
+/// Fails if the backup is corrupt (exit code 4), the data directory is not empty, or a write fails. After a failed
+/// write the user must remove the directory.
 pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
     let (output, watch) = (session.output, Stopwatch::start());
-    // First all of it is read: a backup that is damaged makes no directory.
+    // Verify the whole backup first, so that no directory is created for a corrupt backup.
     let manifest = verified(output, &args.dir)?;
     let order = order(&args.dir, &manifest)?;
-    let next = format!("remove {} before another try", args.data_dir.display());
+    let next = format!("remove {} before you try again", args.data_dir.display());
     say_on_interrupt(output, next)?;
     let gone = |problem: String| {
-        let hint = format!("remove {} before another try", args.data_dir.display());
+        let hint = format!("remove {} before you try again", args.data_dir.display());
         Failure::failed(problem).hint(hint)
     };
     let restored =
@@ -73,19 +73,19 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
     ))?;
     if restored.damaged > 0 {
         output.note(&format!(
-            "the backup lacks {}; readers are told",
+            "the backup is missing {} of records; readers are notified of each gap",
             counted(restored.damaged, "range")
         ));
     }
     if restored.ids_ahead_ms > BACK_MS_MAX {
         output.note(&format!(
-            "ids go on up to {} s ahead of the clock, behind those that were issued before: their time is that much ahead until \
-             the clock has caught up",
+            "new ids start up to {} s ahead of the clock, so that they follow the ids issued \
+             before: their timestamps are ahead by that much until the clock catches up",
             restored.ids_ahead_ms.div_ceil(1000)
         ));
     }
     output.line(&format!(
-        "{} is of cluster {} now (it was {}): `pyralog serve --data-dir {}`",
+        "{} now belongs to cluster {} (previously {}); start it with `pyralog serve --data-dir {}`",
         args.data_dir.display(),
         restored.cluster_id,
         manifest.cluster,
@@ -93,7 +93,7 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
     ))
 }
 
-/// Reports what becomes of the accounts and the replica counts.
+/// Reports how the accounts and the replica counts were restored.
 fn report_catalog(output: Output, manifest: &Manifest) {
     let replicated =
         manifest.logs.iter().filter_map(|log| log.replication.filter(|_| !is_internal(&log.name)));
@@ -105,10 +105,10 @@ fn report_catalog(output: Output, manifest: &Manifest) {
         )),
         Some(0) => {}
         Some(_) if output.json() => {}
-        Some(count) => output.note(&format!("{} restored, with the passwords of the backup", counted(count as u64, "account"))),
+        Some(count) => output.note(&format!("{} restored, with the passwords from the backup", counted(count as u64, "account"))),
     }
     if let Some(most) = most.filter(|_| !output.json()) {
-        output.note(&format!("logs have one replica now, and get up to {most} again when nodes join this server's cluster"));
+        output.note(&format!("logs now have one replica, and return to up to {most} replicas when nodes join this server's cluster"));
     }
 }
 
@@ -145,7 +145,7 @@ fn log(dir: &std::path::Path, log: &LogBackup) -> Result<RestoreLog, String> {
         })
     });
     let partitions = partitions.collect::<Result<_, String>>()?;
-    // Internal logs follow the size of the cluster.
+    // The replica count of an internal log depends on the cluster size, so it is not restored.
     let replicas =
         log.replication.filter(|_| !is_internal(&log.name)).map(|it| (it.replicas, it.quorum));
     Ok(RestoreLog { entry, key, space: log.space(), replicas, partitions })

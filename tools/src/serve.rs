@@ -1,4 +1,4 @@
-//! `pyralog serve`: starts the server, says where it listens, and stops it when asked.
+//! `pyralog serve`: starts the server, prints its addresses, and stops it on a signal.
 
 mod connecting;
 
@@ -22,10 +22,10 @@ use crate::quantity::bytes_human;
 use crate::session::Session;
 use crate::settings::Settings;
 
-/// Runs the server until it is told to stop.
+/// Runs the server until it is asked to stop.
 ///
 /// # Errors
-/// If the settings are wrong (exit code 2), or the server cannot start or stops by itself (1).
+/// Fails if the settings are invalid (exit code 2), or if the server cannot start or stops unexpectedly (exit code 1).
 pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> {
     pyralog_runtime::take_file_size_signal();
     session.flag("data-dir", "server.data_dir", args.data_dir);
@@ -48,7 +48,7 @@ pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> 
         tracing::warn!("{}", finding.message);
     }
 
-    // Signals are taken before the start, so that none is lost between start and wait.
+    // Register the signals before the server starts, so that a signal during startup is not lost.
     let signals = Signals::new([SIGINT, SIGTERM])
         .map_err(|error| Failure::failed(format!("cannot handle signals: {error}")))?;
     let server = Server::start(settings.server.clone()).map_err(|error| explain(&error))?;
@@ -58,27 +58,28 @@ pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> 
     }
     let announced = announce(output, &settings.server, &server, args.ready_file.as_deref());
     if let Err(failure) = announced {
-        // The stop is what matters now; the failure to announce is what is reported.
+        // Stop the server, but report the failed announcement rather than any shutdown error.
         server.shutdown().ok();
         return Err(failure);
     }
     stop_on_signal(output, signals, &server)?;
     server.join().map_err(|error| Failure::failed(error.to_string()))?;
     if !output.json() {
-        output.note("stopped; everything acknowledged is safe");
+        output.note("stopped; all acknowledged writes are safe");
     }
     Ok(())
 }
 
-/// Structured logs on standard error, so that standard output only carries the addresses.
+/// Sends structured logs to standard error, so that standard output carries only the addresses.
 fn start_logging(settings: &Settings, output: Output) -> Result<(), Failure> {
-    let level: LevelFilter = settings.log_level.parse().expect("the kind allows only levels");
-    // A line that cannot be written is lost: to say so on standard error, as the library would, panics.
+    let level: LevelFilter = settings.log_level.parse().expect("the setting accepts only valid log levels");
+    // Drop log lines that cannot be written. By default the library reports the failure on standard error, which
+    // panics.
     let builder = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .with_writer(io::stderr)
         .log_internal_errors(false);
-    // The library for consensus tells of every step at `info`; what matters of it is told by the server.
+    // The consensus library logs every step at `info`. The server logs the relevant events itself.
     let of_library =
         if level == LevelFilter::TRACE { level } else { level.min(LevelFilter::ERROR) };
     let shown = Targets::new().with_default(level).with_target("openraft", of_library);
@@ -90,29 +91,33 @@ fn start_logging(settings: &Settings, output: Output) -> Result<(), Failure> {
     started.map_err(|error| Failure::failed(format!("cannot start logging: {error}")))
 }
 
-/// What a failed start means, and what to do about it.
+/// Converts a startup error to a `Failure`, with a hint on how to fix it.
 fn explain(error: &StartError) -> Failure {
     let message = format!("cannot start: {error}");
     match error {
         StartError::Config(_) => Failure::usage(message),
         StartError::Listen { .. } => Failure::failed(message)
-            .hint("--listen 127.0.0.1:0 takes free ports; or stop what listens there"),
+            .hint("stop the process that listens there, or use --listen 127.0.0.1:0 to select free \
+                 ports"),
         StartError::Http(_) => Failure::failed(message)
-            .hint("--http off serves without metrics; --http 127.0.0.1:0 takes a free port"),
+            .hint("use --http off to run without metrics, or --http 127.0.0.1:0 to select a free \
+                 port"),
         StartError::DataDir(DataDirError::OtherCluster { .. }) => Failure::failed(message)
-            .hint("server.cluster_id says which cluster it must be; 0 takes the stored one"),
+            .hint("server.cluster_id sets the expected cluster; 0 accepts the stored cluster id"),
         StartError::DataDir(DataDirError::OtherNode { .. }) => Failure::failed(message)
-            .hint("server.node_id says which node it must be; 0 takes the stored one"),
+            .hint("server.node_id sets the expected node; 0 accepts the stored node id"),
         StartError::Tls(_) => Failure::failed(message)
-            .hint("correct the settings tls.*; without them, `pyralog tls init` writes new files"),
+            .hint("correct the tls.* settings, or remove them and run `pyralog tls init` to write \
+                 new files"),
         StartError::Runtime(_) => {
-            Failure::failed(message).hint("`pyralog doctor` checks kernel, io_uring and limits")
+            Failure::failed(message).hint("`pyralog doctor` checks the kernel, io_uring and resource limits")
         }
         _ => Failure::failed(message),
     }
 }
 
-/// Tells people and programs that the server is ready and where.
+/// Announces that the server is ready and prints its addresses, as text or JSON. Also writes the ready file, if one was
+/// requested.
 fn announce(
     output: Output,
     config: &ServerConfig,
@@ -144,7 +149,7 @@ fn announce(
     for line in server.recovery() {
         output.line(&format!("{} {line}", output.paint(Tone::Caution, "recovery")))?;
     }
-    output.line(&format!("{}     Ctrl-C or SIGTERM, twice to stop at once", faint("stop")))?;
+    output.line(&format!("{}     Ctrl-C or SIGTERM, twice to stop immediately", faint("stop")))?;
     let ports: Vec<String> = addresses.shards.iter().map(ToString::to_string).collect();
     output.line(&format!("listening native {}", addresses.listen))?;
     output.line(&format!("listening shards {}", ports.join(" ")))?;
@@ -164,18 +169,19 @@ fn announce(
     output.line("ready")
 }
 
-/// Where clients of Kafka and of Redis connect.
+/// Returns the lines that show the addresses for Kafka and Redis clients.
 fn protocol_lines(config: &ServerConfig, server: &Server) -> Vec<String> {
     let line = |name: &str, address: Option<SocketAddr>| {
         let Some(address) = address else {
             return format!(
-                "not listening {name}: its port is taken; --{name} 127.0.0.1:0 takes a free one"
+                "not listening {name}: the port is in use; --{name} 127.0.0.1:0 selects a free \
+                 port"
             );
         };
         let open = match (address.ip().is_loopback() || server.had_accounts(), config.insecure) {
             (true, _) => "",
-            (false, true) => ", open to everybody who reaches it",
-            (false, false) => ", closed until `pyralog user add`",
+            (false, true) => ", open to anyone who can reach it",
+            (false, false) => ", closed until you run `pyralog user add`",
         };
         format!("listening {name} {address}{open}")
     };
@@ -184,23 +190,23 @@ fn protocol_lines(config: &ServerConfig, server: &Server) -> Vec<String> {
         lines.push(line("kafka", addresses.kafka));
         let told = kafka.told(config.shards);
         lines.extend(
-            addresses.kafka.map(|_| format!("clients of Kafka are told to go on at {told}")),
+            addresses.kafka.map(|_| format!("Kafka clients are directed to {told}")),
         );
     }
     lines.extend(config.redis.map(|_| line("redis", addresses.redis)));
     lines
 }
 
-/// Who can read and write records over HTTP.
+/// Returns the line that shows who can read and write records over HTTP.
 fn records_line(config: &ServerConfig, server: &Server, http: SocketAddr) -> String {
     let is_open = serves_records(config, server);
     match (http.ip().is_loopback() || (is_open && server.had_accounts()), is_open) {
         (true, _) => format!("listening records http://{http}/logs"),
         (false, true) => format!(
-            "listening records http://{http}/logs, open to everybody who reaches it: there are no accounts"
+            "listening records http://{http}/logs, open to anyone who can reach it: there are no accounts"
         ),
         (false, false) => {
-            "records over HTTP are closed to other machines; accounts with TLS open them, or --insecure".to_owned()
+            "other hosts cannot access records over HTTP; to allow it, set up accounts and TLS, or use --insecure".to_owned()
         }
     }
 }
@@ -210,7 +216,7 @@ fn serves_records(config: &ServerConfig, server: &Server) -> bool {
     config.http_config().is_some_and(|http| http.serves_records() || is_guarded)
 }
 
-/// What the node is for, in which cluster.
+/// Returns the line that shows the node's role, cluster and id slots.
 fn role_line(role: Role, server: &Server) -> String {
     let (cluster, slots) = (server.cluster_id(), server.slots());
     let work = match role {
@@ -221,15 +227,17 @@ fn role_line(role: Role, server: &Server) -> String {
     format!("{role}: {work}; cluster {cluster}, slots {slots}")
 }
 
-/// What an acknowledgement means here.
+/// Describes the guarantee that an acknowledgement from this server gives.
 fn promise(config: &ServerConfig) -> &'static str {
     match (&config.data, config.role) {
-        (DataConfig::MemoryOnly { .. }, _) => "memory: all is gone when this process ends",
+        (DataConfig::MemoryOnly { .. }, _) => "memory: all data is lost when this process exits",
         (DataConfig::Dir(_), Role::Obelisk) => {
-            "no id comes twice, and no number of a counter whose mode promises that"
+            "ids are never issued twice, nor are counter values if the counter's mode guarantees \
+             it"
         }
         (DataConfig::Dir(_), _) => {
-            "synced unless a log says otherwise: an acknowledged record survives power loss"
+            "synced unless a log sets another durability: an acknowledged record survives power \
+             loss"
         }
     }
 }
@@ -247,7 +255,7 @@ fn data_line(config: &ServerConfig) -> String {
     }
 }
 
-/// The path as it would be typed elsewhere; as it is if the current directory is gone.
+/// Returns the absolute form of `path`, or `path` unchanged if the current directory no longer exists.
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
@@ -279,7 +287,7 @@ fn ready_json(config: &ServerConfig, server: &Server) -> Value {
     })
 }
 
-/// Written beside and renamed, so that whoever waits for the file never reads half of it.
+/// Writes the ready file under a temporary name and renames it, so that a waiting process never reads a partial file.
 fn write_ready(path: &Path, ready: &Value) -> Result<(), Failure> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(".tmp");
@@ -290,7 +298,7 @@ fn write_ready(path: &Path, ready: &Value) -> Result<(), Failure> {
         })
 }
 
-/// The first signal drains, the second one ends the process.
+/// Handles SIGINT and SIGTERM. The first signal starts a graceful shutdown, and the second terminates the process.
 fn stop_on_signal(output: Output, mut signals: Signals, server: &Server) -> Result<(), Failure> {
     let stopper = server.stopper();
     let watch = move || {
@@ -298,11 +306,12 @@ fn stop_on_signal(output: Output, mut signals: Signals, server: &Server) -> Resu
             let name = if signal == SIGINT { "Ctrl-C" } else { "SIGTERM" };
             if count == 0 {
                 output.note(&format!(
-                    "{name}: finishing what was accepted and closing; again to stop at once"
+                    "{name}: finishing accepted requests and shutting down; repeat to stop \
+                     immediately"
                 ));
                 stopper.stop();
             } else {
-                output.note("stopped at once; the next start recovers from disk");
+                output.note("stopped immediately; the next start recovers from disk");
                 std::process::exit(Status::Failure as i32);
             }
         }

@@ -1,4 +1,4 @@
-//! What every command starts from: the settings it was given and where it prints.
+//! The context that every command starts with: its settings and its output.
 
 use std::io::Read;
 use std::path::Path;
@@ -9,10 +9,10 @@ use crate::limits::CONFIG_FILE_BYTES_MAX;
 use crate::output::Output;
 use crate::settings::{Layers, Settings};
 
-/// The layers of settings and the output of one run.
+/// The settings layers and the output of one command invocation.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// Where to print.
+    /// The destination and format of the command's output.
     pub(crate) output: Output,
     /// Whether `--timeout` limits the whole command, and not only each of its waits.
     pub(crate) is_brief: bool,
@@ -23,14 +23,14 @@ impl Session {
     /// Reads the settings file, the environment and `--set`.
     ///
     /// # Errors
-    /// If the file cannot be read. Wrong settings are reported by [`Session::settings`], so that a
-    /// command that needs none works with a broken file.
+    /// Fails if the settings file cannot be read. Invalid settings are reported later by [`Session::settings`], so a
+    /// command that needs no settings still works with an invalid file.
     pub(crate) fn open(global: &GlobalArgs, output: Output) -> Result<Self, Failure> {
         let mut layers = Layers::default();
         if let Some(path) = &global.config {
             layers.file(&path.display().to_string(), &read_settings(path)?);
         }
-        // A name or value that is not UTF-8 cannot be one of ours.
+        // Skip variables whose name or value is not UTF-8, because they cannot be Pyralog settings.
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
@@ -41,27 +41,27 @@ impl Session {
         Ok(Self { output, is_brief: false, layers })
     }
 
-    /// Lays the value of a flag over a setting, if the flag was given.
+    /// Overrides the setting `key` with the value of a flag, if the flag was given.
     pub(crate) fn flag(&mut self, flag: &'static str, key: &str, value: Option<String>) {
         if let Some(value) = value {
             self.layers.flag_value(flag, key, value);
         }
     }
 
-    /// The layers as they are now.
+    /// Returns the current layers.
     pub(crate) fn layers(&self) -> &Layers {
         &self.layers
     }
 
-    /// The layers, to lay one more over or under them.
+    /// Returns the layers mutably, so that the caller can add a layer of higher or lower precedence.
     pub(crate) fn layers_mut(&mut self) -> &mut Layers {
         &mut self.layers
     }
 
-    /// The final settings.
+    /// Returns the effective settings.
     ///
     /// # Errors
-    /// If any of them is wrong; the failure names all of them.
+    /// Fails if any setting is invalid. The error lists every invalid setting.
     pub(crate) fn settings(&self) -> Result<Settings, Failure> {
         let problems = self.layers.problems();
         match problems {
@@ -69,16 +69,16 @@ impl Session {
             [one] => Err(Failure::usage(one.to_string())),
             many => {
                 let lines: Vec<String> = many.iter().map(|one| format!("\n  {one}")).collect();
-                Err(Failure::usage(format!("{} settings are wrong:{}", many.len(), lines.concat())))
+                Err(Failure::usage(format!("{} settings are invalid:{}", many.len(), lines.concat())))
             }
         }
     }
 }
 
-/// The text of a settings file; `-` is standard input.
+/// Reads a settings file. The path `-` means standard input.
 ///
 /// # Errors
-/// If it cannot be read, is not UTF-8, or is too large to be one.
+/// Fails if the file cannot be read, is not UTF-8, or is too large to be a settings file.
 pub(crate) fn read_settings(path: &Path) -> Result<String, Failure> {
     let shown = path.display();
     let unreadable = |error: std::io::Error| {

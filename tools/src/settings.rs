@@ -1,10 +1,9 @@
-//! The settings of `pyralog`: one table of keys, strict layers over it, and the typed result.
+//! The settings of `pyralog`: one table of keys, strictly validated layers of values, and the typed result.
 //!
-//! Layers, weakest first: the default, the TOML file, the environment (`PYRALOG__SECTION__KEY`),
-//! `--set section.key=value`, flags. Every layer goes through the same parser, so a value means the
-//! same wherever it stands, and every value remembers where it came from so that an error can point
-//! at the line to change. An unknown key is an error that names the nearest known one: a setting that
-//! is silently ignored is worse than one that is refused.
+//! The layers, from lowest to highest precedence, are the defaults, the TOML file, the environment
+//! (`PYRALOG__SECTION__KEY`), `--set section.key=value` and flags. All layers use the same parser, so a value means the
+//! same in each of them. Every value records its origin, so an error can point to the line to change. An unknown key is
+//! an error that suggests the most similar known key, because silently ignoring a setting is worse than rejecting it.
 
 mod check;
 mod key;
@@ -28,64 +27,64 @@ pub(crate) use check::{Finding, Machine, Severity, check};
 pub(crate) use layers::Layers;
 pub(crate) use print::{print_default, print_reference};
 
-/// Every setting with its final value.
+/// The effective value of every setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
-    /// What the server is started with.
+    /// The server configuration.
     pub(crate) server: ServerConfig,
-    /// Whether the user changed the memory of a memory-only server.
+    /// Whether `server.max_memory`, the limit of a memory-only server, differs from its default.
     pub(crate) max_memory_set: bool,
-    /// What a new log gets when its creator does not say.
+    /// The defaults for options that are not specified when a log is created.
     pub(crate) log_defaults: LogConfig,
-    /// Smallest level of log lines that are printed.
+    /// The lowest severity of log lines that are printed.
     pub(crate) log_level: &'static str,
-    /// `text` or `json`.
+    /// The format of log lines: `text` or `json`.
     pub(crate) log_format: &'static str,
-    /// Where clients look for a server.
+    /// The server addresses that client commands try.
     pub(crate) servers: Vec<String>,
-    /// How long a client command waits for an answer.
+    /// The time that a client command waits for a response.
     pub(crate) timeout: Duration,
-    /// Whether and how client commands encrypt.
+    /// The TLS settings of client commands.
     pub(crate) tls: ClientTls,
-    /// What a query may use.
+    /// The resource limits of queries.
     pub(crate) query: QuerySettings,
 }
 
-/// The settings of TLS in `client`.
+/// The TLS settings of the `client` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClientTls {
-    /// Whether TLS is used even if no file is named.
+    /// Whether TLS is used even if no CA, certificate or key file is set.
     pub(crate) is_on: bool,
     pub(crate) ca: Option<PathBuf>,
     pub(crate) certificate: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
 }
 
-/// Limits of a query; 0 is none.
+/// The resource limits of a query. 0 means no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QuerySettings {
-    /// Bytes of memory.
+    /// The memory limit, in bytes.
     pub(crate) memory: u64,
-    /// The longest that it runs.
+    /// The maximum run time.
     pub(crate) time: Duration,
-    /// Rows of its answer.
+    /// The maximum number of result rows.
     pub(crate) rows: u64,
-    /// Bytes of its answer over HTTP.
+    /// The maximum size of a result over HTTP, in bytes.
     pub(crate) bytes: u64,
-    /// Queries over HTTP at a time.
+    /// The maximum number of concurrent queries over HTTP.
     pub(crate) queries: u64,
 }
 
 impl Settings {
-    /// The values of `layers`, typed.
+    /// Converts the values of `layers` to typed settings.
     ///
     /// # Panics
-    /// If a key named here is missing in the table or has another kind: a mistake of this crate, which
-    /// the test `every_key_is_typed` would show.
+    /// Panics if a key used here is missing from the table or has a different kind. That is a bug in this crate, which
+    /// the test `every_key_is_typed` detects.
     pub(crate) fn from_layers(layers: &Layers) -> Self {
         Self {
             server: server(layers),
-            // A file with every default in it asks for nothing.
+            // Compare values, not origins: a file that spells out every default does not count as a change.
             max_memory_set: layers.size("server.max_memory")
                 != Layers::default().size("server.max_memory"),
             log_defaults: log_defaults(layers),
@@ -114,7 +113,7 @@ fn log_defaults(layers: &Layers) -> LogConfig {
     let durability = layers.choice("logs.durability").parse();
     LogConfig {
         partitions: layers.number("logs.partitions"),
-        durability: durability.expect("the kind allows only names"),
+        durability: durability.expect("the setting accepts only valid durability names"),
         segment_bytes: layers.size("logs.segment_bytes"),
         ..LogConfig::default()
     }
@@ -125,7 +124,7 @@ fn kafka(layers: &Layers) -> Option<KafkaConfig> {
     let listen = layers.address("kafka.listen")?;
     Some(KafkaConfig {
         listen,
-        // Also if a file with every default in it says so.
+        // The default address is optional even if a settings file spells it out.
         is_optional: Layers::default().address("kafka.listen") == Some(listen),
         advertised: advertised.and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?))),
         has_core_ports: layers.flag("kafka.core_ports"),
@@ -169,7 +168,7 @@ fn server(layers: &Layers) -> ServerConfig {
         DataConfig::Dir(PathBuf::from(layers.text("server.data_dir")))
     };
     ServerConfig {
-        listen: layers.address("server.listen").expect("server.listen has no `off`"),
+        listen: layers.address("server.listen").expect("server.listen cannot be `off`"),
         advertised: Some(layers.text("server.advertised").to_owned()).filter(|a| !a.is_empty()),
         shards: if shards == 0 { ServerConfig::available_shards() } else { shards },
         pin: layers.flag("server.pin"),
@@ -183,7 +182,7 @@ fn server(layers: &Layers) -> ServerConfig {
         spin: layers.duration("server.spin"),
         node_id: Some(node_id).filter(|id| *id != 0),
         cluster_id: Some(layers.integer("server.cluster_id")).filter(|id| *id != 0),
-        role: layers.choice("server.role").parse().expect("the kind allows only roles"),
+        role: layers.choice("server.role").parse().expect("the setting accepts only valid roles"),
         ids: IdsConfig {
             slots: layers.slots("ids.slots"),
             accept_clock: layers.flag("ids.accept_clock"),
@@ -217,7 +216,7 @@ fn server(layers: &Layers) -> ServerConfig {
                 .unwrap_or(u32::MAX),
         },
         cluster: ClusterConfig {
-            listen: layers.address("cluster.listen").expect("cluster.listen has no `off`"),
+            listen: layers.address("cluster.listen").expect("cluster.listen cannot be `off`"),
             advertised: Some(layers.text("cluster.advertised").to_owned())
                 .filter(|host| !host.is_empty()),
             seeds: layers.list("cluster.seeds").to_vec(),
@@ -232,7 +231,8 @@ fn server(layers: &Layers) -> ServerConfig {
     }
 }
 
-/// The object store, if one is named. Its credentials are those of the environment, as its provider's tools take them.
+/// Returns the object store configuration, if `tier.url` is set. Credentials come from the same environment variables
+/// that the provider's tools use.
 fn tier(layers: &Layers) -> Option<TierConfig> {
     let url = layers.text("tier.url");
     if url.is_empty() {
@@ -260,12 +260,12 @@ mod tests {
     fn every_key_is_typed_and_the_defaults_are_those_of_the_server() {
         let settings = Settings::from_layers(&Layers::default());
         let mut expected = ServerConfig::default();
-        // The library derives these two from the largest frame; here they are round numbers.
+        // The library derives these two defaults from the maximum frame size, whereas the settings use round numbers.
         assert!(settings.server.memory.fetched_bytes_max >= expected.memory.fetched_bytes_max);
         assert!(settings.server.limits.outbox_bytes_max >= expected.limits.outbox_bytes_max);
         expected.memory.fetched_bytes_max = settings.server.memory.fetched_bytes_max;
         expected.limits.outbox_bytes_max = settings.server.limits.outbox_bytes_max;
-        // A program that embeds the server asks for the ports of Kafka and Redis itself.
+        // The library's defaults have no Kafka or Redis listener. A program that embeds the server enables them itself.
         expected.redis = settings.server.redis;
         assert!(expected.redis.is_some_and(|redis| redis.is_optional));
         expected.kafka = settings.server.kafka.clone();

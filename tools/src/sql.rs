@@ -1,7 +1,8 @@
-//! `pyralog sql`: finds the program that answers queries and becomes it.
+//! `pyralog sql`: finds the query program and replaces this process with it.
 //!
-//! It is a program of its own, so that this one stays small: `docs/internals/decisions/0018-queries.md`. It gets the settings in the variables
-//! that set them here, and reads its own arguments.
+//! The query engine is a separate program so that `pyralog` stays small; see
+//! `docs/internals/decisions/0018-queries.md`. It receives the settings through the same environment variables that
+//! `pyralog` accepts, and parses its own arguments.
 
 use std::env;
 use std::ffi::OsString;
@@ -16,21 +17,22 @@ use crate::quantity::{duration_exact, size_exact};
 use crate::session::Session;
 use crate::settings::Settings;
 
-/// The name of the program.
+/// The file name of the query program.
 const PROGRAM: &str = "pyralog-query";
 
-/// Becomes the program; returns only if that is not possible.
+/// Replaces this process with the query program. Returns only on failure.
 ///
 /// # Errors
-/// If the settings are wrong, or the program is not there.
+/// Fails if the settings are invalid or the query program is not found.
 pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Result<(), Failure> {
     let settings = session.settings()?;
     let Some(program) = find() else {
         return Err(Failure::failed(format!(
-            "{PROGRAM}, which answers queries, is neither beside this program nor on PATH"
+            "the query program {PROGRAM} was not found in the directory of this program or on PATH"
         ))
         .hint(
-            "`cargo build --release -p pyralog-query` builds it, in up to 40 minutes on two cores",
+            "build it with `cargo build --release -p pyralog-query`, which takes up to 40 minutes \
+             on two cores",
         ));
     };
     let mut command = Command::new(&program);
@@ -74,7 +76,7 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
     Err(Failure::failed(format!("cannot start {}: {error}", program.display())))
 }
 
-/// The servers that the program will ask, whose saved login it gets.
+/// Returns the servers that the query program will connect to. Their saved login is passed to the program.
 fn servers(settings: &Settings, words: &[OsString]) -> Vec<String> {
     let mut words = words.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
     let mut named = Vec::new();
@@ -88,7 +90,7 @@ fn servers(settings: &Settings, words: &[OsString]) -> Vec<String> {
     if named.is_empty() { settings.servers.clone() } else { named }
 }
 
-/// The program beside this one, or the first on `PATH`.
+/// Searches for the query program in the directory of this executable, then on `PATH`.
 fn find() -> Option<PathBuf> {
     let beside = env::current_exe().ok().and_then(|path| Some(path.parent()?.to_owned()));
     let path = env::var_os("PATH").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `pyralog status`: what a running server does.
+//! `pyralog status`: shows the health and statistics of a running server.
 
 use pyralog_client::{ErrorCode, NodeHealth, NodeStats, ServerInfo, ShardStats};
 use serde_json::{Value, json};
@@ -10,17 +10,17 @@ use crate::output::{Output, Tone, plain};
 use crate::quantity::{bytes_human, count_human, counted, duration_human};
 use crate::session::Session;
 
-/// Runs the command.
+/// Runs `pyralog status`.
 ///
 /// # Errors
-/// If no server answers.
+/// Fails if no server responds.
 pub(crate) fn run(session: &Session, args: &StatusArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let round_trip = connected.client.ping().map_err(|error| explain(&error))?;
     let stats = connected.client.stats().map_err(|error| explain(&error))?;
     let health = match connected.client.health() {
         Ok(health) => Some(health),
-        // A server of an earlier release does not say.
+        // Servers of earlier releases do not support the health request.
         Err(error) if error.reply().is_some_and(|reply| reply.is(ErrorCode::UnknownKind)) => None,
         Err(error) => return Err(explain(&error)),
     };
@@ -48,7 +48,7 @@ pub(crate) fn run(session: &Session, args: &StatusArgs) -> Result<(), Failure> {
     print_shards(output, &stats)
 }
 
-/// What is wrong, and how much of the memory for bursts of appends is used.
+/// Prints the server's problems and its use of the memory budget for unwritten records.
 fn print_health(output: Output, health: &NodeHealth) -> Result<(), Failure> {
     for problem in &health.problems {
         output.line(&format!("{} {}", output.paint(Tone::Bad, "problem:"), plain(problem)))?;
@@ -57,7 +57,7 @@ fn print_health(output: Output, health: &NodeHealth) -> Result<(), Failure> {
     let Some(budget) = gauge("unwritten_bytes_max") else { return Ok(()) };
     let used = gauge("unwritten_bytes").map_or(0, |gauge| gauge.value);
     let (used, budget) = (bytes_human(used), bytes_human(budget.value));
-    output.line(&format!("memory for records not yet in files: {used} of {budget} in use"))
+    output.line(&format!("memory for unwritten records: {used} of {budget} in use"))
 }
 
 fn put_health(json: &mut Value, health: &NodeHealth) {
@@ -114,7 +114,7 @@ fn row(shard: &ShardStats) -> Vec<String> {
     ]
 }
 
-/// Sums of counters. Percentiles cannot be added: of them the worst shard's is shown.
+/// Adds a shard's counters to `sum`. Percentiles cannot be added, so the maximum over the shards is kept.
 fn add(mut sum: ShardStats, shard: &ShardStats) -> ShardStats {
     sum.partitions += shard.partitions;
     sum.connections += shard.connections;
@@ -132,7 +132,7 @@ fn add(mut sum: ShardStats, shard: &ShardStats) -> ShardStats {
     sum
 }
 
-/// `3d 4h`, `2h 5m`, `12s`: the two largest units.
+/// Formats an uptime with its two largest units, such as `3d 4h`, `2h 5m` or `12s`.
 fn uptime(ms: u64) -> String {
     let seconds = ms / 1000;
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);

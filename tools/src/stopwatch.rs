@@ -1,16 +1,17 @@
-//! Elapsed time for progress, rates and pauses of the command line.
+//! Time measurement and sleeping for the command line's progress displays, rates and delays.
 //!
-//! The command line runs on ordinary threads outside the shards, so it may read the monotonic clock
-//! and sleep; it does both here and nowhere else.
+//! The command line runs on ordinary threads outside the shards, so it may read the monotonic clock and sleep. It does
+//! both only in this module.
 
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-/// Longest time that [`latencies`] tells apart: nothing we measure is allowed to take longer.
+/// The largest latency that [`latencies`] can distinguish, in nanoseconds. No measured operation is allowed to take
+/// longer.
 const LATENCY_NANOS_MAX: u64 = 100_000_000_000;
 
-/// An empty histogram of nanoseconds, precise to three digits; record with `saturating_record`.
+/// Returns an empty histogram of nanoseconds with three significant digits. Add values with `saturating_record`.
 pub(crate) fn latencies() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, 3).expect("the bounds and precision are valid")
 }
@@ -20,19 +21,19 @@ pub(crate) fn latencies() -> Histogram<u64> {
 pub(crate) struct Stopwatch(Instant);
 
 impl Stopwatch {
-    /// Starts one now.
+    /// Starts a new stopwatch.
     #[expect(clippy::disallowed_methods, reason = "the only clock of this crate")]
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
 
-    /// Time since it was started.
+    /// Returns the time since the stopwatch was started.
     pub(crate) fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }
 }
 
-/// Blocks this ordinary thread for `duration`.
+/// Blocks the calling thread, which must not be a shard, for `duration`.
 #[expect(clippy::disallowed_methods, reason = "an ordinary thread, not a shard")]
 pub(crate) fn pause(duration: Duration) {
     std::thread::sleep(duration);

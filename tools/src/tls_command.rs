@@ -1,4 +1,4 @@
-//! `pyralog tls`: a small authority in the data directory, and the certificates that it signs.
+//! `pyralog tls`: manages a small certificate authority (CA) in the data directory, and the certificates that it signs.
 
 use std::io;
 use std::net::IpAddr;
@@ -23,19 +23,19 @@ use crate::limits::AUTHORITY_DAYS;
 use crate::output::{Output, Tone, plain};
 use crate::session::Session;
 
-/// The key of the authority, beside its certificate.
+/// The file name of the CA's private key, which is stored next to the CA certificate.
 const AUTHORITY_KEY_FILE: &str = "ca.key";
 
-/// A certificate is valid from so long before it was made, for clients whose clocks are behind.
+/// The time by which a certificate's validity is backdated, for clients whose clocks are slow.
 const CLOCK_SKEW_SECONDS: u64 = 3600;
 
-/// Longest common name (RFC 5280, appendix A).
+/// The maximum length of a common name (RFC 5280, appendix A).
 const USER_BYTES_MAX: usize = 64;
 
-/// Runs the command.
+/// Runs one of the `tls` commands.
 ///
 /// # Errors
-/// If a name or the settings are wrong (exit code 2), or a file cannot be read or written (1).
+/// Fails if a name or a setting is invalid (exit code 2), or if a file cannot be read or written (exit code 1).
 pub(crate) fn run(mut session: Session, command: &TlsCommand) -> Result<(), Failure> {
     let place = match command {
         TlsCommand::Init(args) => &args.place,
@@ -46,8 +46,9 @@ pub(crate) fn run(mut session: Session, command: &TlsCommand) -> Result<(), Fail
     let (server, output) = (session.settings()?.server, session.output);
     let data = server.data.path().map(|data| std::path::absolute(data).unwrap_or(data.into()));
     let folder = || {
-        let none = Failure::usage("a memory-only server has no folder for certificates")
-            .hint("make them with a data directory, and set tls.certificate and tls.key");
+        let none = Failure::usage("a memory-only server has no directory for certificates")
+            .hint("create the certificates with a data directory, then set tls.certificate and \
+                 tls.key");
         data.as_ref().map(|data| data.join(FOLDER)).ok_or(none)
     };
     match command {
@@ -62,12 +63,13 @@ pub(crate) fn run(mut session: Session, command: &TlsCommand) -> Result<(), Fail
     }
 }
 
-/// Writes the certificate last: a running server looks for that first.
+/// Creates or renews the server certificate. The certificate file is written last, because a running server checks for
+/// it first.
 fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), Failure> {
     let before = std::fs::read(folder.join(CERTIFICATE_FILE)).unwrap_or_default();
     let before = Subject::from_pem(&before).map(|it| it.names).unwrap_or_default();
     let names = names(&args.host, before, server)?;
-    let own = std::fs::read_to_string(folder.join(AUTHORITY_FILE)).ok(); // Err: `read` says why
+    let own = std::fs::read_to_string(folder.join(AUTHORITY_FILE)).ok(); // `Authority::read` reports any error
     let authority = match &args.authority {
         Some(other) => Authority::read(other)?,
         None if folder.join(AUTHORITY_FILE).exists() => Authority::read(folder)?,
@@ -75,7 +77,7 @@ fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), 
     };
     if own.is_some_and(|own| own != authority.pem) {
         return Err(Failure::failed(format!("{} has another authority", folder.display()))
-            .hint("remove that folder to replace it; clients then need the new ca.pem"));
+            .hint("remove that directory to replace the authority; clients then need the new ca.pem"));
     }
     let mut params = CertificateParams::new(names)?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -87,7 +89,8 @@ fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), 
     write_certificate(&folder.join(CERTIFICATE_FILE), &pem)
 }
 
-/// The names of a server's certificate, each once: first those that the user gave.
+/// Returns the distinct host names and addresses for the server certificate, starting with the names that the user
+/// gave.
 fn names(
     given: &[String],
     before: Vec<String>,
@@ -101,7 +104,7 @@ fn names(
     let kafka = server.kafka.as_ref().and_then(|kafka| Some(kafka.advertised.clone()?.0));
     let told = [server.advertised.clone(), server.cluster.advertised.clone(), kafka];
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    // Err: the user sees which names there are, and can add the addresses.
+    // Ignore a failure to list the interfaces. The user sees the certificate's names and can add missing addresses.
     let addresses = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| {
         let address = interface.address?;
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip().to_be_bytes()));
@@ -119,7 +122,7 @@ fn names(
     Ok(names)
 }
 
-/// A name or an address as certificates have it; `None` if it is neither.
+/// Normalizes a host name or IP address for use in a certificate. Returns `None` if `text` is neither.
 fn host(text: &str) -> Option<String> {
     if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         return Some(address.to_string());
@@ -139,8 +142,9 @@ fn advise(output: Output, folder: &Path, server: &ServerConfig) {
         return output.note("the server does not use these files while tls.certificate is set");
     }
     output.note(&format!(
-        "A running server uses it within a second; clients on other machines must then use TLS.\n\
-         Copy {} to them, and no other file. Then:\n  pyralog status --server HOST:{} --ca ca.pem",
+        "A running server loads the certificate within a second; clients on other hosts must then \
+         use TLS.\n\
+         Copy only {} to those hosts. Then run:\n  pyralog status --server HOST:{} --ca ca.pem",
         folder.join(AUTHORITY_FILE).display(),
         server.listen.port()
     ));
@@ -157,8 +161,8 @@ fn issue(output: Output, folder: &Path, args: &TlsIssueArgs) -> Result<(), Failu
     let authority = Authority::read(folder)?;
     let [file, key_file] = ["pem", "key"].map(|end| args.out.join(format!("{user}.{end}")));
     if let Some(taken) = [&file, &key_file].into_iter().find(|path| path.exists()) {
-        return Err(Failure::failed(format!("{} exists already", taken.display()))
-            .hint("remove it, or name another folder with --out DIR"));
+        return Err(Failure::failed(format!("{} already exists", taken.display()))
+            .hint("remove it, or choose another directory with --out DIR"));
     }
     let mut params = CertificateParams::default();
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -175,7 +179,7 @@ fn issue(output: Output, folder: &Path, args: &TlsIssueArgs) -> Result<(), Failu
     }
     output.line(&format!("wrote {file} and {key_file}, valid until {}", date(expires)))?;
     let ca = folder.join(pyralog_http::tls::AUTHORITY_FILE);
-    output.note(&format!("the server takes it if tls.client_ca is {}:", ca.display()));
+    output.note(&format!("the server accepts this certificate if tls.client_ca is {}:", ca.display()));
     output.note(&format!(
         "  pyralog whoami --ca ca.pem --set client.certificate={file} --set client.key={key_file}"
     ));
@@ -186,7 +190,8 @@ fn show(output: Output, config: &TlsConfig, data: Option<&Path>) -> Result<(), F
     let loaded = Certificate::load(config, data).map_err(|it| Failure::failed(it.to_string()))?;
     let certificate = loaded.ok_or_else(|| {
         Failure::failed("this server has no certificate")
-            .hint("`pyralog tls init` makes one; --data-dir DIR names another directory")
+            .hint("create one with `pyralog tls init`, or choose another data directory with \
+                 --data-dir DIR")
     })?;
     let warnings = certificate.warnings(now());
     let shown = |path: &PathBuf| path.display().to_string();
@@ -217,12 +222,12 @@ fn show(output: Output, config: &TlsConfig, data: Option<&Path>) -> Result<(), F
     Ok(())
 }
 
-/// An authority that `tls init` has made. Its name is derived from its key, so signing needs no parser of certificates, and
-/// the name shows that the two files belong together.
+/// A certificate authority created by `tls init`. Its name is derived from its key, so signing needs no certificate
+/// parser, and the name shows that the certificate and key files belong together.
 struct Authority {
     pem: String,
     key: KeyPair,
-    /// In seconds since 1970.
+    /// The expiry time, in Unix seconds.
     expires: u64,
 }
 
@@ -237,15 +242,15 @@ impl Authority {
         let read = |name| {
             let path = folder.join(name);
             std::fs::read_to_string(&path).map_err(|error| {
-                Failure::failed(format!("cannot read the authority {}: {error}", path.display()))
-                    .hint("`pyralog tls init` makes ca.pem and ca.key in the folder tls of the data directory")
+                Failure::failed(format!("cannot read the certificate authority file {}: {error}", path.display()))
+                    .hint("`pyralog tls init` creates ca.pem and ca.key in the tls subdirectory of the data directory")
             })
         };
         let (pem, key) = (read(AUTHORITY_FILE)?, read(AUTHORITY_KEY_FILE)?);
         let refused = |problem: &str| {
-            Failure::failed(format!("the authority in {} {problem}", folder.display())).hint(
-                "without that folder, `pyralog tls init` makes a new one; certificates of other authorities go in \
-                 tls.certificate and tls.key",
+            Failure::failed(format!("the certificate authority in {} {problem}", folder.display())).hint(
+                "remove that directory and run `pyralog tls init` to create a new authority; to \
+                 use a certificate from another authority, set tls.certificate and tls.key",
             )
         };
         match (Subject::from_pem(pem.as_bytes()), KeyPair::from_pem(&key)) {
@@ -253,7 +258,7 @@ impl Authority {
             (Some(subject), Ok(key)) if subject.common_name == Some(Self::name(&key)) => {
                 Ok(Self { pem, key, expires: subject.expires })
             }
-            _ => Err(refused("is damaged, or `pyralog tls init` has not made it")),
+            _ => Err(refused("is corrupt or was not created by `pyralog tls init`")),
         }
     }
 
@@ -268,7 +273,8 @@ impl Authority {
         params
     }
 
-    /// A new key and its certificate. That never outlives the authority, so one warning covers the expiry of both.
+    /// Generates a key and signs a certificate for it. The certificate never expires later than the CA, so one warning
+    /// covers the expiry of both.
     fn sign(
         &self,
         params: CertificateParams,
@@ -286,12 +292,13 @@ impl Authority {
     }
 }
 
-/// Every client knows this curve, and a handshake signs with it many times faster than with P-384.
+/// Generates a P-256 key. Every client supports this curve, and handshake signatures are many times faster than with
+/// P-384.
 fn new_key() -> Result<KeyPair, Failure> {
     Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
-/// `params` with a common name and a validity.
+/// Sets the common name and the validity period in `params`.
 fn described(mut params: CertificateParams, name: &str, expires: u64) -> CertificateParams {
     let at = |seconds| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
     params.distinguished_name = DistinguishedName::new();
@@ -300,7 +307,7 @@ fn described(mut params: CertificateParams, name: &str, expires: u64) -> Certifi
     params
 }
 
-/// Replaces a key at once, with a file that only its owner can read.
+/// Atomically replaces a key file with a file that only its owner can read.
 fn write_key(path: &Path, key: &KeyPair) -> Result<(), Failure> {
     let write = || {
         let folder = path.parent().unwrap_or(Path::new("."));
@@ -324,6 +331,6 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
 
 impl From<rcgen::Error> for Failure {
     fn from(error: rcgen::Error) -> Self {
-        Self::failed(format!("cannot make a certificate: {error}"))
+        Self::failed(format!("cannot create a certificate: {error}"))
     }
 }

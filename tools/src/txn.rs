@@ -1,4 +1,4 @@
-//! `pyralog txn`: transactions that Kafka's clients have open.
+//! `pyralog txn`: lists and aborts the open transactions of Kafka clients.
 
 use pyralog_client::ClientError;
 use pyralog_client::Timestamp;
@@ -16,7 +16,7 @@ use crate::session::Session;
 /// Runs one of the `txn` commands.
 ///
 /// # Errors
-/// If there is no such transaction, or the server refuses or cannot be reached.
+/// Fails if the transaction does not exist, or if the server rejects the request or is unreachable.
 pub(crate) fn run(session: &Session, command: &TxnCommand) -> Result<(), Failure> {
     match command {
         TxnCommand::List(args) => list(session, args),
@@ -28,11 +28,11 @@ fn unreadable(error: Malformed) -> Failure {
     Failure::failed(error.to_string())
 }
 
-/// What is done under these ids, or under all.
+/// Returns the status of the transaction with this `id`, or of all transactions if `id` is `None`.
 fn find(client: &Client, id: Option<&str>) -> Result<Vec<TransactionStatus>, Failure> {
     let ids = match client.ask_coordinator(TransactionStatus::ask_ids()) {
         Ok(answer) => TransactionStatus::read_ids(answer).map_err(unreadable)?,
-        // No client of Kafka has needed a coordinator yet.
+        // No Kafka client has used a coordinator yet, so there are no transactions.
         Err(ClientError::UnknownLog { .. }) => return Ok(Vec::new()),
         Err(error) => return Err(explain(&error)),
     };
@@ -87,7 +87,7 @@ fn abort(session: &Session, args: &TxnAbortArgs) -> Result<(), Failure> {
     let found = find(client, Some(&args.id))?;
     let Some(open) = found.iter().find(|transaction| transaction.is_open()) else {
         let text = format!(
-            "`{}` has no open transaction: `pyralog txn list` shows those that are",
+            "`{}` has no open transaction: `pyralog txn list` shows the open transactions",
             plain(&args.id)
         );
         return Err(Failure::failed(text));

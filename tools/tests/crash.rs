@@ -1,9 +1,10 @@
-//! Real servers killed for real: what was acknowledged is there after SIGKILL and SIGTERM, once and in order, and no id and
-//! no number of a counter comes twice.
+//! Crash tests with real server processes. After SIGKILL or SIGTERM, every acknowledged record is present exactly once
+//! and in order, and no id or counter value is issued twice.
 //!
-//! Writers number their records per partition and keep sending through every crash; the client retries under one
-//! session, so in the end each partition must hold exactly 0, 1, 2, … with nothing missing and nothing twice. The moments
-//! of the kills follow from acknowledgements seen, drawn from a seed that a failure prints; nothing sleeps.
+//! Writers number their records per partition and keep sending through every crash. The client retries within one
+//! producer session, so each partition must finally hold exactly 0, 1, 2, … without gaps or duplicates. Each kill
+//! happens after a number of acknowledgements that is drawn from a seed, and a failure prints that seed. The tests
+//! never sleep.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -41,7 +42,7 @@ use pyralog_client::{Durability, LogConfig};
 use server::{Ports, ServerProcess};
 use workload::{Verdict, Workload, verify};
 
-/// Kills of a test that usually sees so many; the environment can ask for more.
+/// Returns the number of kills for a test: `PYRALOG_CRASH_ROUNDS` if it is set, otherwise `usually`.
 fn rounds(usually: u32) -> u32 {
     let asked = std::env::var("PYRALOG_CRASH_ROUNDS").ok().and_then(|text| text.parse().ok());
     asked.unwrap_or(usually)

@@ -1,4 +1,4 @@
-//! The help of every command, as it is printed: `UPDATE_GOLDEN=1 cargo test -p pyralog --test help`.
+//! Golden tests of every command's help text. Update them with `UPDATE_GOLDEN=1 cargo test -p pyralog --test help`.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -145,7 +145,7 @@ fn every_command_in_the_help_is_in_the_golden_file() {
         let text = printed(group);
         let commands = text.lines().skip_while(|line| *line != "Commands:").skip(1);
         for line in commands.take_while(|line| !line.is_empty()) {
-            // A continued line of a description is indented further.
+            // Skip the continuation lines of a description, which are indented further.
             let Some(entry) = line.strip_prefix("  ").filter(|entry| !entry.starts_with(' '))
             else {
                 continue;

@@ -1,4 +1,5 @@
-//! `docs/reference/limits.md` shows the limits that users meet, `golden/limits.txt` all that the crates export, with their reasons:
+//! Generates and checks two lists of limits. `docs/reference/limits.md` shows the limits that affect users, and
+//! `golden/limits.txt` lists all exported limits with their reasons. Update them with
 //! `UPDATE_GOLDEN=1 cargo test -p pyralog --test limits`.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -13,7 +14,8 @@ The limits that users meet. A test takes the values from the code; `tools/tests/
 reasons.
 ";
 
-/// Sections of the page: what is limited, the package that exports the limit, and its name there.
+/// A section of the page: its title and its rows. A row has a description, the package that exports the limit, and the
+/// limit's name in that package.
 type Section = (&'static str, &'static [(&'static str, &'static str, &'static str)]);
 
 const SECTIONS: [Section; 8] = [
@@ -74,7 +76,7 @@ const SECTIONS: [Section; 8] = [
         "Records over HTTP",
         &[
             ("Requests at once", "http", "RECORD_CALLS_MAX"),
-            ("Bytes after which an answer ends", "http", "ANSWER_BYTES"),
+            ("Size at which a response ends", "http", "ANSWER_BYTES"),
             ("Time that a request waits for records", "http", "WAIT_MAX"),
             ("Partitions that one request waits for", "http", "WAIT_PARTITIONS_MAX"),
         ],
@@ -83,7 +85,7 @@ const SECTIONS: [Section; 8] = [
         "Clients of Kafka",
         &[
             ("Request", "kafka", "REQUEST_BYTES_MAX"),
-            ("Bytes after which an answer ends", "kafka", "ANSWER_BYTES_MAX"),
+            ("Size at which a response ends", "kafka", "ANSWER_BYTES_MAX"),
             ("Time that a request waits for records", "kafka", "WAIT_MAX"),
             ("Groups of a core", "kafka", "GROUPS_MAX"),
             ("Members of a group", "kafka", "MEMBERS_MAX"),
@@ -119,7 +121,7 @@ const SECTIONS: [Section; 8] = [
     ),
 ];
 
-/// Name, value, unit and reason.
+/// The name, value, unit and reason of a limit.
 type Row = (&'static str, u64, &'static str, &'static str);
 
 fn exported() -> [(&'static str, Vec<Row>); 12] {
@@ -145,7 +147,7 @@ fn exported() -> [(&'static str, Vec<Row>); 12] {
     ]
 }
 
-/// The value in the largest unit that leaves a whole number.
+/// Formats a value in the largest unit that gives a whole number.
 fn shown(value: u64, unit: &str) -> String {
     let units: &[(u64, &str)] = match unit {
         "bytes" => &[(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")],
@@ -160,7 +162,7 @@ fn shown(value: u64, unit: &str) -> String {
     }
 }
 
-/// With commas between groups of three digits.
+/// Formats a number with commas as thousands separators.
 fn grouped(value: u64) -> String {
     let digits = value.to_string();
     let groups: Vec<&str> =

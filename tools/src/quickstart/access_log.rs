@@ -1,21 +1,21 @@
-//! A web server's access log in combined format, made up from a seed.
+//! Generates a synthetic web server access log in the combined log format from a seed.
 //!
-//! The shape is that of a shop: a few clients and pages get most requests, traffic swells and ebbs,
-//! crawlers come by, some requests fail. Lines differ in length and content as real ones do, so that
-//! batching, compression and keys have something to work on. The same seed gives the same bytes.
+//! The traffic resembles an online shop: a few clients and pages account for most requests, the rate rises and falls,
+//! crawlers visit, and some requests fail. Lines vary in length and content like real ones, so they exercise batching,
+//! compression and keys. The same seed produces the same bytes.
 
 use pyralog_perf::words::date_as;
 
-/// Distinct clients; each is the key of its lines.
+/// The number of distinct clients. A client's address is the record key of its lines.
 const CLIENTS: usize = 20_000;
 
-/// Distinct articles behind `{}` in a path.
+/// The number of distinct article ids that replace `{}` in a path.
 const ARTICLES: u64 = 50_000;
 
-/// 2026-11-01T00:00:00Z, when the log begins.
+/// The start time of the access log, 2026-11-01T00:00:00Z, in Unix seconds.
 const BEGIN_SECONDS: u64 = 1_793_491_200;
 
-/// Weight, method, path, median size. `{}` is an article.
+/// Request templates: weight, method, path and median response size. `{}` is replaced by an article id.
 const REQUESTS: [(u32, &str, &str, u32); 12] = [
     (24, "GET", "/article/{}", 18_400),
     (17, "GET", "/static/app.7f3a1c.js", 88_213),
@@ -48,16 +48,16 @@ const AGENTS: [&str; 6] = [
     "Crawler/2.1 (+https://search.example/bot)",
 ];
 
-/// One line and the client it belongs to.
+/// One access log line and the client that made the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AccessLine<'a> {
-    /// Address of the client, at the start of the line.
+    /// The client's address, which also starts the line.
     pub(crate) client: &'a [u8],
     /// The whole line, without a newline.
     pub(crate) line: &'a [u8],
 }
 
-/// The generator: an endless access log.
+/// A generator of an endless access log.
 #[derive(Debug)]
 pub(crate) struct AccessLog {
     random: Random,
@@ -69,7 +69,7 @@ pub(crate) struct AccessLog {
 }
 
 impl AccessLog {
-    /// The access log of `seed`.
+    /// Creates a generator from `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random(seed);
         let clients = (0..CLIENTS).map(|_| {
@@ -81,7 +81,7 @@ impl AccessLog {
         Self { random, clients, micros: 0, second: u64::MAX, stamp, line: Vec::with_capacity(512) }
     }
 
-    /// The next line. It stands until the next call.
+    /// Returns the next line, which is valid until the next call.
     pub(crate) fn next_line(&mut self) -> AccessLine<'_> {
         self.advance_time();
         let client = self.random.skewed(CLIENTS);
@@ -90,7 +90,7 @@ impl AccessLog {
         let status = self.status(method);
         let size = u64::from(size) / 2 + self.random.below(u64::from(size));
         let referrer = REFERRERS[self.random.skewed(REFERRERS.len())];
-        // A client keeps its browser.
+        // The user agent is derived from the client, so a client always uses the same browser.
         let agent = AGENTS[client % 61 % AGENTS.len()];
 
         let client = &self.clients[client];
@@ -122,7 +122,8 @@ impl AccessLog {
         AccessLine { client: client.as_bytes(), line }
     }
 
-    /// Between 600 and 3000 requests a second, in waves of some ten minutes.
+    /// Advances the clock to the next request. The rate varies between 600 and 3000 requests per second, in cycles of
+    /// about ten minutes.
     fn advance_time(&mut self) {
         let minute = self.micros / 60_000_000;
         let wave = (minute % 10).abs_diff(5);
@@ -144,7 +145,7 @@ impl AccessLog {
                 None => return (method, path, size),
             }
         }
-        unreachable!("the draw is below the sum of the weights")
+        unreachable!("the random value is less than the sum of the weights")
     }
 
     fn status(&mut self, method: &str) -> u64 {
@@ -174,7 +175,8 @@ fn push_number(out: &mut Vec<u8>, mut number: u64) {
     out.extend_from_slice(&digits[start..]);
 }
 
-/// `SplitMix64` (Steele, Lea and Flood, 2014): small, and the same in every version of this program.
+/// The `SplitMix64` generator (Steele, Lea and Flood, 2014). It is small, and its output is the same in every version
+/// of this program.
 #[derive(Debug)]
 struct Random(u64);
 
@@ -187,17 +189,17 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Below `bound`, close enough to uniform for made-up traffic.
+    /// Returns a number below `bound`. The distribution is uniform enough for synthetic traffic.
     fn below(&mut self, bound: u64) -> u64 {
         let scaled = (u128::from(self.next()) * u128::from(bound)) >> 64;
-        u64::try_from(scaled).expect("below the bound")
+        u64::try_from(scaled).expect("the value is below the bound")
     }
 
-    /// Below `bound`, small numbers much more often: the product of two draws.
+    /// Returns a number below `bound`, strongly biased towards small values because it is the product of two draws.
     fn skewed(&mut self, bound: usize) -> usize {
         let bound = bound as u64;
         let first = self.below(bound) + 1;
-        usize::try_from(self.below(first)).expect("below the bound")
+        usize::try_from(self.below(first)).expect("the value is below the bound")
     }
 }
 

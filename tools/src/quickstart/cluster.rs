@@ -1,7 +1,8 @@
-//! `pyralog quickstart --cluster`: three nodes, one of which is killed while records are written.
+//! `pyralog quickstart --cluster`: runs three nodes and kills one of them while records are written.
 //!
-//! The node that is killed leads the partition that is written. It is started again, gets what it missed, and leads every
-//! partition when the records are read back, so that what it repaired is what is compared.
+//! The killed node is the leader of the partition that is being written. After its restart it catches up on the records
+//! that it missed. It then becomes the leader of every partition for the final read, so the comparison checks its
+//! repaired data.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,22 +23,23 @@ use crate::output::{Output, Tone};
 use crate::quantity::{counted, duration_human, seconds_human};
 use crate::stopwatch::{Stopwatch, pause};
 
-/// Time between two looks at how far the replicas are, and how long a returned node may take.
+/// The interval between polls of the replicas' progress, and the maximum time for a restarted node to catch up.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 const RETURN_TIME_MAX: Duration = Duration::from_mins(2);
 
-/// What the cluster did.
+/// The results of the cluster tour.
 #[derive(Debug)]
 pub(super) struct Report {
     ingest: Pass,
     read: Pass,
-    /// Nanoseconds from send to acknowledgement of single records; the longest is that which met the kill.
+    /// Latencies of single records from send to acknowledgement, in nanoseconds. The maximum belongs to the record that
+    /// was affected by the kill.
     alone: Histogram<u64>,
-    /// From the start of the killed node until it had everything.
+    /// The time from the restart of the killed node until it had caught up.
     returned: Duration,
 }
 
-/// Everything between making the directory and removing it.
+/// Runs the cluster demonstration in `folder`, which the caller creates and removes.
 pub(super) fn tour(show: &Show, args: &QuickstartArgs, folder: &Path) -> Result<Report, Failure> {
     let watch = Stopwatch::start();
     let mut nodes = Nodes::start(folder, args.shards)?;
@@ -55,14 +57,14 @@ pub(super) fn tour(show: &Show, args: &QuickstartArgs, folder: &Path) -> Result<
         replicas.map_err(|error| explain(&error))?;
     }
     let ready = seconds_human(watch.elapsed());
-    show.step("cluster", &format!("{NODES} nodes with a replica of every partition, in {ready}"))?;
+    show.step("cluster", &format!("{NODES} nodes, each with a replica of every partition, ready in {ready}"))?;
 
     let mut stream = Stream::new(args);
     let ingest = stream.ingest(show, &client)?;
     show.step("ingest", &ingest.summary())?;
 
     let leader = replicas(&client, SINGLE)?.partitions[0].leader;
-    let leader = leader.ok_or_else(|| Failure::failed("no node leads the partition"))?;
+    let leader = leader.ok_or_else(|| Failure::failed("the partition has no leader"))?;
     let killed = nodes.find(leader)?;
     let alone = stream.one_at_a_time(show, &client, |sent| {
         if sent == ALONE_RECORDS_MIN / 2 {
@@ -70,7 +72,7 @@ pub(super) fn tour(show: &Show, args: &QuickstartArgs, folder: &Path) -> Result<
         }
     })?;
     let (name, paused) = (nodes.name(killed).to_owned(), longest(&alone));
-    show.step("kill -9", &format!("{name} died: writes paused for {}", duration_human(paused)))?;
+    show.step("kill -9", &format!("{name} was killed: writes paused for {}", duration_human(paused)))?;
 
     let watch = Stopwatch::start();
     nodes.start_node(killed)?;
@@ -88,7 +90,7 @@ pub(super) fn tour(show: &Show, args: &QuickstartArgs, folder: &Path) -> Result<
     let returned = watch.elapsed();
     show.step(
         "return",
-        &format!("{name} had every record again after {}", seconds_human(returned)),
+        &format!("{name} restarted and caught up in {}", seconds_human(returned)),
     )?;
 
     for (log, digests) in &ends {
@@ -107,7 +109,7 @@ fn replicas(client: &Client, log: &str) -> Result<LogReplicas, Failure> {
     client.list_replicas(log).map_err(|error| explain(&error))
 }
 
-/// Waits until the replicas of a log are as they should be.
+/// Waits until the replicas of `log` satisfy `are_so`.
 fn wait(
     show: &Show,
     client: &Client,
@@ -119,7 +121,7 @@ fn wait(
         show.check()?;
         if watch.elapsed() > RETURN_TIME_MAX {
             return Err(Failure::failed(format!(
-                "the node that returned is not up to date after {}",
+                "the restarted node has not caught up after {}",
                 seconds_human(RETURN_TIME_MAX)
             )));
         }
@@ -148,8 +150,8 @@ impl Findings for Report {
 
     fn print(&self, output: Output) -> Result<(), Failure> {
         output.line(&format!(
-            "\n{}  {}, and {} written one by one around the kill: count, order\n          \
-             and content are equal, read from the node that was killed",
+            "\n{}  {}, and {} written one by one around the kill: count, order\n          and \
+             content match when read from the node that was killed",
             output.paint(Tone::Good, "verified"),
             counted(self.read.records, "record"),
             self.alone.len(),
@@ -160,7 +162,7 @@ impl Findings for Report {
         let command = format!("{} cluster init --data-dir DIR", program());
         output.line(&format!("\n{}", output.paint(Tone::Strong, "Next")))?;
         output.line(&format!(
-            "  {}  begins a cluster of your own, and prints how others join",
+            "  {}  creates your own cluster and prints the command to add nodes",
             output.paint(Tone::Code, &command)
         ))
     }

@@ -1,9 +1,9 @@
 //! An order-sensitive digest of a sequence of records.
 //!
-//! It compares what was sent with what came back. It must not share code with the checksums of the
-//! format (a mistake there would cancel out), must notice any change of a byte, of a boundary
-//! between records or of their order, and must keep up with the stream; it need not resist an
-//! adversary. So: 8 bytes at a time, multiplied and folded, with the length of every field mixed in.
+//! The digest compares the records that were sent with the records that were read back. It must not share code with the
+//! checksums of the storage format, because a bug in shared code would cancel out. It must detect any change to a byte,
+//! a record boundary or the record order, and it must keep up with the stream. It need not resist an adversary. It
+//! therefore multiplies and folds 8 bytes at a time, and mixes in the length of every field.
 
 /// Odd 64-bit constants with well mixed bits (fractional part of the golden ratio, and of pi).
 const MULTIPLY: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -32,12 +32,12 @@ impl Digest {
         self.bytes += (key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len)) as u64;
     }
 
-    /// Records seen so far.
+    /// Returns the number of records added so far.
     pub(crate) fn records(&self) -> u64 {
         self.records
     }
 
-    /// Bytes of keys and values seen so far.
+    /// Returns the total size of the keys and values added so far, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -57,13 +57,13 @@ impl Digest {
     fn mix(&mut self, word: u64) {
         let input = self.state ^ word;
         let high = (u128::from(input) * u128::from(MULTIPLY)) >> 64;
-        let high = u64::try_from(high).expect("a product of 128 bits shifted by 64");
-        // The addition keeps a zero product from absorbing the state.
+        let high = u64::try_from(high).expect("a 128-bit product shifted right by 64 fits in 64 bits");
+        // The addition prevents the state from getting stuck at zero after a zero product.
         self.state = (input.wrapping_mul(MULTIPLY) ^ high).wrapping_add(MULTIPLY);
     }
 }
 
-/// `1f03…`: enough of the digest to compare by eye.
+/// Formats the hash state in hexadecimal (`1f03…`), which is enough for a visual comparison.
 impl std::fmt::Display for Digest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:016x}", self.state)
@@ -74,7 +74,7 @@ impl std::fmt::Display for Digest {
 mod tests {
     use super::*;
 
-    /// Key and value.
+    /// The key and value of a record.
     type Pair<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
 
     fn digest(records: &[Pair<'_>]) -> Digest {

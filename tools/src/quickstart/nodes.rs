@@ -1,4 +1,4 @@
-//! Three nodes on this machine, each a process of its own, begun and joined with the commands that people type.
+//! Runs three nodes as separate processes on this host. They form a cluster through the same commands that users type.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -12,31 +12,30 @@ use serde_json::Value;
 use crate::connect::explain;
 use crate::exit::Failure;
 
-/// Nodes of the cluster: the fewest that outlive one of them.
+/// The cluster size: the smallest that tolerates the loss of one node.
 pub(super) const NODES: u8 = 3;
 
-/// The processes. They end when this is dropped.
+/// The node processes. They are killed when this value is dropped.
 #[derive(Debug)]
 pub(super) struct Nodes {
     shards: String,
     nodes: Vec<Node>,
 }
 
-/// One node.
 #[derive(Debug)]
 struct Node {
     name: String,
     data: PathBuf,
     process: Option<Child>,
-    /// What it said when it was ready.
+    /// The JSON line that the node printed when it became ready.
     ready: Value,
 }
 
 impl Nodes {
-    /// Begins a cluster in `folder`, and starts its nodes.
+    /// Creates a cluster in `folder` and starts its nodes.
     ///
     /// # Errors
-    /// With what the command said that failed.
+    /// Fails with the error output of the command that failed.
     pub(super) fn start(folder: &Path, shards: u16) -> Result<Self, Failure> {
         let mut nodes = Self { shards: shards.max(1).to_string(), nodes: Vec::new() };
         let mut token = String::new();
@@ -63,17 +62,17 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Starts the process of a node that has none.
+    /// Starts the process of a node that is not running.
     ///
     /// # Errors
-    /// With what it said if it does not get ready.
+    /// Fails with the node's error output if the node does not become ready.
     pub(super) fn start_node(&mut self, index: usize) -> Result<(), Failure> {
         let node = &mut self.nodes[index];
         let log = node.data.with_extension("log");
         let cannot =
             |error: std::io::Error| Failure::failed(format!("cannot start a node: {error}"));
         let errors = File::options().create(true).append(true).open(&log).map_err(cannot)?;
-        // The nodes share the processors with each other and with the client.
+        // Pinning and spinning are off because the nodes share the CPUs with each other and with the client.
         let mut process = pyralog(&["serve", "--json", "--listen", "127.0.0.1:0", "--http", "off"])
             .args(["--kafka", "off", "--redis", "off", "--set", "cluster.listen=127.0.0.1:0"])
             .args(["--set", "server.pin=false"])
@@ -85,7 +84,7 @@ impl Nodes {
             .spawn()
             .map_err(cannot)?;
         let mut line = String::new();
-        let stdout = process.stdout.take().expect("it is piped");
+        let stdout = process.stdout.take().expect("standard output is piped");
         node.process = Some(process);
         BufReader::new(stdout).read_line(&mut line).map_err(cannot)?;
         node.ready = serde_json::from_str(&line).map_err(|_| {
@@ -95,33 +94,33 @@ impl Nodes {
         Ok(())
     }
 
-    /// Ends a node as `kill -9` does.
+    /// Kills a node with SIGKILL, as `kill -9` does.
     pub(super) fn kill(&mut self, index: usize) {
         if let Some(mut process) = self.nodes[index].process.take() {
-            // Err: it has ended already.
+            // An error means that the process has already exited.
             process.kill().ok();
             process.wait().ok();
         }
     }
 
-    /// The node with this id.
+    /// Returns the index of the node with this id.
     ///
     /// # Errors
-    /// If there is none.
+    /// Fails if no node has this id.
     pub(super) fn find(&self, id: u64) -> Result<usize, Failure> {
         let found = self.nodes.iter().position(|node| node.ready["node"] == id);
-        found.ok_or_else(|| Failure::failed(format!("node {id} is none of these")))
+        found.ok_or_else(|| Failure::failed(format!("node {id} is not one of the quickstart's nodes")))
     }
 
-    /// What the node is called.
+    /// Returns the name of a node.
     pub(super) fn name(&self, index: usize) -> &str {
         &self.nodes[index].name
     }
 
-    /// A client that knows all nodes.
+    /// Connects a client that has the addresses of all nodes.
     ///
     /// # Errors
-    /// If none answers.
+    /// Fails if no node responds.
     pub(super) fn connect(&self) -> Result<Client, Failure> {
         let config = ClientConfig { name: "quickstart".to_owned(), ..ClientConfig::default() };
         let servers: Vec<String> = self.nodes.iter().map(Node::address).collect();
@@ -141,16 +140,16 @@ impl Node {
     }
 }
 
-/// This program, without the settings of who calls it.
+/// Builds a command that runs this program with an empty environment, so the user's settings do not apply.
 fn pyralog(args: &[&str]) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| "pyralog".into()));
     command.args(args).env_clear().stdin(Stdio::null());
     command
 }
 
-/// What a command answers.
+/// Runs a command and parses its standard output as JSON.
 fn answer(mut command: Command) -> Result<Value, Failure> {
-    let failed = |problem: &str| Failure::failed(format!("cannot make a cluster: {problem}"));
+    let failed = |problem: &str| Failure::failed(format!("cannot create the cluster: {problem}"));
     let output = command.output().map_err(|error| failed(&error.to_string()))?;
     let said = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {

@@ -1,4 +1,4 @@
-//! What the quickstart found out, and what to type next.
+//! Prints the results of the quickstart and suggests commands to try next.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,35 +17,35 @@ use crate::quantity::{
 };
 use crate::stopwatch::latencies;
 
-/// Samples below which a p99.9 would be the largest of a few.
+/// The minimum sample count for showing a p99.9. With fewer samples it would only be the maximum.
 const SAMPLES_FOR_P999: u64 = 1000;
 
-/// What a tour found out.
+/// The results of a tour.
 pub(super) trait Findings {
-    /// For programs.
+    /// Returns the results as JSON.
     fn json(&self) -> Value;
-    /// For people.
+    /// Prints the results in human-readable form.
     ///
     /// # Errors
-    /// If standard output cannot be written.
+    /// Fails if standard output cannot be written.
     fn print(&self, output: Output) -> Result<(), Failure>;
-    /// Commands that work as they stand.
+    /// Prints suggested commands that can be run as shown.
     ///
     /// # Errors
-    /// If standard output cannot be written.
+    /// Fails if standard output cannot be written.
     fn next_steps(&self, output: Output) -> Result<(), Failure>;
 }
 
-/// The results with one node.
+/// The results of the single-node tour.
 #[derive(Debug)]
 pub(super) struct Report {
     seed: u64,
     shards: usize,
     durability: Durability,
     pub(super) ingest: Pass,
-    /// p50, p99 and p99.9 from the arrival of an append to its acknowledgement, on the server.
+    /// The p50, p99 and p99.9 append latency on the server, from arrival to acknowledgement.
     pub(super) under_load: [Duration; 3],
-    /// Nanoseconds from send to acknowledgement of single records, in the client.
+    /// Latencies of single records from send to acknowledgement, measured by the client in nanoseconds.
     pub(super) alone: Histogram<u64>,
     pub(super) batch_bytes: u64,
     pub(super) digests: Vec<Digest>,
@@ -55,7 +55,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// An empty report.
+    /// Creates an empty report.
     pub(super) fn new(args: &QuickstartArgs, shards: usize) -> Self {
         Self {
             seed: args.seed,
@@ -72,7 +72,7 @@ impl Report {
         }
     }
 
-    /// How long the restart took, for people.
+    /// Returns the duration of the restart in human-readable form.
     pub(super) fn restart_human(&self) -> String {
         seconds_human(self.restart)
     }
@@ -125,8 +125,8 @@ impl Findings for Report {
         let (records, payload) = (self.records(), self.payload_bytes());
         output.line("")?;
         output.line(&format!(
-            "{}  {} in {}, and {} sent one by one: count, order and\n          \
-             content are equal, before and after the restart",
+            "{}  {} in {}, and {} sent one by one: count, order and\n          content match, \
+             before and after the restart",
             output.paint(Tone::Good, "verified"),
             counted(records, "record"),
             counted(self.digests.len() as u64, "partition"),
@@ -143,7 +143,7 @@ impl Findings for Report {
         output.line(&output.paint(
             Tone::Faint,
             &format!(
-                "{} executors, client and server on the same processors; seed {}",
+                "{} executors, client and server on the same CPUs; seed {}",
                 self.shards, self.seed
             ),
         ))
@@ -187,11 +187,11 @@ impl Findings for Report {
     fn next_steps(&self, output: Output) -> Result<(), Failure> {
         let program = program();
         let steps = [
-            ("", "serve", "a server on 127.0.0.1:7400 that stays"),
-            ("", "log create hello", "then, in another terminal: a log"),
-            ("seq 1 100000 | ", "produce hello", "a record per line"),
-            ("", "consume hello", "and back"),
-            ("", "status", "what the server does"),
+            ("", "serve", "start a long-running server on 127.0.0.1:7400"),
+            ("", "log create hello", "in another terminal, create a log"),
+            ("seq 1 100000 | ", "produce hello", "append one record per line"),
+            ("", "consume hello", "read the records back"),
+            ("", "status", "show the server's status"),
         ];
         output.line(&format!("\n{}", output.paint(Tone::Strong, "Next")))?;
         for (before, command, what) in steps {
@@ -204,7 +204,7 @@ impl Findings for Report {
     }
 }
 
-/// A pass for programs.
+/// Converts a pass to JSON.
 pub(super) fn pass_json(pass: &Pass) -> Value {
     json!({
         "records": pass.records,
@@ -215,13 +215,14 @@ pub(super) fn pass_json(pass: &Pass) -> Value {
     })
 }
 
-/// `total / count` with one decimal.
+/// Formats `total / count` with one decimal place.
 fn tenths(total: u64, count: u64) -> String {
     let tenths = total.saturating_mul(10) / count.max(1);
     format!("{}.{}", tenths / 10, tenths % 10)
 }
 
-/// How this program can be called again from here: by name if that finds it, else by its path.
+/// Returns the command that runs this program from the current directory: its name if `PATH` resolves to it, otherwise
+/// its path.
 pub(super) fn program() -> String {
     let Ok(this) = std::env::current_exe() else { return "pyralog".to_owned() };
     let search = std::env::var_os("PATH").unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The temporary directory of the quickstart: on a real disk, with room, and gone afterwards.
+//! The temporary directory of the quickstart. It is created on a real disk with enough free space, and removed
+//! afterwards.
 
 use std::path::{Path, PathBuf};
 
@@ -12,25 +13,26 @@ use crate::exit::Failure;
 use crate::machine::free_bytes;
 use crate::quantity::bytes_human;
 
-/// Bytes on disk per record, rounded up: a line of 180, its key of 13, 13 of overhead.
+/// Bytes on disk per record, rounded up: 180 for the line, 13 for the key and 13 of overhead.
 const RECORD_BYTES: u64 = 220;
 
-/// The directory. It is removed with everything in it when this is dropped.
+/// The temporary directory. It is removed with its contents when this value is dropped.
 #[derive(Debug)]
 pub(super) struct Scratch(TempDir);
 
 impl Scratch {
-    /// Makes it in `--dir`, or else in the system's temporary directory unless that lies in memory.
+    /// Creates the directory in `--dir`. The default is the system's temporary directory, unless that is on an
+    /// in-memory file system.
     ///
     /// # Errors
-    /// If the directory cannot be made or the disk is too full.
+    /// Fails if the directory cannot be created or the disk has too little free space.
     pub(super) fn make(args: &QuickstartArgs) -> Result<Self, Failure> {
         let parent = match &args.dir {
             Some(dir) => dir.clone(),
             None => default_parent(),
         };
         let shown = parent.display();
-        // A disk that does not say how much is free is taken at its word when it is full.
+        // If the free space is unknown, skip the check. A write will fail if the disk fills up.
         if let Ok(free) = free_bytes(&parent) {
             let copies = if args.cluster { u64::from(NODES) } else { 1 };
             let needed = needed_bytes(args.records, args.partitions).saturating_mul(copies);
@@ -41,7 +43,7 @@ impl Scratch {
                     args.records,
                     bytes_human(needed)
                 ))
-                .hint("--dir DIR chooses another disk, --records N ingests less"));
+                .hint("use --dir DIR to choose another disk, or --records N to ingest fewer records"));
             }
         }
         tempfile::Builder::new()
@@ -49,8 +51,8 @@ impl Scratch {
             .tempdir_in(&parent)
             .map(Self)
             .map_err(|error| {
-                Failure::failed(format!("cannot make a directory in {shown}: {error}"))
-                    .hint("--dir DIR chooses another place")
+                Failure::failed(format!("cannot create a directory in {shown}: {error}"))
+                    .hint("use --dir DIR to choose another location")
             })
     }
 
@@ -58,10 +60,10 @@ impl Scratch {
         self.0.path()
     }
 
-    /// Removes it, or keeps it and says where it is.
+    /// Removes the directory, or keeps it and returns its path if `keep` is set.
     ///
     /// # Errors
-    /// If it cannot be removed.
+    /// Fails if the directory cannot be removed.
     pub(super) fn end(self, keep: bool) -> Result<Option<PathBuf>, Failure> {
         if keep {
             return Ok(Some(self.0.keep()));
@@ -74,14 +76,15 @@ impl Scratch {
     }
 }
 
-/// Data, a prepared segment beside each partition's own, the catalog, and as much again to be safe.
+/// Estimates the required disk space: the records, an active and a prepared segment per partition, the catalog, and a
+/// safety margin.
 fn needed_bytes(records: u64, partitions: u32) -> u64 {
     let segments = (u64::from(partitions) * 2 + 1).saturating_mul(SEGMENT_BYTES);
     records.saturating_mul(RECORD_BYTES).saturating_add(segments).saturating_add(64 << 20)
 }
 
-/// The system's temporary directory, unless it lies in memory and the current one does not: there
-/// "synced" would promise nothing.
+/// Returns the system's temporary directory, or the current directory if only the former is on tmpfs. On tmpfs,
+/// `synced` durability would guarantee nothing.
 fn default_parent() -> PathBuf {
     let system = std::env::temp_dir();
     let in_memory = |path: &Path| file_system(path).is_some_and(|kind| kind == "tmpfs");

@@ -1,4 +1,4 @@
-//! The stream of the quickstart: sending the access log, and reading it back.
+//! Sends the access log of the quickstart and reads it back.
 
 use std::time::Duration;
 
@@ -16,30 +16,31 @@ use crate::progress::{Progress, rates};
 use crate::quantity::{bytes_human, counted, seconds_human};
 use crate::stopwatch::{Stopwatch, latencies};
 
-/// Records between two looks at progress and signals.
+/// The number of records between two progress updates and interrupt checks.
 const RECORDS_PER_LOOK: u64 = 2048;
 
-/// How long a batch may wait for more records: bulk loading wants full batches, not early ones.
+/// The time that a batch may wait for more records. Bulk loading benefits more from full batches than from low latency.
 const INGEST_LINGER: Duration = Duration::from_millis(10);
 
-/// Appends that are sent one at a time, and how long that may take once there is a figure.
+/// Limits of the one-at-a-time phase: the maximum and minimum number of appends, and the time after which the phase
+/// stops once the minimum is reached.
 const ALONE_RECORDS: u64 = 1000;
 pub(super) const ALONE_RECORDS_MIN: u64 = 50;
 const ALONE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// One pass over the records.
+/// The statistics of one pass over the records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Pass {
-    /// Records of it.
+    /// The number of records.
     pub(super) records: u64,
-    /// Bytes of their keys and values.
+    /// The total size of the keys and values, in bytes.
     pub(super) bytes: u64,
-    /// How long it took.
+    /// The duration of the pass.
     pub(super) elapsed: Duration,
 }
 
 impl Pass {
-    /// `3,000,000 records, 512 MB in 4.20 s (…)`.
+    /// Returns a summary such as `3,000,000 records, 512 MB in 4.20 s (…)`.
     pub(super) fn summary(&self) -> String {
         format!(
             "{}, {} in {} ({})",
@@ -51,7 +52,7 @@ impl Pass {
     }
 }
 
-/// The access log, and what was sent of it to each partition.
+/// The access log generator, and a digest of the records sent to each partition.
 #[derive(Debug)]
 pub(super) struct Stream {
     log: AccessLog,
@@ -61,7 +62,7 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// The stream that `args` ask for.
+    /// Creates the stream that `args` describe.
     pub(super) fn new(args: &QuickstartArgs) -> Self {
         let partitions = usize::try_from(args.partitions).expect("a handful");
         Self {
@@ -72,12 +73,12 @@ impl Stream {
         }
     }
 
-    /// What was sent one at a time.
+    /// Returns the digest of the records that were sent one at a time.
     pub(super) fn single(&self) -> Digest {
         self.single
     }
 
-    /// What was sent to each partition so far.
+    /// Returns the digest of the records sent to each partition so far.
     pub(super) fn digests(&self) -> &[Digest] {
         &self.digests
     }
@@ -85,7 +86,7 @@ impl Stream {
     /// Sends all records and waits until every one is acknowledged.
     ///
     /// # Errors
-    /// If one of them is not, or somebody interrupts.
+    /// Fails if a record is not acknowledged or the user interrupts the run.
     pub(super) fn ingest(&mut self, show: &Show, client: &Client) -> Result<Pass, Failure> {
         let config = ProducerConfig { linger: INGEST_LINGER, ..ProducerConfig::default() };
         let mut producer = client.producer(LOG, config).map_err(|error| explain(&error))?;
@@ -106,11 +107,12 @@ impl Stream {
         Ok(pass)
     }
 
-    /// Sends records one by one, each when the one before is acknowledged, and returns how long
-    /// each took: what a client sees that cannot batch. `between` is called with how many there were.
+    /// Sends records one at a time, each after the previous one is acknowledged, and returns their latencies. This
+    /// models a client that cannot batch. Before each record, `between` is called with the number of records sent so
+    /// far.
     ///
     /// # Errors
-    /// As [`Stream::ingest`].
+    /// Fails in the same cases as [`Stream::ingest`].
     pub(super) fn one_at_a_time(
         &mut self,
         show: &Show,
@@ -141,7 +143,7 @@ impl Stream {
         Ok(times)
     }
 
-    /// Hands the next line to the producer and remembers it; returns its bytes.
+    /// Passes the next line to the producer and adds it to the digest. Returns the size of its key and value in bytes.
     fn send(&mut self, producer: &mut Producer) -> Result<u64, Failure> {
         let line = self.log.next_line();
         let partitions = u32::try_from(self.digests.len()).expect("a handful");
@@ -155,21 +157,21 @@ impl Stream {
     }
 }
 
-/// What to read back.
+/// The parameters of `read_back`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Read<'a> {
-    /// The connection.
+    /// The client to read with.
     pub(super) client: &'a Client,
-    /// Name of the log.
+    /// The name of the log.
     pub(super) log: &'a str,
-    /// What the progress is called.
+    /// The label of the progress display.
     pub(super) title: &'a str,
 }
 
-/// Reads a log from its beginning to its end: how long it took, and what each partition held.
+/// Reads a log from start to end. Returns the statistics of the pass and the digest of each partition.
 ///
 /// # Errors
-/// If an offset is missing or repeated (exit code 4), the server fails, or somebody interrupts.
+/// Fails if an offset is missing or repeated (exit code 4), the server fails, or the user interrupts the run.
 pub(super) fn read_back(show: &Show, read: &Read<'_>) -> Result<(Pass, Vec<Digest>), Failure> {
     let Read { client, log, title } = *read;
     let route = client.metadata(log).map_err(|error| explain(&error))?;
@@ -191,7 +193,7 @@ pub(super) fn read_back(show: &Show, read: &Read<'_>) -> Result<(Pass, Vec<Diges
             let (expected, found) = (digest.records(), record.offset.get());
             if expected != found {
                 let message =
-                    format!("partition {partition}: offset {found} where {expected} was due");
+                    format!("partition {partition}: found offset {found}, expected {expected}");
                 return Err(Failure::new(Status::VerificationFailed, message));
             }
             digest.add(record.key, record.value);

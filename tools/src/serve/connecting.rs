@@ -1,10 +1,11 @@
-//! The lines with which clients connect to a server that has accounts and a certificate.
+//! Example commands for connecting to a server that has accounts and a certificate.
 
 use std::net::SocketAddr;
 
 use pyralog_shard::{Server, ServerConfig};
 
-/// A command for each program that can reach the server; none for a server that lacks accounts or a certificate.
+/// Returns an example command for each client program that can reach the server. Returns no lines if the server has no
+/// accounts or no certificate.
 pub(super) fn lines(config: &ServerConfig, server: &Server) -> Vec<String> {
     let certificate = server.certificates().current().filter(|_| server.had_accounts());
     let Some(certificate) = certificate else { return Vec::new() };
@@ -14,12 +15,12 @@ pub(super) fn lines(config: &ServerConfig, server: &Server) -> Vec<String> {
             (certificate.host(address.ip(), config.advertised.as_ref()), address.port());
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     };
-    // Without an authority of its own, the clients' systems trust the certificate.
+    // If the server has no certificate authority of its own, clients rely on their system trust store.
     let ca =
         certificate.authority.as_deref().map(|file| super::absolute(file).display().to_string());
     let with = |flag: &str| ca.as_ref().map(|file| format!(" {flag}'{file}'")).unwrap_or_default();
     let tls = if ca.is_some() { with("--ca ") } else { " --set client.tls=true".to_owned() };
-    let copy = if ca.is_some() { "; other machines need a copy of ca.pem" } else { "" };
+    let copy = if ca.is_some() { "; other hosts need a copy of ca.pem" } else { "" };
     let mut lines = vec![
         format!("connect with PYRALOG_USER and PYRALOG_PASSWORD set{copy}:"),
         format!("  pyralog whoami --server {}{tls}", at(addresses.listen)),

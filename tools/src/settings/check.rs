@@ -1,6 +1,6 @@
-//! Checks between settings that a single key cannot see.
+//! Checks for problems that the validation of a single key cannot detect.
 //!
-//! What depends on the machine comes in as [`Machine`], so that the checks are a plain function.
+//! Host properties are passed in as a [`Machine`], so the checks are a pure function.
 
 use pyralog_seq::limits::STRIDE_MIN;
 use pyralog_seq::pharaoh::SlotSet;
@@ -9,36 +9,36 @@ use pyralog_shard::DataConfig;
 use super::Settings;
 use crate::quantity::{bytes_human, size_exact};
 
-/// How serious a finding is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Severity {
     /// The server would not start, or would lose data.
     Error,
-    /// It would start, and somebody would be surprised.
+    /// The server would start, but could behave unexpectedly.
     Warning,
 }
 
-/// One thing to change.
+/// A problem in the settings that the user should fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
-    /// How serious it is.
+    /// The severity of the problem.
     pub(crate) severity: Severity,
-    /// What it is and what to do.
+    /// A description of the problem and its remedy.
     pub(crate) message: String,
 }
 
-/// What the checks need to know about the machine.
+/// The host properties that the checks depend on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Machine {
-    /// Processors this process may use; 0 = unknown.
+    /// The number of CPUs that this process may use, or 0 if unknown.
     pub(crate) processors: usize,
-    /// Bytes of memory of the machine; 0 = unknown.
+    /// The host's memory in bytes, or 0 if unknown.
     pub(crate) memory_bytes: u64,
-    /// Largest file this process may write (`RLIMIT_FSIZE`); 0 = unknown or unlimited.
+    /// The largest file that this process may write (`RLIMIT_FSIZE`) in bytes, or 0 if unknown or unlimited.
     pub(crate) file_bytes_max: u64,
 }
 
-/// Everything that is wrong with `settings` on `machine`, errors first.
+/// Returns all problems of `settings` on `machine`, with errors before warnings.
 pub(crate) fn check(settings: &Settings, machine: Machine) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Err(refused) = settings.server.validate() {
@@ -68,13 +68,14 @@ fn ports(settings: &Settings, machine: Machine, findings: &mut Vec<Finding>) {
         warning(
             findings,
             format!(
-                "server.shards is {} on {} processors: shards that share one wait for each other",
+                "server.shards is {} but there are only {} CPUs: shards that share a CPU wait for \
+                 each other",
                 server.shards, machine.processors
             ),
         );
     }
     if server.listen.port() != 0 && server.http.is_some_and(|http| http == server.listen) {
-        error(findings, format!("http.listen is server.listen, {}: choose another", server.listen));
+        error(findings, format!("http.listen and server.listen are both {}: choose different addresses", server.listen));
     }
 }
 
@@ -103,14 +104,15 @@ fn memory(settings: &Settings, machine: Machine, findings: &mut Vec<Finding>) {
     );
     let machine_has = bytes_human(total_bytes);
     if sum > total_bytes {
-        error(findings, format!("{parts} exceed the {machine_has} of this machine"));
+        error(findings, format!("{parts} exceed this host's {machine_has} of memory"));
     } else if sum > total_bytes / 4 * 3 {
-        warning(findings, format!("{parts} use most of the {machine_has} of this machine"));
+        warning(findings, format!("{parts} use most of this host's {machine_has} of memory"));
     } else if records == 0 && sum.saturating_add(budget.memory_log_bytes_max) > total_bytes {
         warning(
             findings,
             format!(
-                "memory.memory_log_bytes_max and {parts} exceed the {machine_has} of this machine"
+                "memory.memory_log_bytes_max and {parts} exceed this host's {machine_has} of \
+                 memory"
             ),
         );
     }
@@ -134,8 +136,8 @@ fn files(settings: &Settings, machine: Machine, findings: &mut Vec<Finding>) {
         error(
             findings,
             format!(
-                "the file size limit {} of this process is below {}: without longer sparse files there are \
-                 no ids, so no records, and no counters: raise `ulimit -f`",
+                "the file size limit {} of this process is below {}: ids and counters need larger \
+                 sparse files, and records cannot be appended without ids: raise `ulimit -f`",
                 size_exact(machine.file_bytes_max),
                 size_exact(STRIDE_MIN)
             ),
@@ -152,23 +154,24 @@ fn ids(settings: &Settings, findings: &mut Vec<Finding>) {
     if server.ids.slots != SlotSet::ALL && server.cluster_id.is_none() {
         warning(
             findings,
-            "ids.slots leaves slots to other servers, and server.cluster_id is 0: give all of them the \
-             same cluster, or clients refuse to mix their ids"
+            "ids.slots leaves slots to other servers, but server.cluster_id is 0: set the same \
+             cluster id on all of these servers, or clients will refuse to mix their ids"
                 .to_owned(),
         );
     }
     if in_memory && server.cluster_id.is_some() {
         warning(
             findings,
-            "server.cluster_id with server.memory_only: nothing remembers the ids of earlier starts, so \
-             they repeat if the clock goes back; leave it 0, then each start is a cluster of its own"
+            "server.cluster_id is set with server.memory_only: issued ids are not remembered \
+             across restarts, so they repeat if the clock goes back; leave it at 0, so that each \
+             start forms a new cluster"
                 .to_owned(),
         );
     }
     if server.ids.accept_clock {
         warning(
             findings,
-            "ids.accept_clock believes any clock, also one that leapt ahead for years: take it back \
+            "ids.accept_clock trusts any clock, even one that has jumped years ahead: turn it off \
              after this start"
                 .to_owned(),
         );
@@ -179,8 +182,8 @@ fn tier(settings: &Settings, findings: &mut Vec<Finding>) {
     if settings.server.tier.as_ref().is_some_and(|tier| tier.accept_copy) {
         warning(
             findings,
-            "tier.accept_copy lets any copy of the data directory take over the objects of the original: take it \
-             back after this start"
+            "tier.accept_copy lets any copy of the data directory take over the objects of the \
+             original: turn it off after this start"
                 .to_owned(),
         );
     }

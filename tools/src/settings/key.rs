@@ -1,68 +1,69 @@
-//! The table of keys: name, kind, default and text, from which parsing, help and docs are made.
+//! The table of setting keys. The parser, the help and the documentation are generated from each key's name, kind,
+//! default and description.
 
 mod table;
 
 use super::value::Kind;
 pub(crate) use table::KEYS;
 
-/// One setting.
+/// The definition of one setting.
 #[derive(Debug)]
 pub(crate) struct Key {
-    /// `section.key`.
+    /// The full name, in the form `section.key`.
     pub(crate) name: &'static str,
-    /// What values it takes.
+    /// The kind of values that the setting accepts.
     pub(crate) kind: Kind,
-    /// Its default, as it would stand after `--set name=`.
+    /// The default value, in the syntax of `--set name=value`.
     pub(crate) default: &'static str,
-    /// What it does, in lines of at most 90 columns.
+    /// The description, in lines of at most 90 columns.
     pub(crate) doc: &'static [&'static str],
 }
 
 impl Key {
-    /// The part before the dot.
+    /// Returns the part of the name before the dot.
     pub(crate) fn section(&self) -> &'static str {
         self.name.split_once('.').map_or(self.name, |(section, _)| section)
     }
 
-    /// The part after the dot.
+    /// Returns the part of the name after the dot.
     pub(crate) fn leaf(&self) -> &'static str {
         self.name.split_once('.').map_or(self.name, |(_, leaf)| leaf)
     }
 }
 
-/// What each section is about, in the order in which they are printed.
+/// The name and description of each section, in the order in which they are printed.
 pub(crate) const SECTIONS: [(&str, &str); 19] = [
     (
         "server",
-        "The node: who it is, where its data lives, where it listens, how many cores it uses.",
+        "The node's identity, data directory, listen address and number of cores.",
     ),
     ("ids", "Unique ids, see docs/concepts/sequencers.md."),
     ("integrity", "Logs with proofs, see docs/concepts/proofs.md."),
-    ("http", "Metrics, health, and records over HTTP, see docs/clients/http.md."),
-    ("kafka", "The protocol of Kafka, see docs/clients/kafka.md."),
-    ("redis", "The protocol of Redis, for key-value spaces, see docs/clients/redis.md."),
+    ("http", "Metrics, health checks and records over HTTP, see docs/clients/http.md."),
+    ("kafka", "The Kafka protocol, see docs/clients/kafka.md."),
+    ("redis", "The Redis protocol for key-value spaces, see docs/clients/redis.md."),
     (
         "tls",
-        "The certificate of the server, for all its ports for clients, see docs/operate/tls.md.",
+        "The server's TLS certificate for all client ports, see docs/operate/tls.md.",
     ),
     (
         "encryption",
-        "The master keys of logs that are encrypted at rest, see docs/operate/encryption.md.",
+        "Master keys for logs that are encrypted at rest, see docs/operate/encryption.md.",
     ),
-    ("memory", "Memory budgets, of each shard unless said otherwise."),
-    ("limits", "Limits of connections."),
-    ("cluster", "How a node speaks with the others of its cluster, if it belongs to one."),
+    ("memory", "Memory budgets, per shard unless stated otherwise."),
+    ("limits", "Connection limits and timeouts."),
+    ("cluster", "Communication with the other nodes, if this node belongs to a cluster."),
     ("housekeeping", "Background work: retention, compaction and uploads."),
-    ("scrub", "Reading closed segments again to find damage, see docs/concepts/storage.md."),
+    ("scrub", "Scrubbing rereads closed segments to detect corruption, see docs/concepts/storage.md."),
     ("tier", "The object store for closed segments of tiered logs, see docs/concepts/storage.md."),
     ("compaction", "Compaction of logs that keep the newest record of each key."),
-    ("logs", "What `pyralog log create` gives a new log when its flags do not say."),
-    ("observability", "What the server prints."),
+    ("logs", "Defaults of `pyralog log create` for options that its flags do not set."),
+    ("observability", "The server's log output."),
     ("client", "Defaults of the client commands (log, produce, consume, status)."),
-    ("query", "What a query of `pyralog sql` may use, see docs/clients/sql.md."),
+    ("query", "Resource limits for `pyralog sql` queries, see docs/clients/sql.md."),
 ];
 
-/// The key of that name.
+/// Returns the key with this name, if it exists.
 pub(crate) fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }

@@ -1,4 +1,4 @@
-//! Layers of settings: what was set, by whom, and every problem found on the way.
+//! Merges the layers of settings, and records the origin of each value and every problem found.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,26 +12,26 @@ use super::toml_file;
 use super::value::Value;
 use crate::limits::SUGGESTION_DISTANCE_MAX;
 
-/// What an environment variable that sets a key starts with.
+/// The prefix of environment variables that set a key.
 pub(crate) const ENV_PREFIX: &str = "PYRALOG__";
 
-/// Where a value stands.
+/// The source of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// Nobody set it.
+    /// The built-in default.
     Default,
-    /// Line of a TOML file, from 1.
+    /// A line of a TOML file. Lines are numbered from 1.
     File { path: String, line: usize },
     /// An environment variable.
     Env(String),
-    /// `--set`.
+    /// A `--set` argument.
     Set,
     /// A flag, such as `--data-dir`.
     Flag(&'static str),
 }
 
 impl Origin {
-    /// The stronger layer has the higher rank.
+    /// Returns the precedence of this origin. A higher rank overrides a lower one.
     fn rank(&self) -> u8 {
         match self {
             Self::Default => 0,
@@ -55,12 +55,12 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A setting that cannot be used, and why.
+/// An invalid setting and the reason why it is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
-    /// Where it stands.
+    /// The source of the invalid setting.
     pub(crate) origin: Origin,
-    /// What is wrong with it.
+    /// A description of the problem.
     pub(crate) message: String,
 }
 
@@ -70,18 +70,18 @@ impl fmt::Display for Problem {
     }
 }
 
-/// What one layer says about one key, before it is parsed.
+/// The unparsed value that one layer gives for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Raw {
-    /// Text, which the key's kind parses.
+    /// Text that is parsed according to the key's kind.
     Text(String),
-    /// A number or a truth value of TOML, as written.
+    /// A TOML number or boolean, as written in the file.
     Bare(String),
-    /// An array of texts of TOML.
+    /// A TOML array of strings.
     List(Vec<String>),
 }
 
-/// Values by key with their origins. Invariant: every value is of its key's kind.
+/// The value and origin of each key. Invariant: every value matches the kind of its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Layers {
     values: BTreeMap<&'static str, (Value, Origin)>,
@@ -89,17 +89,17 @@ pub(crate) struct Layers {
 }
 
 impl Default for Layers {
-    /// The defaults alone.
+    /// Returns layers that contain only the defaults.
     fn default() -> Self {
         let values = KEYS.iter().map(|key| {
-            let value = key.kind.parse(key.default).expect("the test `defaults_parse` checks it");
+            let value = key.kind.parse(key.default).expect("the test `defaults_parse` checks that every default parses");
             (key.name, (value, Origin::Default))
         });
         Self { values: values.collect(), problems: Vec::new() }
     }
 }
 
-/// The value of a key by its kind. Asking for another kind is a mistake of this crate.
+/// Defines an accessor for each kind of value. Reading a key as a different kind is a bug in this crate.
 macro_rules! typed {
     ($($kind:ident -> $type:ty: $value:pat => $found:expr;)*) => {$(
         pub(super) fn $kind(&self, name: &str) -> $type {
@@ -112,7 +112,7 @@ macro_rules! typed {
 }
 
 impl Layers {
-    /// Lays a TOML file over what is there. `path` is only named in messages.
+    /// Applies the settings of a TOML file. `path` is used only in messages.
     pub(crate) fn file(&mut self, path: &str, text: &str) {
         for entry in toml_file::read(path, text) {
             match entry {
@@ -122,7 +122,7 @@ impl Layers {
         }
     }
 
-    /// Lays the variables that start with [`ENV_PREFIX`] over what is there, in the order of names.
+    /// Applies the variables whose names start with [`ENV_PREFIX`], in name order.
     pub(crate) fn environment(&mut self, variables: impl IntoIterator<Item = (String, String)>) {
         let ours: BTreeMap<String, String> =
             variables.into_iter().filter(|(name, _)| name.starts_with(ENV_PREFIX)).collect();
@@ -132,7 +132,7 @@ impl Layers {
         }
     }
 
-    /// Lays one `section.key=value` of `--set` over what is there.
+    /// Applies one `section.key=value` argument of `--set`.
     pub(crate) fn assignment(&mut self, assignment: &str) {
         match assignment.split_once('=') {
             Some((name, text)) => {
@@ -145,17 +145,17 @@ impl Layers {
         }
     }
 
-    /// Lays the value of a flag over what is there.
+    /// Applies the value of a flag.
     pub(crate) fn flag_value(&mut self, flag: &'static str, name: &str, text: String) {
         self.put(name, &Raw::Text(text), Origin::Flag(flag));
     }
 
-    /// Everything that was refused so far, in the order in which it was found.
+    /// Returns the problems found so far, in the order in which they were found.
     pub(crate) fn problems(&self) -> &[Problem] {
         &self.problems
     }
 
-    /// Each key with its value and origin, in the order of the table.
+    /// Iterates over the keys with their values and origins, in table order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&'static Key, &Value, &Origin)> {
         KEYS.iter().map(|key| {
             let (value, origin) = &self.values[key.name];
@@ -163,18 +163,18 @@ impl Layers {
         })
     }
 
-    /// Where the value of a known key stands.
+    /// Returns the origin of a key's value.
     ///
     /// # Panics
-    /// If there is no such key.
+    /// Panics if the key does not exist.
     pub(crate) fn origin(&self, name: &str) -> &Origin {
         &self.values[name].1
     }
 
-    /// Whether a known key was set by a file, the environment or a flag.
+    /// Returns whether a key was set by a file, the environment or a flag.
     ///
     /// # Panics
-    /// If there is no such key.
+    /// Panics if the key does not exist.
     pub(crate) fn is_set(&self, name: &str) -> bool {
         *self.origin(name) != Origin::Default
     }
@@ -191,10 +191,10 @@ impl Layers {
         list -> &[String]: Value::List(items) => items;
     }
 
-    /// An integer in a narrower type that its key's bounds fit.
+    /// Returns an integer setting as a narrower type. The key's bounds must fit in that type.
     pub(super) fn number<T: TryFrom<u64>>(&self, name: &str) -> T {
         let Ok(number) = T::try_from(self.integer(name)) else {
-            panic!("the bounds of {name} exceed the type it is used as");
+            panic!("the bounds of {name} do not fit in the requested integer type");
         };
         number
     }
@@ -205,7 +205,7 @@ impl Layers {
             return;
         };
         match parsed(key, raw) {
-            // Ranks make the order in which layers are laid not matter.
+            // Comparing ranks makes the result independent of the order in which layers are applied.
             Ok(value) if origin.rank() >= self.values[key.name].1.rank() => {
                 self.values.insert(key.name, (value, origin));
             }
@@ -240,10 +240,10 @@ fn parsed(key: &Key, raw: &Raw) -> Result<Value, String> {
     }
 }
 
-/// The message for a key that does not exist, with the nearest one that does.
+/// Returns the error message for an unknown key. It suggests the most similar known key, if there is one.
 fn unknown(name: &str) -> String {
     let distance = |key: &&Key| {
-        // A right leaf in a wrong section is as good a guess as a small typing mistake.
+        // A correct key name in the wrong section is treated like a small typo.
         let same_leaf = name.rsplit('.').next() == Some(key.leaf());
         if same_leaf { 1 } else { strsim::damerau_levenshtein(name, key.name) }
     };

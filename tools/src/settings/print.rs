@@ -1,18 +1,19 @@
-//! The table of keys as a commented TOML file and as a page of the manual.
+//! Renders the table of keys as a commented TOML file and as a page of the manual.
 
 use std::fmt::Write;
 
 use super::key::{KEYS, SECTIONS};
 
-/// Every setting at its default, commented, ready to be used as `pyralog.toml`.
+/// Returns a commented TOML file with every setting at its default, ready to use as `pyralog.toml`.
 pub(crate) fn print_default() -> String {
     let mut out = String::from(
-        "# Settings of Pyralog, each at its default. Delete what you do not change.\n\
+        "# Pyralog settings, each at its default. Delete the settings that you do not change.\n\
          #\n\
-         # Stronger than this file, in this order: environment variables (section.key is\n\
-         # PYRALOG__SECTION__KEY), `--set section.key=value`, flags.\n\
+         # These override this file, in increasing precedence: environment variables \
+         (section.key\n\
+         # is PYRALOG__SECTION__KEY), `--set section.key=value`, flags.\n\
          # Sizes: 64MiB, 4GB or a number of bytes. Durations: 50us, 10ms, 1h30m.\n\
-         # `pyralog config validate FILE` checks a file; changes need a restart.\n",
+         # `pyralog config validate FILE` checks a file. Changes require a restart.\n",
     );
     for (section, about) in SECTIONS {
         line(&mut out, format_args!("\n# {about}\n[{section}]"));
@@ -20,14 +21,14 @@ pub(crate) fn print_default() -> String {
             for doc in key.doc {
                 line(&mut out, format_args!("# {doc}"));
             }
-            let value = key.kind.parse(key.default).expect("the test `defaults_parse` checks it");
+            let value = key.kind.parse(key.default).expect("the test `defaults_parse` checks that every default parses");
             line(&mut out, format_args!("{} = {}", key.leaf(), value.to_toml()));
         }
     }
     out
 }
 
-/// The table of keys in Markdown, as it stands in `docs/reference/settings.md`.
+/// Returns the table of keys in Markdown, as it appears in `docs/reference/settings.md`.
 pub(crate) fn print_reference() -> String {
     let mut out = String::new();
     for (section, about) in SECTIONS {
@@ -37,7 +38,7 @@ pub(crate) fn print_reference() -> String {
             format_args!("| key | default | values | what it does |\n|---|---|---|---|"),
         );
         for key in KEYS.iter().filter(|key| key.section() == section) {
-            let value = key.kind.parse(key.default).expect("the test `defaults_parse` checks it");
+            let value = key.kind.parse(key.default).expect("the test `defaults_parse` checks that every default parses");
             let (name, kind, doc) = (key.name, key.kind.describe(), key.doc.join(" "));
             line(&mut out, format_args!("| `{name}` | `{}` | {kind} | {doc} |", value.to_toml()));
         }

@@ -1,14 +1,14 @@
-//! A TOML file as flat entries `section.key` with the line of each.
+//! Parses a TOML file into flat `section.key` entries with their line numbers.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::layers::{Origin, Problem, Raw};
 
-/// An entry of a file: its dotted name, what it says, and where.
+/// An entry of a settings file: its dotted name, raw value and origin.
 pub(super) type Entry = Result<(String, Raw, Origin), Problem>;
 
-/// Entries of `text` in the order of their lines, or one problem if it is not TOML.
+/// Returns the entries of `text` in line order, or a single problem if `text` is not valid TOML.
 pub(super) fn read(path: &str, text: &str) -> Vec<Entry> {
     let file = File { path, text };
     match DeTable::parse(text) {

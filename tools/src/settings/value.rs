@@ -1,4 +1,4 @@
-//! Kinds of settings and the one parser of their values.
+//! The kinds of settings, and the parser for their values that all layers share.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -9,70 +9,71 @@ use pyralog_seq::pharaoh::{ParseSlotsError, SlotSet};
 
 use crate::quantity::{duration_exact, parse_duration, parse_size, size_exact};
 
-/// Longest URL.
+/// The maximum length of a URL, in bytes.
 const URL_BYTES_MAX: usize = 1024;
 
-/// What values a key takes.
+/// The kind of values that a key accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Text without control characters.
     Text { bytes_min: usize, bytes_max: usize },
-    /// A host name or address without a port, or nothing.
+    /// A host name or address without a port. May be empty.
     Host,
-    /// The same with a port.
+    /// A host name or address with a port. May be empty.
     HostPort,
-    /// A URL, or nothing; whoever uses it looks at it closely.
+    /// A URL, which may be empty. The code that uses the URL validates it.
     Url,
-    /// A path, not empty.
+    /// A non-empty path.
     Path,
-    /// The path of a file, or nothing.
+    /// A file path. May be empty.
     File,
-    /// `address:port`, or `off` where that is possible.
+    /// `address:port`, or the word `off` if the field `off` allows it.
     Address { off: bool },
-    /// A whole number.
+    /// An integer.
     Integer { min: u64, max: u64 },
     /// `true` or `false`.
     Flag,
-    /// Bytes: `64MiB`, or a plain number of bytes.
+    /// A size: `64MiB`, or a plain number of bytes.
     Size { min: u64, max: u64 },
-    /// A time span with a unit.
+    /// A duration with a unit.
     Duration { min_ns: u64, max_ns: u64 },
-    /// Slots of the cluster: `0-1023`, `0-15,32`.
+    /// A set of the cluster's id slots, such as `0-1023` or `0-15,32`.
     Slots,
     /// One of these words.
     Choice(&'static [&'static str]),
-    /// A list of texts: an array in TOML, separated by commas elsewhere.
+    /// A list of strings: an array in TOML, and comma-separated in the other layers.
     List { items_min: usize, items_max: usize },
 }
 
-/// The value of a key, already of its kind.
+/// The parsed value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Value {
-    /// Of [`Kind::Text`], [`Kind::Host`], [`Kind::Url`], [`Kind::Path`] and [`Kind::File`].
+    /// A value of [`Kind::Text`], [`Kind::Host`], [`Kind::Url`], [`Kind::Path`] or [`Kind::File`].
     Text(String),
-    /// Of [`Kind::Address`]; `None` is `off`.
+    /// A value of [`Kind::Address`]. `None` means `off`.
     Address(Option<SocketAddr>),
-    /// Of [`Kind::Integer`].
+    /// A value of [`Kind::Integer`].
     Integer(u64),
-    /// Of [`Kind::Flag`].
+    /// A value of [`Kind::Flag`].
     Flag(bool),
-    /// Of [`Kind::Size`], in bytes.
+    /// A value of [`Kind::Size`], in bytes.
     Size(u64),
-    /// Of [`Kind::Duration`].
+    /// A value of [`Kind::Duration`].
     Duration(Duration),
-    /// Of [`Kind::Slots`].
+    /// A value of [`Kind::Slots`].
     Slots(SlotSet),
-    /// Of [`Kind::Choice`].
+    /// A value of [`Kind::Choice`].
     Choice(&'static str),
-    /// Of [`Kind::List`].
+    /// A value of [`Kind::List`].
     List(Vec<String>),
 }
 
 impl Kind {
-    /// `text` as a value of this kind.
+    /// Parses `text` as a value of this kind.
     ///
     /// # Errors
-    /// Says what is expected instead, in words that follow "key = text: ".
+    /// Returns a description of the expected value if `text` is invalid. The description is worded to follow "key =
+    /// text: ".
     pub(crate) fn parse(self, text: &str) -> Result<Value, String> {
         match self {
             Self::Text { bytes_min, bytes_max } => text_value(text, bytes_min..=bytes_max),
@@ -126,7 +127,7 @@ impl Kind {
         }
     }
 
-    /// A short description for the reference: `size`, `one of: …`.
+    /// Returns a short description of the accepted values, for the settings reference.
     pub(crate) fn describe(self) -> String {
         match self {
             Self::Text { .. } => "text".to_owned(),
@@ -153,7 +154,7 @@ impl Kind {
 }
 
 impl Value {
-    /// The value as a TOML literal that [`Kind::parse`] or the file layer reads back.
+    /// Formats the value as a TOML literal that [`Kind::parse`] or the file layer can parse again.
     pub(crate) fn to_toml(&self) -> String {
         match self {
             Self::Text(text) => quoted(text),
@@ -173,10 +174,10 @@ impl Value {
     }
 }
 
-/// A list of `items`, not empty and not too long.
+/// Creates a list value from `items`.
 ///
 /// # Errors
-/// If it is either.
+/// Fails if the number of items is outside the range `count`.
 pub(crate) fn list_value(
     items: Vec<String>,
     count: RangeInclusive<usize>,
@@ -213,7 +214,7 @@ fn address_value(text: &str, off: bool) -> Result<Value, String> {
     if let Ok(address) = text.parse() {
         return Ok(Value::Address(Some(address)));
     }
-    // A name is refused on purpose: which of its addresses would be bound is not visible here.
+    // Host names are rejected deliberately, because it is not known here which of their addresses would be bound.
     if let Some(port) = text.strip_prefix("localhost:") {
         return Err(format!("expected an IP address and a port; write 127.0.0.1:{port}"));
     }
@@ -229,7 +230,7 @@ fn choice_value(text: &str, words: &'static [&'static str]) -> Result<Value, Str
     Err(format!("expected one of: {}", words.join(", ")))
 }
 
-/// A TOML basic string.
+/// Quotes and escapes `text` as a TOML basic string.
 fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');

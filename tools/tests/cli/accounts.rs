@@ -1,4 +1,4 @@
-//! Accounts from the command line: the first user, a token, a lost password, and the way to the network.
+//! Tests of account commands: the first user, tokens, password recovery, and opening the server to the network.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::process::{Done, Served, run};
 
-/// Runs a client command as somebody with this home.
+/// Runs a client command with `HOME` set to `home`.
 fn at_home(served: &Served, home: &Path, arguments: &[&str]) -> Done {
     Done::of(served.command(arguments).env("HOME", home).output().unwrap())
 }
@@ -103,7 +103,7 @@ fn a_limited_backup_prunes_nothing_that_it_cannot_see_and_a_restore_has_the_acco
         ["home", "data", "saved", "again"].map(|it| place.path().join(it));
     let (dir, served) = (saved.to_str().unwrap(), Served::start(&data, &[]));
     let zoe = |arguments: &[&str]| at_home(&served, &home, arguments);
-    // The admin is not the first account by name, and the accounts fill more than one page.
+    // The admin does not sort first by name, and the account list spans more than one page.
     zoe(&["user", "add", "zoe"]).text();
     for role in 0..16 {
         zoe(&["role", "add", &format!("role-{role}"), "read:log:*"]).text();

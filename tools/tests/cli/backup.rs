@@ -1,4 +1,4 @@
-//! `pyralog backup`: what it copies, what it copies again, and what it refuses.
+//! Tests of `pyralog backup`: full, incremental and resumed backups, and the cases that it rejects.
 
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,7 @@ fn verify(directory: &Path) -> Done {
     run(&["backup", "verify", path(directory), "--json"])
 }
 
-/// The files of batches below a directory, in order.
+/// Returns the batch files under a directory, sorted.
 fn batch_files(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory).unwrap() {
@@ -133,7 +133,7 @@ fn what_a_cut_short_backup_has_left_is_used_up_to_its_last_whole_batch() {
     backup(&served, &directory, &[]).json();
     let file = batch_files(&directory).remove(0);
     let whole = std::fs::read(&file).unwrap();
-    // As if it had been killed: no manifest yet, and the file that was being written ends in a torn batch.
+    // Simulate a killed backup: there is no manifest yet, and the file that was being written ends in a torn batch.
     std::fs::remove_file(directory.join("manifest")).unwrap();
     std::fs::remove_file(&file).unwrap();
     let part = file.with_file_name(format!("{:020}.part", 0));
@@ -144,7 +144,7 @@ fn what_a_cut_short_backup_has_left_is_used_up_to_its_last_whole_batch() {
     assert!(copied > 0 && copied < 4000, "{copied}");
     assert_eq!(std::fs::read(&file).unwrap(), whole);
     assert!(!part.exists());
-    // A complete file that no manifest names is taken as well.
+    // A complete file is also reused when no manifest lists it.
     std::fs::remove_file(directory.join("manifest")).unwrap();
     assert_eq!(count(&backup(&served, &directory, &[]).json(), "copied_records"), 0);
     verify(&directory).json();
@@ -166,7 +166,7 @@ fn another_cluster_and_another_history_are_refused() {
     backup(&served, &directory, &[]).json();
     served.stop();
 
-    // The same cluster, put back to an older state.
+    // Start the same cluster from an older copy of its data.
     let served = Served::start(&copy, &[]);
     let message = backup(&served, &directory, &[]).failed(1);
     assert!(message.contains("history of events partition 0"), "{message}");
@@ -211,7 +211,8 @@ fn a_backup_of_some_logs_lets_go_of_those_whose_names_they_have_taken() {
     }
 }
 
-/// The logs and the catalog of a data directory that no server has; the sparse files of its ids are made again.
+/// Copies the logs and the catalog of a data directory that is not in use. The sparse id files are skipped, because the
+/// server recreates them.
 fn copy_tree(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {

@@ -1,4 +1,4 @@
-//! `pyralog bench`: runs that are too short to say anything about speed, and what must hold of them anyway.
+//! Tests of `pyralog bench`. The runs are too short to measure performance, so the tests check only invariants.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::process::{Done, Served, run};
 
-/// Runs `bench run` for a second on a server of its own and returns what it wrote.
+/// Runs `bench run` for one second against its own server, and returns the output and the result file.
 fn bench(arguments: &[&str], folder: &TempDir) -> (Done, ResultFile) {
     let out = folder.path().join("out");
     let data = folder.path().to_str().unwrap();
@@ -22,7 +22,7 @@ fn bench(arguments: &[&str], folder: &TempDir) -> (Done, ResultFile) {
     (done, file)
 }
 
-/// Names of what is left in the folder besides the results.
+/// Returns the names of the entries left in the directory, other than the results.
 fn left_behind(folder: &Path) -> Vec<String> {
     let names = std::fs::read_dir(folder).unwrap();
     let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -62,7 +62,7 @@ fn an_open_loop_counts_every_record_that_was_due_and_repeats_from_its_seed() {
     let folder = tempfile::tempdir().unwrap();
     let flags =
         ["--workload", "tail", "--arrivals", "poisson:200", "--linger", "0", "--repetitions", "2"];
-    // On a busy machine the generator may have been late; then it says so and ends with 1.
+    // On a busy host the load generator may fall behind schedule. It then reports that and exits with code 1.
     let (_, file) = bench(&flags, &folder);
     let [one, two] = &file.runs[..] else { panic!("{} runs", file.runs.len()) };
     assert!(one.open_loop);
@@ -148,7 +148,7 @@ fn every_scenario_is_listed_and_prints_itself_in_full() {
 fn every_part_of_a_logs_life_is_measured_beside_what_it_is_compared_with() {
     let folder = tempfile::tempdir().unwrap();
     let place = folder.path().to_str().unwrap();
-    // A thousandth of the data: the figures mean nothing, but everything is there and works.
+    // With a thousandth of the data the figures are meaningless, but every measurement still runs.
     let words = ["bench", "life", "--rounds", "1", "--divide", "1000", "--allow-tmpfs", "--json"];
     let measured = run(&[&words[..], &["--data-dir", place]].concat()).json();
     let figures = measured["figures"].as_array().unwrap();

@@ -1,4 +1,4 @@
-//! A cluster as its operators use it: tokens, members that leave, and what a partition looks like.
+//! Tests of cluster administration: join tokens, removing members, and describing partitions.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::process::{Done, Served, run};
 
-/// Runs a command against a node. No answer is given up only because the machine is busy.
+/// Runs a command against a node, with a timeout long enough that a busy host does not fail the test.
 fn ask(node: &Served, arguments: &[&str]) -> Done {
     node.run(&[arguments, &["--timeout", "10m"]].concat())
 }
@@ -18,7 +18,7 @@ fn eventually(mut check: impl FnMut() -> bool) {
     assert!((0..3000).any(|_| check()));
 }
 
-/// Nodes of this machine, each a process.
+/// A cluster of nodes that run as processes on this host.
 struct Cluster {
     place: TempDir,
     token: String,
@@ -26,12 +26,12 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three of them, which all vote, and of which the first has heard.
+    /// Starts three nodes, and waits until the first node reports all of them as live voters.
     fn three() -> Self {
         Self::three_in(tempfile::tempdir().unwrap())
     }
 
-    /// The same in a directory that may hold the data of the first node.
+    /// Starts three nodes in `place`, which may already contain the first node's data.
     fn three_in(place: TempDir) -> Self {
         let mut cluster = Self { place, token: String::new(), nodes: Vec::new() };
         let data = cluster.data(0);
@@ -66,7 +66,7 @@ impl Cluster {
         Served::start(&self.path(node), &["--set", listen, "--name", &name, "--http", "off"])
     }
 
-    /// Asks the first node until its members are as they should be.
+    /// Polls the first node until its member list satisfies `are_so`.
     fn until(&self, are_so: impl Fn(&[Value]) -> bool) {
         loop {
             let status = ask(&self.nodes[0], &["cluster", "status", "--json"]).json();
@@ -76,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// What `cluster token` prints on the machine of a node.
+    /// Runs `cluster token` with a node's data directory and returns the token.
     fn token(&self, node: usize, flags: &[&str]) -> String {
         let data = self.data(node);
         let command = [&["cluster", "token", "--json", "--data-dir", &data], flags].concat();
@@ -89,14 +89,14 @@ impl Cluster {
 fn a_new_token_ends_the_old_one_and_a_removed_node_comes_back_with_neither() {
     let mut cluster = Cluster::three();
     assert_eq!(cluster.token(1, &[]), cluster.token);
-    // It does not hear that it is removed.
+    // Suspend the node so that it does not learn of its removal.
     cluster.nodes[2].signal(Signal::STOP);
     cluster.until(|members| members[2]["health"] == "silent");
     ask(&cluster.nodes[0], &["cluster", "remove", "node-2"]).text();
     let new = cluster.token(1, &["--new"]);
     assert_ne!(new, cluster.token);
 
-    // It goes on where it was, hears it, and ends.
+    // The node resumes, learns that it was removed, and exits.
     cluster.nodes[2].signal(Signal::CONT);
     let (code, _) = cluster.nodes.pop().unwrap().wait();
     assert_eq!(code, 0);
@@ -180,7 +180,7 @@ fn a_space_has_its_keys_after_the_death_of_each_leader() {
     for dead in [2, 1] {
         let value = format!("before {dead} died\n");
         for key in &keys {
-            // A write that a change of leader has cut short says so, and is repeated by its caller.
+            // A write that is interrupted by a leader change returns an error, and the caller must retry it.
             while ask(&cluster.nodes[dead], &["kv", "put", "s", key, value.trim()]).code != 0 {}
         }
         cluster.nodes.remove(dead).kill();
@@ -213,7 +213,8 @@ fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
     let onto_earlier = ask(&cluster.nodes[0], &["backup", &saved]).failed(1);
     assert!(onto_earlier.contains("new directory"), "{onto_earlier}");
 
-    // After a crash it no longer knows which records are committed. That must not pass for an empty log.
+    // After a crash the node no longer knows which records are committed. The backup must not mistake that for an empty
+    // log.
     cluster.nodes.drain(..).for_each(Served::kill);
     cluster.nodes.push(cluster.serve(0));
     cluster.until(|members| {
@@ -348,7 +349,7 @@ fn nodes_that_all_have_new_addresses_find_each_other_through_seeds() {
     let status = ask(&cluster.nodes[0], &["cluster", "status", "--json"]).json();
     let old =
         status["members"].as_array().unwrap().iter().map(|it| it["address"].as_str().unwrap());
-    // A node takes the port that it had before.
+    // Each node reuses its previous port.
     let new: Vec<_> = old.map(|address| address.replace("127.0.0.1", "127.0.0.2")).collect();
     cluster.nodes.drain(..).for_each(Served::kill);
 

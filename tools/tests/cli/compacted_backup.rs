@@ -1,4 +1,4 @@
-//! Backups of a log that is compacted meanwhile: the newest value of each key comes back, and no offset twice.
+//! Tests of backups taken during compaction: a restore returns the newest value of each key and no duplicate offset.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,7 +24,7 @@ fn start(data: &Path) -> Served {
     )
 }
 
-/// Updates of keys in turn, of half a kibibyte.
+/// Returns updates of about 0.5 KiB each that cycle through the keys.
 fn updates(from: u64, to: u64) -> Vec<u8> {
     let line = |number: u64| format!("key-{}:{number:08}{}\n", number % KEYS, "v".repeat(500));
     (from..to).flat_map(|number| line(number).into_bytes()).collect()
@@ -34,7 +34,7 @@ fn write(served: &Served, from: u64, to: u64) {
     served.run_with(&["produce", "prices", "--key-separator", ":"], &updates(from, to)).text();
 }
 
-/// What a reader sees: key and beginning of the value by partition and offset.
+/// Reads the log and returns the key and the start of the value of each record, by partition and offset.
 fn records(served: &Served) -> BTreeMap<(u64, u64), (String, String)> {
     let text = served
         .run(&["consume", "prices", "--from", "earliest", "--format", "ndjson-with-metadata"])
@@ -43,7 +43,7 @@ fn records(served: &Served) -> BTreeMap<(u64, u64), (String, String)> {
     for line in text.lines() {
         let line: Value = serde_json::from_str(line).unwrap();
         let place = (line["partition"].as_u64().unwrap(), line["offset"].as_u64().unwrap());
-        // Of a tombstone the value is null.
+        // The value of a tombstone is null.
         let text = |field: &str| line[field].as_str().unwrap_or("-").chars().take(8).collect();
         let twice = found.insert(place, (text("key"), text("value")));
         assert_eq!(twice, None, "{place:?} came twice");
@@ -51,12 +51,12 @@ fn records(served: &Served) -> BTreeMap<(u64, u64), (String, String)> {
     found
 }
 
-/// The newest value of each key.
+/// Returns the newest value of each key.
 fn newest(records: &BTreeMap<(u64, u64), (String, String)>) -> BTreeMap<String, String> {
     records.values().cloned().collect()
 }
 
-/// Waits until compaction has taken something from what is there.
+/// Waits until compaction has removed at least one of the `written` records.
 fn until_compacted(served: &Served, written: u64) {
     while records(served).len() as u64 == written {
         std::thread::yield_now();
@@ -72,12 +72,12 @@ fn what_was_compacted_between_and_during_backups_comes_back_with_the_newest_of_e
     served.run(&create).text();
     write(&served, 0, 8000);
     served.run(&["backup", path(&copy), "-q"]).text();
-    // Compaction goes over what the backup has, and over what is new.
+    // Compaction processes both the records that are already in the backup and new records.
     served.run(&["log", "alter", "prices", "--compact", "on"]).text();
     until_compacted(&served, 8000);
     write(&served, 8000, 12_000);
     served.run(&["backup", path(&copy), "-q"]).text();
-    // Two more while updates come and are compacted.
+    // Take two more backups while updates arrive and are compacted.
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             for at in (12_000..20_000).step_by(1000) {
@@ -101,10 +101,10 @@ fn what_was_compacted_between_and_during_backups_comes_back_with_the_newest_of_e
     let restored = place.path().join("restored");
     let done = run(&["restore", path(&copy), "--data-dir", path(&restored), "--json"]).json();
     assert_eq!(done["damaged_ranges"], 0, "{done}");
-    // It may compact more of it at once, but never the newest of a key.
+    // The restored server may compact further right away, but never removes the newest record of a key.
     let served = start(&restored);
     assert_eq!(newest(&records(&served)), on_server);
-    // And it goes on: offsets continue, compaction works on it.
+    // The restored log remains usable: offsets continue and compaction works.
     write(&served, 20_000, 20_000 + KEYS);
     assert_eq!(newest(&records(&served))["key-0"], "00020000");
     assert_eq!(served.stop().0, 0);
@@ -113,14 +113,15 @@ fn what_was_compacted_between_and_during_backups_comes_back_with_the_newest_of_e
     assert_eq!(newest(&records(&served)).len() as u64, KEYS);
 }
 
-/// A compacted log of one partition that keeps tombstones for this long.
+/// Creates a compacted log with one partition and the tombstone retention `tombstones`.
 fn create(served: &Served, name: &str, tombstones: &str) {
     let flags = ["-p", "1", "--segment-size", "1MiB", "--compact", "on"];
     let create = ["log", "create", name, "--tombstone-retention", tombstones];
     served.run(&[create.as_slice(), &flags].concat()).text();
 }
 
-/// A producer whose records are batches of their own. The last sixteen of a producer stay, whatever comes after them.
+/// A producer that sends each record as a separate batch. Compaction keeps a producer's last sixteen batches, even if
+/// newer records supersede them.
 struct Single(Producer);
 
 impl Single {
@@ -136,13 +137,13 @@ impl Single {
         delivery.wait().unwrap();
     }
 
-    /// Makes the server forget the batches before.
+    /// Sends sixteen more batches, so that the server no longer tracks this producer's earlier batches.
     fn go_on(&mut self) {
         (0..16).for_each(|_| self.send(Record::keyed(b"y", b"other")));
     }
 }
 
-/// Writes until compaction has removed what was at this offset.
+/// Writes records until compaction has removed the record at `offset`.
 fn write_until_gone(served: &Served, mut from: u64, offset: u64) -> u64 {
     while records(served).contains_key(&(0, offset)) {
         write(served, from, from + 3000);
@@ -151,7 +152,7 @@ fn write_until_gone(served: &Served, mut from: u64, offset: u64) -> u64 {
     from
 }
 
-/// What a restored copy of the backup has.
+/// Restores the backup and returns the newest value of each key.
 fn restored(place: &Path, copy: &Path) -> BTreeMap<String, String> {
     run(&["backup", "verify", path(copy)]).text();
     let data = place.join("restored");
@@ -217,7 +218,7 @@ fn a_server_that_was_put_back_to_an_older_state_is_refused_though_its_log_is_com
     write(&served, 100, 200);
     served.run(&["backup", path(&copy), "-q"]).text();
     assert_eq!(served.stop().0, 0);
-    // The same offsets again, with other records; then one more, so that there is something new.
+    // Write different records at the same offsets, plus one more so that the backup has something new to copy.
     let served = start(&older);
     write(&served, 100, 201);
     let refused = served.run(&["backup", path(&copy), "-q"]).failed(1);

@@ -1,6 +1,6 @@
-//! A day in the life of a log, with real processes: keyed updates flow in, old segments are compacted, dropped or moved to the
-//! object store, a consumer reads through all tiers, a backup is taken under load, the data directory is lost and restored,
-//! and a byte that somebody changes on disk is found by the scrubber and by the auditor.
+//! An end-to-end test of a log's lifecycle with real processes. Keyed updates arrive, and old segments are compacted,
+//! deleted or moved to the object store. A consumer reads through all tiers, and a backup is taken under load. The data
+//! directory is lost and restored. Finally, the scrubber and the auditor both detect a byte that was changed on disk.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,16 +14,16 @@ use tempfile::TempDir;
 
 use crate::process::{Done, Served, run};
 
-/// Records of an hour.
+/// The number of records in one simulated hour.
 const HOUR: usize = 1_500;
-/// Keys that are written again and again.
+/// The number of distinct keys, each of which is updated repeatedly.
 const KEYS: usize = 100;
 
-/// A server with everything switched on, whose housekeeper is in a hurry.
+/// A server with all features enabled and frequent housekeeping.
 struct Day {
     place: TempDir,
     served: Option<Served>,
-    /// Values of `ledger`, by offset.
+    /// The values written to `ledger`, indexed by offset.
     ledger: Vec<String>,
     /// The newest value of each key of `prices`.
     prices: BTreeMap<String, String>,
@@ -95,18 +95,19 @@ impl Day {
         self.served().run_with(&["produce", "visits", "-q"], ledger.as_bytes()).text();
     }
 
-    /// The state of the only partition of a log.
+    /// Returns the description of a log's only partition.
     fn partition(&self, log: &str) -> Value {
         self.json_of(&["log", "describe", log, "--json"])["partitions"][0].clone()
     }
 
-    /// Asks until it is so: each question runs a command, so this is no tight loop, and it is bounded.
+    /// Polls until `is_so` holds, for a bounded number of attempts. Each attempt runs a command, so this is not a busy
+    /// loop.
     fn until(&self, what: &str, is_so: impl Fn(&Self) -> bool) {
         let came = (0..1_000).any(|_| is_so(self));
         assert!(came, "{what} did not come: {}", self.text_of(&["status", "--json"]));
     }
 
-    /// Reads `ledger` from the first record that remains, through all tiers, and checks each.
+    /// Reads `ledger` through all tiers, starting at the first retained record, and checks every record.
     fn read_the_ledger(&self) -> usize {
         let read = self.text_of(&[
             "consume",
@@ -129,7 +130,7 @@ impl Day {
         low
     }
 
-    /// The newest value of each key, as a reader of the whole log sees it.
+    /// Reads all of `prices`, checks the newest value of each key, and returns the number of records read.
     fn read_the_prices(&self) -> usize {
         let read = self.text_of(&[
             "consume",
@@ -149,7 +150,7 @@ impl Day {
     }
 }
 
-/// The closed segment files of a partition, by base offset.
+/// Returns the segment files of a log's first partition, sorted by base offset.
 fn segments(data: &Path, log: u64) -> Vec<PathBuf> {
     let folder = data.join(format!("logs/{log}/0"));
     let mut found: Vec<PathBuf> = std::fs::read_dir(folder)
@@ -195,7 +196,7 @@ fn a_day_in_the_life_of_a_log() {
     let yesterday = day.checkpoint();
     day.an_hour();
 
-    // A backup under load, and another that adds what came meanwhile. Then the disk is lost.
+    // Take a backup under load, then an incremental backup of the newer records. Then lose the disk.
     let backup = day.text("backup");
     let load = day.load();
     day.text_of(&["backup", &backup, "-q"]);
@@ -211,7 +212,8 @@ fn a_day_in_the_life_of_a_log() {
     day.read_the_prices();
     day.verify_since(&yesterday);
 
-    // Somebody changes a byte on disk, of what is nowhere else: what the store has, too, would be read from there.
+    // Corrupt a byte in a segment that exists only on disk. A segment that is also in the object store would be read
+    // from there.
     day.text_of(&["log", "alter", "ledger", "--tiered", "off"]);
     day.an_hour();
     day.an_hour();
@@ -231,7 +233,7 @@ fn a_day_in_the_life_of_a_log() {
     let said = String::from_utf8(alarm.stdout).unwrap();
     let alarm: Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
     assert_eq!((&alarm["log"], &alarm["partition"]), (&"ledger".into(), &0.into()), "{alarm}");
-    assert_eq!(alarm["first_offset"], damaged["first"], "where the disk was changed");
+    assert_eq!(alarm["first_offset"], damaged["first"], "the alarm starts at the corrupt range");
     assert_eq!(alarm["end_offset"], damaged["next"]);
     let scrubbed = day.served().run(&["log", "scrub", "ledger"]);
     let said = String::from_utf8(scrubbed.stdout.clone()).unwrap();
@@ -240,7 +242,7 @@ fn a_day_in_the_life_of_a_log() {
     assert!(said.contains(&offsets), "{said}");
 }
 
-/// Changes a byte in the middle of a file.
+/// Flips one bit of the byte a quarter of the way into a file.
 fn flip_a_byte(path: &Path) {
     let mut bytes = std::fs::read(path).unwrap();
     let middle = bytes.len() / 4;
@@ -249,7 +251,7 @@ fn flip_a_byte(path: &Path) {
 }
 
 impl Day {
-    /// Keyed updates flow in; compaction, retention and the object store take up their work.
+    /// Writes keyed updates, and waits until compaction, retention and tiering have run.
     fn morning(&mut self) {
         for _ in 0..5 {
             self.an_hour();
@@ -268,7 +270,7 @@ impl Day {
         assert_eq!(self.read_the_ledger(), 0, "through all tiers, from the first record");
     }
 
-    /// What the server signed last, when that covers everything.
+    /// Waits until the server's newest signed checkpoint covers all records, and returns it.
     fn checkpoint(&self) -> Checkpoint {
         let client = self.client();
         let state = (0..1_000).find_map(|_| {
@@ -280,7 +282,7 @@ impl Day {
         state.expect("a checkpoint of all records")
     }
 
-    /// The log goes on from what was signed before.
+    /// Verifies that the current tree extends the earlier signed checkpoint `yesterday`.
     fn verify_since(&self, yesterday: &Checkpoint) {
         let today = self.checkpoint();
         let sizes = (yesterday.tree_size, today.tree_size);
@@ -304,7 +306,8 @@ impl Day {
         segments(&self.place("data"), 2).len()
     }
 
-    /// Writes to a log of its own while somebody else does something, and tells how many records came.
+    /// Starts a thread that writes to a separate log as background load. The thread returns the number of records
+    /// written.
     fn load(&self) -> std::thread::JoinHandle<usize> {
         self.text_of(&["log", "create", "noise"]);
         let mut command = self.served().command(&["produce", "noise", "-q"]);
@@ -322,7 +325,7 @@ impl Day {
     }
 }
 
-/// Files of segments in the object store.
+/// Counts the segment files in the object store.
 fn objects(store: &Path) -> usize {
     let entries = std::fs::read_dir(store).unwrap().map(|entry| entry.unwrap().path());
     entries

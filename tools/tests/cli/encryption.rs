@@ -1,4 +1,4 @@
-//! Logs that are encrypted at rest: no file has their records, and everything else works as before.
+//! Tests of encryption at rest: no file contains plaintext records, and all other features still work.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,7 +10,7 @@ use crate::process::{Served, run};
 
 const MARKER: &str = "a-marker-in-every-record";
 
-/// A folder with the master keys `old` and `new`, a data directory and an object store.
+/// A temporary directory with the master keys `old` and `new`, a data directory and an object store.
 struct Place(TempDir);
 
 impl Place {
@@ -47,7 +47,7 @@ impl Place {
     }
 }
 
-/// Lines of a kibibyte, with so many different keys.
+/// Returns `count` lines of about 1 KiB each, with `keys` distinct keys.
 fn lines(count: usize, keys: usize) -> String {
     let line = |number| format!("{MARKER}-{}:{MARKER} {number:01000}\n", number % keys);
     (0..count).map(line).collect()
@@ -64,10 +64,10 @@ fn read(served: &Served, log: &str, flags: &[&str]) -> String {
     served.run(&[&["consume", log, "--from", "earliest"], flags].concat()).text()
 }
 
-/// The files below a folder that have the marker.
+/// Returns the files under `path` that contain the marker.
 fn with_marker(path: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(path) else {
-        // The file of a counter is as long as its number, and has no bytes.
+        // Skip counter files. They are sparse: their length is the counter's value, and they contain no data.
         let is_counter = path.extension().is_some_and(|it| it == "obelisk");
         let has = !is_counter && String::from_utf8_lossy(&fs::read(path).unwrap()).contains(MARKER);
         return has.then(|| path.to_owned()).into_iter().collect();
@@ -143,7 +143,7 @@ fn a_log_moves_to_another_master_key_and_is_lost_with_it() {
     served.run(&["log", "alter", "moved", "--encrypt", "new"]).text();
     served.kill();
     fs::remove_file(place.at("keys/old")).unwrap();
-    // As an editor on Windows leaves it.
+    // Add a byte order mark and CRLF, as a Windows editor would.
     fs::write(place.at("keys/new"), format!("\u{feff}{}\r\n", "new".repeat(20))).unwrap();
 
     let served = place.serve("data", &[]);

@@ -1,4 +1,5 @@
-//! What a new user does in the first hour: commands in one block, a server that is not there yet, a restart.
+//! Tests of a new user's first steps: pasting a block of commands, connecting before the server has started, and
+//! restarting.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -26,7 +27,7 @@ fn a_command_waits_for_a_server_that_starts_after_it_and_says_so() {
     };
     let mut server = serve();
     while early.try_wait().unwrap().is_none() {
-        // Another test may have one of its ports for a while.
+        // Another test may briefly occupy one of the server's ports, so restart the server if it exits.
         if server.try_wait().unwrap().is_some() {
             server = serve();
         }
@@ -47,7 +48,7 @@ fn a_counter_goes_on_without_a_gap_after_a_stop() {
     assert_eq!(served.run(&["obelisk", "next", "orders"]).text(), "1\n");
     assert_eq!(served.stop().0, 0);
     for last in 1..4 {
-        // Also when nothing was taken from it in between.
+        // The counter also keeps its value across a run of the server in which no number was issued.
         let served = Served::start(data.path(), &[]);
         assert_eq!(served.run(&["obelisk", "get", "orders"]).text(), format!("{last}\n"));
         assert_eq!(served.stop().0, 0);
@@ -61,7 +62,7 @@ fn a_counter_goes_on_without_a_gap_after_a_stop() {
 #[test]
 fn the_printed_default_has_nothing_to_complain_about() {
     let text = run(&["config", "print-default"]).text();
-    // A budget that every machine has.
+    // With one shard, the memory budgets fit on any host.
     let small = ["config", "validate", "-", "--strict", "--set", "server.shards=1"];
     let done = run_with(&small, text.as_bytes());
     assert_eq!(done.text(), "ok       - is valid\n");

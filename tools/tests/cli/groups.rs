@@ -1,4 +1,4 @@
-//! Consumer groups on the command line: `pyralog consume --group`, `pyralog group`.
+//! Tests of consumer groups on the command line: `pyralog consume --group` and `pyralog group`.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::process::{Served, signal};
 
-/// A server with a log `x` of so many records: their numbers.
+/// Starts a server with a log `x` of `count` records, whose values are their numbers.
 fn served(count: u32) -> Served {
     let served = Served::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
@@ -21,7 +21,7 @@ fn numbers(range: std::ops::Range<u32>) -> String {
 
 const READ: [&str; 4] = ["consume", "x", "--group", "g"];
 
-/// A consumer that follows, of which `count` lines were read.
+/// Starts a consumer with `--follow` and reads its first `count` lines.
 fn following(served: &Served, count: u32) -> (Child, impl Iterator<Item = String>) {
     let mut command = served.command(&[&READ[..], &["--follow"]].concat());
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

@@ -1,4 +1,4 @@
-//! `pyralog verify` of receipts that somebody made to deceive whoever reads its output.
+//! Tests of `pyralog verify` with receipts that are crafted to make its output misleading.
 
 use crate::process::{Served, run};
 

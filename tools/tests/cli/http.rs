@@ -1,4 +1,4 @@
-//! Records over HTTP, with clients that are not ours where the machine has them.
+//! Tests of records over HTTP, using third-party clients if they are installed.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::process::Served;
 
-/// An answer: status, the header `Pyralog-Next`, body.
+/// An HTTP response: the status, the `Pyralog-Next` header and the body.
 pub(crate) struct Answer {
     pub(crate) status: u16,
     pub(crate) next: String,
@@ -21,7 +21,7 @@ impl Answer {
         serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("{} {}", self.status, self.body))
     }
 
-    /// Partition, offset and value of each record.
+    /// Returns the partition, offset and value of each record.
     pub(crate) fn records(&self) -> Vec<(u64, u64, String)> {
         assert_eq!(self.status, 200, "{}", self.body);
         let records = self.body.lines().map(|line| {
@@ -62,7 +62,7 @@ fn is_there(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success())
 }
 
-/// Runs a script of another program against a server and returns what it prints.
+/// Runs a script with `program` against a server and returns its output.
 fn script(served: &Served, place: &Path, program: &str, text: &str) -> String {
     let binaries = Path::new(env!("CARGO_BIN_EXE_pyralog")).parent().unwrap();
     let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
@@ -91,7 +91,7 @@ fn the_commands_in_the_manual_work_as_they_stand() {
     let lines = said.lines().filter_map(|line| serde_json::from_str(line).ok());
     let lines: Vec<Value> = lines.collect();
     assert_eq!(lines[0]["records"], 2, "{said}");
-    assert_eq!(lines.len(), 6, "an answer, the last record, both records twice: {said}");
+    assert_eq!(lines.len(), 6, "expected the append response, the last record, and both records twice: {said}");
     assert!(lines[2..].contains(&lines[1]), "{said}");
 }
 
@@ -138,7 +138,7 @@ fn lines_are_stored_as_produce_stores_them() {
             served.run(&["consume", log, "--template", "{partition} {key} {value}\\n"]).text();
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
         lines.sort();
-        // A record without a key may be anywhere.
+        // A record without a key may go to any partition.
         lines.retain(|line| !line.ends_with("[3]"));
         lines
     };
@@ -155,7 +155,8 @@ fn short_lines_with_keys_make_batches_that_the_log_takes() {
     let lines = lines.concat();
     let broken = post(&served, "/logs/a/records?key=k", format!("{lines}{{").as_bytes()).json();
     assert_eq!(broken["line"], 16_001);
-    // None, unless the machine was so busy that the body paused. What came before the pause is appended.
+    // Normally no record is appended. If a busy host makes the request body stall, the records before the stall are
+    // appended.
     let log = served.run(&["log", "describe", "a", "--json"]).json();
     assert_eq!(log["partitions"][0]["high"], broken["records"]);
     let found = post(&served, "/logs/small/records?key=k", lines.as_bytes()).json();
@@ -201,7 +202,7 @@ fn a_reader_misses_nothing_and_sees_nothing_twice() {
     values.dedup();
     assert_eq!((records, values.len()), (1000, 1000));
 
-    // A reader at the end gets the next record, whichever of the two comes first.
+    // A reader at the end of the log receives the next record, whether the read or the append arrives first.
     let path = format!("/logs/events/records?from={from}&wait=20s");
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| get(&served, &path).records());
@@ -267,7 +268,7 @@ fn a_reader_is_told_of_damage_and_misses_nothing_else() {
     assert_eq!(served.stop().0, 0);
     let segment = place.path().join("logs/1/1/00000000000000000000.seg");
     let mut bytes = std::fs::read(&segment).unwrap();
-    // In the third batch: others of this and of the other partition are read before it.
+    // Corrupt the third batch, so that batches of both partitions are read before it.
     bytes[250_000] ^= 1;
     std::fs::write(segment, bytes).unwrap();
 
@@ -305,7 +306,7 @@ fn mistakes_are_answered_with_what_to_do() {
         (post(&served, "/logs/a/records?partition=7", b"{}"), 404, "no 7"),
         (post(&served, "/logs/a/records?key=a..b", b"{}"), 400, "joined by dots"),
         (post(&served, "/logs/a/records", b"{}\n\xff\n"), 400, "line 2: not UTF-8; nothing"),
-        // What `curl --data-binary` says unless it is told otherwise.
+        // This is the content type that `curl --data-binary` sends by default.
         (request(&served, "POST /logs/a/records HTTP/1.1", b"{}"), 415, "application/x-ndjson"),
         (request(&served, "GET /logs HTTP/1.1\r\nOrigin: http://a.example", b""), 403, "web page"),
     ] {

@@ -1,5 +1,5 @@
-//! `pyralog produce` and the files that people really have: each gives what the clean file gives, or is refused with the way
-//! out before anything is stored.
+//! Tests of `pyralog produce` with real-world input files. Each file either yields the same records as the clean file,
+//! or is rejected with a remedy before anything is stored.
 
 use std::io::Write;
 
@@ -8,7 +8,7 @@ use flate2::write::GzEncoder;
 
 use crate::process::{Done, Served};
 
-/// A server with an empty log `x` of one partition for each input.
+/// A server that recreates the empty single-partition log `x` for each input.
 struct Bench(Served);
 
 impl Bench {
@@ -23,18 +23,18 @@ impl Bench {
         self.0.run_with(&[&["produce", "x"], flags].concat(), input)
     }
 
-    /// What is in the log: `key>value;` for each record.
+    /// Returns the contents of the log, with each record formatted as `key>value;`.
     fn stored(&self) -> String {
         self.0.run(&["consume", "x", "--template", "{key}>{value};"]).text()
     }
 
-    /// That `input` gives these records.
+    /// Asserts that `input` produces the `expected` records.
     fn gives(&self, flags: &[&str], input: &[u8], expected: &str) {
         self.produce(flags, input).text();
         assert_eq!(self.stored(), expected, "{flags:?} {:?}", String::from_utf8_lossy(input));
     }
 
-    /// That `input` is refused with these words, and that nothing is stored.
+    /// Asserts that `input` is rejected with a message that contains `words`, and that nothing is stored.
     fn refuses(&self, flags: &[&str], input: &[u8], words: &[&str]) {
         let message = self.produce(flags, input).failed(1);
         for word in words {
@@ -48,7 +48,7 @@ fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(bytes).collect()
 }
 
-/// Two members, as `cat a.gz b.gz` leaves them.
+/// Compresses `text` as two gzip members, as `cat a.gz b.gz` would produce.
 fn gzip(text: &str) -> Vec<u8> {
     let (first, second) = text.as_bytes().split_at(text.len() / 3);
     let member = |part: &[u8]| {
@@ -64,7 +64,7 @@ fn zstd(text: &str) -> Vec<u8> {
     [first, second].map(|part| zstd::encode_all(part, 1).unwrap()).concat()
 }
 
-/// `text` as Windows, old programs, archives and editors leave it.
+/// Returns variants of `text` as Windows, legacy programs, compression tools and editors would save it.
 fn variants(text: &str) -> Vec<Vec<u8>> {
     let windows = text.replace('\n', "\r\n");
     vec![
@@ -149,7 +149,7 @@ fn values_of_lines_stay_as_they_are_until_text_is_asked_for() {
     let packed = gzip("a\n");
     bench.produce(&["--encoding", "none"], &packed).text();
     assert_eq!(bench.0.run(&["consume", "x"]).stdout, [&packed[..], b"\n"].concat());
-    // Binary values are not taken for text.
+    // Binary values are not mistaken for text.
     let done = bench.produce(&[], b"\x00\xff\x01\n\n");
     assert!(!done.stderr.contains("note"), "{}", done.stderr);
 }
@@ -166,7 +166,7 @@ fn what_cannot_be_read_is_refused_before_anything_is_stored() {
     ] {
         bench.refuses(&[], input, &[words, &["standard input: cannot read"]].concat());
     }
-    // The second file is looked at before the first is sent.
+    // The second file is checked before the first file is sent.
     let place = tempfile::tempdir().unwrap();
     let path = |name: &str| place.path().join(name).to_str().unwrap().to_owned();
     std::fs::write(path("good"), "a=1\n").unwrap();

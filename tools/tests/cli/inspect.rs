@@ -1,4 +1,4 @@
-//! `pyralog inspect`: what it says of a directory that is sound, of one that is damaged, and of one that is served.
+//! Tests of `pyralog inspect` on data directories that are intact, corrupt, or in use by a server.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::process::{Served, run};
 
-/// Closed segments of the smallest size, and a server that has been stopped.
+/// Fills `directory` with closed segments of the minimum size, then stops the server.
 fn data_with_segments(directory: &Path) {
     let served = Served::start(directory, &[]);
     served.run(&["log", "create", "events", "-p", "2", "--segment-size", "1MiB"]).text();
@@ -23,7 +23,7 @@ fn inspect(path: &Path, flags: &[&str]) -> crate::process::Done {
     run(&arguments)
 }
 
-/// A partition with more than one segment, and the file of its first.
+/// Returns a partition that has more than one segment, and the path of its first segment.
 fn partition_with_segments(data: &Path) -> (u64, PathBuf) {
     let found = inspect(data, &["--json"]).json();
     let partitions = found["logs"][0]["partitions"].as_array().unwrap().clone();
@@ -38,7 +38,7 @@ fn flip(file: &Path, at: usize) {
     std::fs::write(file, bytes).unwrap();
 }
 
-/// The files of the logs and of the catalog, to see that nothing was written.
+/// Returns the files of the logs and the catalog with their contents, to check that nothing was modified.
 fn content(data: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     [files_below(&data.join("logs")), files_below(&data.join("catalog"))].concat()
 }
@@ -113,7 +113,7 @@ fn a_flipped_byte_under_a_running_server_is_found_by_a_scrub_and_readers_are_tol
     assert!(again.contains("1 damaged range"), "it stays damaged: {again}");
     assert_eq!(served.stop().0, 0);
 
-    // The next life knows it before it has read anything.
+    // After a restart the server reports the corrupt range without having read it again.
     let served = Served::start(data.path(), &["--set", "scrub.bytes_per_second=0"]);
     let status = served.status();
     let partitions = status["partitions"].as_array().unwrap();
@@ -127,7 +127,7 @@ fn a_flipped_byte_is_found_named_and_quarantined_by_a_repair() {
     let data = tempfile::tempdir().unwrap();
     data_with_segments(data.path());
     let (partition, segment) = partition_with_segments(data.path());
-    // In the body of the first batch, behind header block, mark and batch header.
+    // Corrupt the body of the first batch, which follows the header block, the commit mark and the batch header.
     flip(&segment, 4096 + 64 + 128 + 700);
     inspect(data.path(), &[]).text();
     let done = inspect(data.path(), &["--verify"]);
@@ -147,7 +147,7 @@ fn a_flipped_byte_is_found_named_and_quarantined_by_a_repair() {
     assert_eq!(std::fs::read_dir(quarantine).unwrap().count(), 1);
     let again = inspect(data.path(), &["--repair", "--yes"]).text();
     assert_eq!(again.trim(), "nothing to repair");
-    // Damage that is listed stays damage.
+    // Verification still reports a corrupt range after the repair has recorded it.
     inspect(data.path(), &["--verify"]).failed(1);
     let served = Served::start(data.path(), &[]);
     served.run(&["log", "describe", "events"]).text();
@@ -193,7 +193,7 @@ fn the_root_of_a_tree_is_shown_and_a_log_that_ends_before_it_is_damaged() {
     served.run(&[&long[..], &["--segment-size", "1MiB"]].concat()).text();
     served.run_with(&["produce", "long"], ("x".repeat(1000) + "\n").repeat(3000).as_bytes()).text();
     served.stop();
-    // A segment that is not the last ends before the tree does.
+    // A segment other than the last one ends before the Merkle tree does, which is not an error.
     inspect(&data.path().join("logs/2/0/00000000000000000000.seg"), &["--verify"]).text();
     let partition = data.path().join("logs/1/0");
     let found = inspect(&partition, &["--json"]).json();
@@ -203,7 +203,7 @@ fn the_root_of_a_tree_is_shown_and_a_log_that_ends_before_it_is_damaged() {
     assert!(text.contains(tree["root"].as_str().unwrap()) && text.contains("signed by"), "{text}");
     inspect(data.path(), &["--verify"]).text();
 
-    // Somebody cuts the log off behind what was signed.
+    // Truncate the log, so that records covered by the Merkle tree are missing.
     let segment = partition.join("00000000000000000000.seg");
     let whole = std::fs::read(&segment).unwrap();
     std::fs::write(&segment, &whole[..4096]).unwrap();
@@ -243,7 +243,7 @@ fn the_file_of_another_segment_is_damage_from_end_to_end_and_readers_go_on_behin
 
     let served = Served::start(data.path(), &[]);
     let read = served.run(&["consume", "events"]);
-    assert!(!read.stdout.is_empty(), "what lies behind is read");
+    assert!(!read.stdout.is_empty(), "the records after the corrupt range are read");
     assert!(read.failed(1).contains("1 damaged range was skipped"));
     let scrubbed = served.run(&["log", "scrub", "events"]);
     assert_eq!(scrubbed.code, 4, "{}", scrubbed.stderr);

@@ -1,4 +1,5 @@
-//! The files in `tools/install`: what can be checked of them without a container engine or a service manager.
+//! Tests of the files in `tools/install`, as far as they can be checked without a container engine or a service
+//! manager.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -13,7 +14,7 @@ fn source(path: &str) -> String {
     std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
-/// The words behind `keyword` in each line that begins with it.
+/// Returns the rest of each line that starts with `keyword`.
 fn lines_of<'a>(text: &'a str, keyword: &'a str) -> impl Iterator<Item = &'a str> {
     text.lines().filter_map(move |line| line.strip_prefix(keyword))
 }
@@ -35,7 +36,7 @@ fn the_service_starts_with_the_default_settings_and_stops_in_order() {
     assert_eq!(words[0], "/usr/local/bin/pyralog");
     let mut child = pyralog(&words[1..])
         .current_dir(&state)
-        // Only the ports differ: others may use the default ones here.
+        // Override only the ports, because other processes on this host may use the default ports.
         .env("PYRALOG__SERVER__LISTEN", "127.0.0.1:0")
         .env("PYRALOG__HTTP__LISTEN", "127.0.0.1:0")
         .env("PYRALOG__KAFKA__LISTEN", "127.0.0.1:0")

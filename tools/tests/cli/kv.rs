@@ -1,4 +1,4 @@
-//! `pyralog kv`, and what a space has after a kill and in a backup.
+//! Tests of `pyralog kv`, and of a key-value space's contents after a kill and in a backup.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -67,7 +67,7 @@ fn what_was_acknowledged_is_there_after_a_kill_and_in_a_backup() {
         let client = Client::connect([served.address()], ClientConfig::default()).unwrap();
         let (space, (sums, received)) =
             (client.space("counts").unwrap(), std::sync::mpsc::channel());
-        // It stops at the first error, or when the test has seen the server end.
+        // The thread stops at the first error, or when the test has seen the server exit.
         std::thread::spawn(
             move || while space.add(b"n", 1).is_ok_and(|sum| sums.send(sum).is_ok()) {},
         );

@@ -1,4 +1,4 @@
-//! Acks, read levels and tokens on a single node: everything works and is as good as the best.
+//! Tests of acks, read levels and tokens on a single node, where every level works and is equivalent to the strongest.
 
 use crate::process::Served;
 

@@ -1,4 +1,4 @@
-//! A server within the limits of its process: it works, or ends and says which limit it is.
+//! Tests of a server under process resource limits: it either works, or exits and names the limit.
 
 use crate::process::{Served, serve_within};
 

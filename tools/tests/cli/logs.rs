@@ -1,4 +1,4 @@
-//! `pyralog log`: the life of a log.
+//! Tests of `pyralog log`: the lifecycle of a log.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
@@ -115,7 +115,7 @@ fn the_life_of_records_is_set_changed_and_shown() {
         served.run(&[&["log", "alter", "access", "--json"], &changes[..]].concat()).json();
     let config = &altered["config"];
     assert_eq!(config["retention_ms"], 0);
-    assert_eq!(config["retention_bytes"], 100_u64 << 30, "what is not named stays");
+    assert_eq!(config["retention_bytes"], 100_u64 << 30, "options that are not given keep their values");
     assert_eq!(config["compaction"], true);
     assert_eq!(config["tombstone_ms"], 7_200_000);
     let refused = served
@@ -128,7 +128,7 @@ fn the_life_of_records_is_set_changed_and_shown() {
     assert!(nothing.contains("no change of access is given"), "{nothing}");
 }
 
-/// A command that would go on for ever.
+/// A command that never exits by itself. It is killed when dropped.
 struct Reader(Child);
 
 impl Drop for Reader {
@@ -231,7 +231,7 @@ fn a_compacted_log_has_the_records_that_are_left() {
     served.run_with(&produce, updates.as_bytes()).text();
     let listed = |served: &Served| served.run(&["log", "list", "--json"]).json()[0].clone();
     let compacted = loop {
-        // More updates close the segment that compaction waits for.
+        // Further updates close the active segment, which compaction is waiting for.
         served.run_with(&produce, b"0:last\n").text();
         let log = listed(&served);
         if log["records"].as_u64() < Some(1000) && log["records_exact"] == true {
@@ -243,7 +243,7 @@ fn a_compacted_log_has_the_records_that_are_left() {
     let is_settled = (0..1000).any(|_| json!(left()) == listed(&served)["records"]);
     assert!(is_settled, "{} records, and {}", left(), listed(&served));
     let table = served.run(&["log", "list"]).text();
-    assert!(!table.contains("3,0"), "offsets are no records: {table}");
+    assert!(!table.contains("3,0"), "the table must count records, not offsets: {table}");
 }
 
 #[test]

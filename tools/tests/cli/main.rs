@@ -1,4 +1,4 @@
-//! The built binary as people and scripts use it: commands, output, exit codes.
+//! Tests of the built binary as users and scripts run it: commands, output and exit codes.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,4 @@
-//! Groups whose members split the partitions: the Rust client, `consume --split`, and HTTP.
+//! Tests of consumer groups whose members divide the partitions, using the Rust client, `consume --split` and HTTP.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -12,7 +12,7 @@ use crate::process::{Served, signal};
 
 const SPLIT: [&str; 5] = ["consume", "x", "--group", "g", "--split"];
 
-/// A member over HTTP.
+/// A consumer group member that uses HTTP.
 struct Caller<'a> {
     served: &'a Served,
     from: String,
@@ -28,7 +28,7 @@ impl<'a> Caller<'a> {
         request(self.served, &head, b"")
     }
 
-    /// Commits the last answer, and returns partition and offset of the next records.
+    /// Commits the records of the previous response, and returns the partition and offset of each new record.
     fn read(&mut self) -> Vec<(u64, u64)> {
         let answer = self.ask("POST");
         self.from.clone_from(&answer.next);
@@ -41,7 +41,7 @@ fn join(served: &Served, group: &str, from: StartFrom) -> GroupConsumer {
     client.group_consumer(group, "x", ConsumerConfig { from, ..Default::default() }).unwrap()
 }
 
-/// Partition and offset of the next records, at least so many.
+/// Reads at least `count` records and returns the partition and offset of each.
 fn read(member: &mut GroupConsumer, count: usize) -> Vec<(u64, u64)> {
     let mut found = Vec::new();
     while found.len() < count {
@@ -52,7 +52,7 @@ fn read(member: &mut GroupConsumer, count: usize) -> Vec<(u64, u64)> {
     found
 }
 
-/// Appends a record to each of so many partitions.
+/// Appends one record to each of the first `partitions` partitions.
 fn append(served: &Served, partitions: u64) {
     for partition in 0..partitions {
         let path = format!("/logs/x/records?partition={partition}");
@@ -60,7 +60,8 @@ fn append(served: &Served, partitions: u64) {
     }
 }
 
-/// These are the records at this offset of so many partitions, each once.
+/// Asserts that `found` contains exactly the record at `offset` of each of the first `partitions` partitions, once
+/// each.
 #[track_caller]
 fn assert_once(found: &[Vec<(u64, u64)>], partitions: u64, offset: u64) {
     let mut found = found.concat();
@@ -112,7 +113,7 @@ fn silent_members_are_left_out_and_fenced_but_busy_ones_stay() {
     let mut command = served.command(&[&SPLIT[..], &["--template", "{offset}\\n"]].concat());
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-    assert_eq!(lines.next().unwrap(), "0", "what the caller has not committed");
+    assert_eq!(lines.next().unwrap(), "0", "the record that the HTTP member did not commit is delivered again");
 
     signal(&child, Signal::STOP);
     let mut heir = join(&served, "g", StartFrom::Earliest);
@@ -159,7 +160,7 @@ fn only_a_new_group_begins_at_the_end() {
     let mut caller = Caller { from: "latest".to_owned(), served: &served };
     assert_eq!(caller.read(), []);
     append(&served, 2);
-    // It leaves without a commit of its own.
+    // The member leaves without committing any offsets itself.
     caller.from.truncate(caller.from.rfind(':').unwrap() + 1);
     assert_eq!(caller.ask("DELETE").status, 204);
     assert_once(&[read(&mut join(&served, "g", StartFrom::Latest), 2)], 2, 1);

@@ -1,4 +1,4 @@
-//! Moving over from Kafka. A server of ours is the source: it speaks Kafka's protocol.
+//! Tests of migration from Kafka. The source is a Pyralog server, which implements the Kafka protocol.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ fn connect(server: &Served) -> Client {
     Client::connect([server.address()], ClientConfig::default()).unwrap()
 }
 
-/// Records at every third offset of a range, some without a key or a value.
+/// Writes a record at every third offset of a range. Some records have no key or no value.
 fn write(client: &Client, partition: u32, offsets: std::ops::Range<u64>) {
     let (mut batches, start) = (Vec::new(), client.find_offset(LOG, partition, StartFrom::Latest));
     let mut placer = Placer::new(start.unwrap().high);
@@ -35,7 +35,7 @@ fn write(client: &Client, partition: u32, offsets: std::ops::Range<u64>) {
     client.append_stored(LOG, partition.into(), batches).unwrap();
 }
 
-/// All that readers can tell of the log: where its partitions begin and end, and their records.
+/// Returns everything that readers can observe of the log: each partition's start offset, end offset and records.
 fn read(client: &Client) -> Vec<String> {
     let mut found = Vec::new();
     for partition in 0..2 {

@@ -1,4 +1,4 @@
-//! What `pyralog produce` says about its records when something ends it: as soon as it is known, and truly.
+//! Tests that `pyralog produce` reports the outcome of its records promptly and accurately when it is stopped early.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdin, Stdio};
@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::process::{Served, signal};
 
-/// A producer whose input stays open.
+/// A `pyralog produce` process whose standard input stays open.
 struct Producer {
     child: Child,
     stdin: ChildStdin,
@@ -26,7 +26,7 @@ impl Producer {
         Self { child, stdin }
     }
 
-    /// Writes lines and returns when they were read.
+    /// Writes lines and waits until the process has read them.
     fn write(&mut self, lines: &str) {
         self.stdin.write_all(lines.as_bytes()).unwrap();
         while rustix::io::ioctl_fionread(&self.stdin).unwrap() > 0 {
@@ -34,7 +34,8 @@ impl Producer {
         }
     }
 
-    /// Waits until it ends by itself, its input still open: exit code, standard output and standard error.
+    /// Waits for the process to exit while its input is still open. Returns the exit code, standard output and standard
+    /// error.
     fn ended(self) -> (i32, String, String) {
         let mut child = self.child;
         let (mut said, mut complaint) = (String::new(), String::new());
@@ -50,7 +51,7 @@ fn served() -> Served {
     served
 }
 
-/// Waits until `x` has a record.
+/// Waits until the log `x` has a record.
 fn first_record(served: &Served) {
     served.run(&["consume", "x", "--follow", "--from", "earliest", "--max", "1"]).text();
 }
@@ -98,7 +99,7 @@ fn a_server_that_is_away_for_too_long_ends_its_producer_while_the_input_is_silen
     assert_eq!(code, 3, "{complaint}");
     let said: serde_json::Value = serde_json::from_str(&said).unwrap();
     assert_eq!((&said["records"], &said["failed"]), (&1.into(), &1.into()));
-    assert_eq!(said["bytes"], 3, "what is not in the log does not count");
+    assert_eq!(said["bytes"], 3, "records that were not appended are not counted");
     assert!(complaint.contains("stopped after line 2 of standard input"), "{complaint}");
 }
 

@@ -1,4 +1,4 @@
-//! Running the binary: one command, or a server in a temporary directory.
+//! Helpers that run the binary, either as a single command or as a server in a temporary directory.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// What a command did.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub(crate) struct Done {
     pub(crate) code: i32,
@@ -26,37 +26,37 @@ impl Done {
         }
     }
 
-    /// Standard output as text, of a command that went well.
+    /// Asserts that the command succeeded and returns its standard output as text.
     pub(crate) fn text(self) -> String {
         assert_eq!(self.code, 0, "{}", self.stderr);
         String::from_utf8(self.stdout).unwrap()
     }
 
-    /// Standard output as JSON, of a command that went well.
+    /// Asserts that the command succeeded and parses its standard output as JSON.
     pub(crate) fn json(self) -> Value {
         serde_json::from_str(&self.text()).unwrap()
     }
 
-    /// Standard error of a command that ended with `code`.
+    /// Asserts that the command exited with `code` and returns its standard error.
     pub(crate) fn failed(self, code: i32) -> String {
         assert_eq!(self.code, code, "{}{}", String::from_utf8_lossy(&self.stdout), self.stderr);
         self.stderr
     }
 }
 
-/// The binary, with nothing of this process's environment that could change what it does.
+/// Builds a command for the binary with an empty environment, so that the test's environment cannot affect it.
 pub(crate) fn pyralog(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog"));
     command.args(arguments).env_clear().stdin(Stdio::null());
     command
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub(crate) fn run(arguments: &[&str]) -> Done {
     Done::of(pyralog(arguments).output().unwrap())
 }
 
-/// Runs a command to its end with `input` on its standard input.
+/// Runs a command to completion with `input` on its standard input.
 pub(crate) fn run_with(arguments: &[&str], input: &[u8]) -> Done {
     let mut child = pyralog(arguments)
         .stdin(Stdio::piped())
@@ -67,7 +67,8 @@ pub(crate) fn run_with(arguments: &[&str], input: &[u8]) -> Done {
     let mut stdin = child.stdin.take().unwrap();
     let input = input.to_vec();
     let writer = std::thread::spawn(move || {
-        // The command may end before it has read everything; what it says then is what counts.
+        // The command may exit before it has read all input. Ignore the write error, because the test checks the
+        // command's output.
         stdin.write_all(&input).ok();
     });
     let done = Done::of(child.wait_with_output().unwrap());
@@ -75,18 +76,18 @@ pub(crate) fn run_with(arguments: &[&str], input: &[u8]) -> Done {
     done
 }
 
-/// A server on free ports, killed when dropped.
+/// A server that listens on free ports and is killed when dropped.
 pub(crate) struct Served {
     child: Child,
     stdout: BufReader<ChildStdout>,
-    /// The line that it printed when it was ready.
+    /// The JSON line that the server printed when it became ready.
     pub(crate) ready: Value,
-    /// Its data; `None` if it belongs to the test.
+    /// The data directory, or `None` if the test owns it.
     data: Option<TempDir>,
 }
 
 impl Served {
-    /// Starts one on an empty directory.
+    /// Starts a server with an empty data directory.
     pub(crate) fn fresh() -> Self {
         let data = tempfile::tempdir().unwrap();
         let mut served = Self::start(data.path(), &[]);
@@ -94,19 +95,20 @@ impl Served {
         served
     }
 
-    /// Starts one on `directory` with further flags, and waits until it is ready.
+    /// Starts a server on `directory` with additional flags, and waits until it is ready.
     pub(crate) fn start(directory: &Path, flags: &[&str]) -> Self {
         Self::start_in(directory, flags, &[])
     }
 
-    /// The same with variables of the environment.
+    /// Starts a server like `start`, with additional environment variables.
     pub(crate) fn start_in(directory: &Path, flags: &[&str], environment: &[(&str, &str)]) -> Self {
         let mut command = pyralog(&Self::arguments(directory, flags));
         command.envs(environment.iter().copied());
         Self::spawn(command)
     }
 
-    /// The same by another command, if there is one, which is given the binary and its arguments.
+    /// Starts a server through the wrapper command `by`, which receives the binary and its arguments. An empty `by`
+    /// starts the server directly.
     pub(crate) fn start_by(by: &[String], directory: &Path, flags: &[&str]) -> Self {
         let arguments = Self::arguments(directory, flags);
         let Some((first, rest)) = by.split_first() else { return Self::spawn(pyralog(&arguments)) };
@@ -138,7 +140,7 @@ impl Served {
         arguments
     }
 
-    /// Starts one on `directory` within a limit of the shell's `ulimit`.
+    /// Starts a server on `directory` under a `ulimit` resource limit.
     pub(crate) fn start_within(directory: &Path, limit: &str) -> Self {
         Self::spawn(serve_within(directory, limit))
     }
@@ -153,22 +155,22 @@ impl Served {
         Self { child, stdout, ready, data: None }
     }
 
-    /// Where clients connect.
+    /// Returns the address that clients connect to.
     pub(crate) fn address(&self) -> &str {
         self.ready["listen"].as_str().unwrap()
     }
 
-    /// Runs a client command against it.
+    /// Runs a client command against this server.
     pub(crate) fn run(&self, arguments: &[&str]) -> Done {
         run(&self.with_server(arguments))
     }
 
-    /// The same with input.
+    /// Runs a client command against this server with `input` on its standard input.
     pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Done {
         run_with(&self.with_server(arguments), input)
     }
 
-    /// A client command against it, not started.
+    /// Builds a client command for this server without starting it.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         pyralog(&self.with_server(arguments))
     }
@@ -179,18 +181,18 @@ impl Served {
         all
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the server.
     pub(crate) fn signal(&self, which: Signal) {
         signal(&self.child, which);
     }
 
-    /// Kills it.
+    /// Kills the server and waits for it to exit.
     pub(crate) fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// What `/status` says.
+    /// Returns the response of the `/status` endpoint.
     pub(crate) fn status(&self) -> Value {
         let mut stream = TcpStream::connect(self.ready["http"].as_str().unwrap()).unwrap();
         stream.write_all(b"GET /status HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
@@ -200,13 +202,13 @@ impl Served {
         serde_json::from_str(body.unwrap_or_default()).unwrap_or_else(|_| panic!("{answer}"))
     }
 
-    /// Asks it to stop and waits; returns its exit code and what else it printed.
+    /// Sends SIGTERM and waits for the server to exit. Returns its exit code and remaining standard output.
     pub(crate) fn stop(self) -> (i32, String) {
         signal(&self.child, Signal::TERM);
         self.wait()
     }
 
-    /// Waits until it ends; returns the same.
+    /// Waits for the server to exit. Returns its exit code and remaining standard output.
     pub(crate) fn wait(mut self) -> (i32, String) {
         let mut rest = String::new();
         while self.stdout.read_line(&mut rest).unwrap() > 0 {}
@@ -216,13 +218,13 @@ impl Served {
 
 impl Drop for Served {
     fn drop(&mut self) {
-        // Both fail if it has ended already.
+        // Both calls may fail if the server has already exited.
         self.child.kill().ok();
         self.child.wait().ok();
     }
 }
 
-/// The command that serves `directory` within a limit of the shell's `ulimit`.
+/// Builds a command that serves `directory` under a `ulimit` resource limit.
 pub(crate) fn serve_within(directory: &Path, limit: &str) -> Command {
     let mut command = Command::new("bash");
     let script = format!("ulimit {limit}; exec \"$0\" \"$@\"");

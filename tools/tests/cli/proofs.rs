@@ -1,4 +1,5 @@
-//! `pyralog notarize`, `verify` and `audit`: receipts hold without a server, and every alarm can be raised from outside.
+//! Tests of `pyralog notarize`, `verify` and `audit`: receipts verify without a server, and external tampering can
+//! trigger every alarm.
 
 use std::path::PathBuf;
 
@@ -8,10 +9,10 @@ use tempfile::TempDir;
 use crate::process::{Done, Served, run};
 use crate::tamper::{Segment, copy, put_back, segments};
 
-/// A key that signs nothing here.
+/// A public key that signs nothing in these tests.
 const OTHER_KEY: &str = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";
 
-/// A server whose checkpoints come quickly, and files beside it.
+/// A server with a short checkpoint interval, and a directory for the test's files.
 struct Place {
     folder: TempDir,
     served: Option<Served>,
@@ -66,7 +67,7 @@ fn a_receipt_proves_a_file_with_the_server_stopped() {
     assert_eq!(made["public_key"], place.key().as_str());
     let receipt = place.text("report.pdf.receipt");
     assert_eq!(made["receipt"], receipt.as_str());
-    // A later one names the checkpoint before it; the log has one partition.
+    // The log has one partition, so a later receipt includes the preceding checkpoint.
     let later = place.text("later");
     place.run(&["notarize", &file, "--out", &later]).text();
     let said = place.run(&noted).failed(2);
@@ -113,7 +114,7 @@ fn what_a_receipt_does_not_prove_ends_with_one() {
     assert!(said.contains("another commitment"), "{said}");
     let start = text.find("\"checkpoint\": \"").unwrap() + "\"checkpoint\": \"".len();
     let mut forged = text.clone();
-    // A digit of the end offset that was signed.
+    // Change one digit of the signed end offset.
     let digit = if &text[start + 96..=start + 96] == "0" { "1" } else { "0" };
     forged.replace_range(start + 96..=start + 96, digit);
     let forged = place.file("forged", &forged);
@@ -133,7 +134,7 @@ fn a_file_is_notarized_in_a_signed_log_only() {
     assert!(said.contains("cannot read"), "{said}");
 }
 
-/// A server with a signed log of six records in as many batches, which was audited.
+/// A server with a signed log of six single-record batches that has already been audited.
 struct Audited(Place);
 
 impl Audited {
@@ -154,7 +155,7 @@ impl Audited {
         self.0.served.as_ref().unwrap().run_with(&produce, format!("{line}\n").as_bytes()).text();
     }
 
-    /// Waits until a checkpoint covers everything. Believes the server: what it signs is for the test to judge.
+    /// Waits until the server reports a checkpoint that covers all records. The test itself verifies what was signed.
     fn settle(&self) {
         loop {
             let described = self.0.run(&["log", "describe", "ledger", "--json"]).json();
@@ -170,7 +171,7 @@ impl Audited {
         self.0.run(&[&["audit", "ledger", "--state", &state], flags].concat())
     }
 
-    /// Changes the segment of the stopped server, and starts it again.
+    /// Stops the server, applies `change` to its segment, and restarts it.
     fn tamper<T>(&mut self, change: impl FnOnce(&mut Segment) -> T) -> T {
         self.0.stop();
         let mut segment = Segment::open(&segments(&self.0.path("data"), 1, 0)[0]);
@@ -180,7 +181,7 @@ impl Audited {
         changed
     }
 
-    /// The alarm that an audit raises, as a program reads it: its word, and the offsets.
+    /// Runs an audit that must raise an alarm. Returns the alarm's name, its offsets and its JSON.
     fn alarm(&self, flags: &[&str]) -> (String, std::ops::Range<u64>, Value) {
         let done = self.audit(&[flags, &["--json"]].concat());
         assert_eq!(done.code, 4, "{}{}", String::from_utf8_lossy(&done.stdout), done.stderr);
@@ -220,7 +221,7 @@ fn what_cannot_be_audited_is_said() {
     assert!(said.contains("there is no log `nothing`"), "{said}");
     let said = audited.audit(&["--key", "12"]).failed(2);
     assert!(said.contains("64 hexadecimal digits"), "{said}");
-    // A state that was changed is not believed.
+    // The auditor rejects a state file that was modified.
     let state =
         std::fs::read_dir(audited.0.path("state")).unwrap().map(|entry| entry.unwrap().path());
     let entries = state
@@ -240,7 +241,7 @@ fn an_altered_record_is_an_alarm() {
     audited.tamper(|segment| segment.alter(b"gamma", b"GAMMA"));
     assert_eq!(audited.alarm(&["--full"]).0, "altered_record");
     assert_eq!(audited.alarm(&["--full"]).1, 2..3, "it is one again");
-    // An auditor that comes later holds the server to what it signed.
+    // A new auditor without saved state detects the change by comparing the records with the signed checkpoint.
     let state = audited.0.text("another");
     let done = audited.0.run(&["audit", "--state", &state]);
     let said = String::from_utf8_lossy(&done.stdout).into_owned();
@@ -303,7 +304,7 @@ fn a_key_that_is_not_trusted_is_an_alarm() {
     let said = String::from_utf8(done.stdout).unwrap();
     let alarm: Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
     assert_eq!((&alarm["alarm"], &alarm["end_offset"]), (&"bad_signature".into(), &6.into()));
-    // The server has another key from now on: whoever audited it before does not believe it.
+    // Give the server a new key. An auditor that has seen the old key must reject the new signatures.
     audited.0.stop();
     std::fs::remove_file(audited.0.path("data/keys/node.ed25519")).unwrap();
     audited.0.start();

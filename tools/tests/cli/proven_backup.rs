@@ -1,4 +1,5 @@
-//! Backups of logs with proofs: they carry the tree, because what retention took cannot be hashed again.
+//! Tests of backups of logs with proofs. A backup includes the Merkle tree, because records deleted by retention cannot
+//! be hashed again.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +31,7 @@ fn client(served: &Served) -> Client {
     Client::connect([served.address().to_owned()], ClientConfig::default()).unwrap()
 }
 
-/// What the server has signed of `ledger`, when that covers the records below `end`.
+/// Waits until a signed checkpoint of `ledger` covers the records below `end`, and returns it.
 fn signed(served: &Served, end: u64) -> SignedCheckpoint {
     let client = client(served);
     let signed = (0..10_000).find_map(|_| {
@@ -42,7 +43,7 @@ fn signed(served: &Served, end: u64) -> SignedCheckpoint {
     signed.expect("a checkpoint of all records")
 }
 
-/// Writes a thousand records at a time, each time waiting for a checkpoint. Returns the last.
+/// Writes records in chunks of 1000 and waits for a checkpoint after each chunk. Returns the last checkpoint.
 fn write(served: &Served, from: u64, to: u64) -> Checkpoint {
     let mut last = None;
     for at in (from..to).step_by(1000) {
@@ -52,14 +53,14 @@ fn write(served: &Served, from: u64, to: u64) -> Checkpoint {
     last.unwrap()
 }
 
-/// The nodes of a tree as they lie on the disk.
+/// Returns the on-disk bytes of the nodes of a tree of this size.
 fn nodes(data: &Path, size: u64) -> Vec<u8> {
     let bytes = std::fs::read(data.join("logs/1/0/tree")).unwrap();
     let start = usize::try_from(NODES_START).unwrap();
     bytes[start..start + usize::try_from(nodes_before(size)).unwrap() * NODE_BYTES].to_vec()
 }
 
-/// The batch that holds an offset is in the tree of the checkpoint.
+/// Asserts that the checkpoint's tree includes the batch that contains `offset`.
 fn proves(served: &Served, offset: u64, checkpoint: &Checkpoint) {
     let (client, offset) = (client(served), Offset::new(offset));
     let proof = client.prove("ledger", (FIRST, offset), checkpoint.tree_size).unwrap();
@@ -76,7 +77,7 @@ fn proves(served: &Served, offset: u64, checkpoint: &Checkpoint) {
     proof.verify(&checkpoint.tree(), offset, hash).unwrap();
 }
 
-/// The files with an ending below a directory.
+/// Returns the files in a directory that have the extension `ending`, sorted.
 fn files(directory: &Path, ending: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> =
@@ -99,7 +100,7 @@ fn a_log_whose_beginning_is_gone_proves_after_a_restore_what_was_signed_before()
         .run(&["log", "truncate", "ledger", "--partition", "0", "--before", "3500", "--yes"])
         .text();
     write(&served, 4000, 6000);
-    // One that goes on, and one that begins when the first records are gone.
+    // One backup is incremental, and the other starts after the first records were deleted.
     served.run(&["backup", path(&whole), "-q"]).text();
     served.run(&["backup", path(&late), "-q"]).text();
     let folder = "logs/1/0";
@@ -157,7 +158,7 @@ fn a_changed_node_and_batches_that_are_not_those_of_the_tree_are_found() {
     std::fs::write(&file, &sound).unwrap();
     run(&["backup", "verify", path(&ours)]).text();
 
-    // Somebody puts other records into the backup and makes the manifest fit. Only the tree tells.
+    // Replace the records in the backup and adjust the manifest to match. Only the Merkle tree reveals the change.
     let [mut manifest, other] = [&ours, &theirs].map(|copy| manifest(copy));
     let partition = |manifest: &Value| manifest["logs"][0]["partitions"][0].clone();
     for file in files(&ours.join("logs/1/0"), "batches") {

@@ -1,11 +1,12 @@
-//! `pyralog consume`: where it begins, and what it does when something is not there.
+//! Tests of `pyralog consume`: start positions, and the behaviour when the requested data does not exist.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use crate::process::Served;
 
-/// A log whose partitions hold so many records: `p.0`, `p.1` and so on.
+/// Creates a log with the given number of records in each partition. The values in partition `p` are `p.0`, `p.1` and
+/// so on.
 fn filled(served: &Served, log: &str, partitions: &[usize]) {
     served.run(&["log", "create", log, "-p", &partitions.len().to_string()]).text();
     for (partition, count) in partitions.iter().enumerate() {
@@ -34,7 +35,7 @@ fn partitions_that_have_the_offset_are_read_and_the_others_are_named() {
     assert!(message.contains("partition 0 has offsets 0 to 5 (exclusive), not 50"), "{message}");
     let message = served.run(&["consume", "x", "--from", "offset:60"]).failed(1);
     assert!(message.contains("(and so 1 partition more)"), "{message}");
-    // Ten records were asked for, and they are there.
+    // The command succeeds because the ten requested records exist.
     let ten = served.run(&["consume", "x", "--from", "offset:50", "--max", "10"]).text();
     assert_eq!(ten.lines().count(), 10);
 }

@@ -1,4 +1,4 @@
-//! `pyralog produce` and `pyralog consume`: what goes in comes out.
+//! Tests that `pyralog consume` returns exactly what `pyralog produce` wrote.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::process::{Served, signal};
 
-/// Lines that differ in length and hold every byte but the newline.
+/// Returns lines of varying length that contain every byte value except the newline.
 fn awkward_lines(count: usize, salt: usize) -> Vec<u8> {
     let mut text = Vec::new();
     for index in 0..count {
@@ -174,7 +174,7 @@ fn following_shows_records_as_they_come() {
     assert_eq!(lines.next().unwrap().unwrap(), "old");
     served.run_with(&["produce", "x"], b"new\n").text();
     assert_eq!(lines.next().unwrap().unwrap(), "new");
-    // Not SIGINT, which a background job inherits as ignored.
+    // Use SIGTERM, because a background job inherits SIGINT as ignored.
     signal(&child, Signal::TERM);
     assert!(!child.wait().unwrap().success());
 }
@@ -197,7 +197,7 @@ fn an_interrupted_producer_delivers_what_it_read_and_says_so() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    // Three records have arrived: the producer is at work.
+    // The follower exits after three records, which shows that the producer is running.
     assert!(follower.wait().unwrap().success());
     signal(&child, Signal::INT);
     let output = child.wait_with_output().unwrap();

@@ -1,4 +1,5 @@
-//! `pyralog audit` and what it remembers: a log that is gone is an alarm, and one memory has one auditor.
+//! Tests of the saved state of `pyralog audit`: a log that disappears raises an alarm, and only one auditor can use a
+//! state directory at a time.
 
 use std::fs::OpenOptions;
 use std::path::Path;
@@ -12,7 +13,7 @@ fn audit(served: &Served, state: &Path, logs: &[&str]) -> Done {
     served.run(&[&["audit", "--once", "--json", "--state", state], logs].concat())
 }
 
-/// Makes the signed log `ledger` with some records, and waits until a checkpoint covers them.
+/// Creates the signed log `ledger` with some records, and waits until a checkpoint covers them.
 fn ledger(served: &Served) {
     served.run(&["log", "create", "ledger", "-p", "1", "--integrity", "signed"]).text();
     served.run_with(&["produce", "ledger"], b"one\ntwo\nthree\n").text();
@@ -26,7 +27,7 @@ fn ledger(served: &Served) {
     panic!("no checkpoint covers the records");
 }
 
-/// The alarms of an audit that ended with one.
+/// Asserts that an audit exited with an alarm, and returns its alarms.
 fn alarms(done: Done) -> Vec<Value> {
     assert_eq!(done.code, 4, "{}{}", String::from_utf8_lossy(&done.stdout), done.stderr);
     let text = String::from_utf8(done.stdout).unwrap();
@@ -50,14 +51,14 @@ fn a_log_that_was_audited_and_is_gone_is_an_alarm_until_it_is_forgotten() {
         );
         assert_eq!((&found[0]["first_offset"], &found[0]["end_offset"]), (&0.into(), &3.into()));
     }
-    // Another one of the name is another log.
+    // A new log with the same name is a different log, so the alarm remains.
     ledger(&served);
     let found = alarms(audit(&served, &state, &["ledger"]));
     assert_eq!(found.len(), 1, "{found:?}");
-    // Others are no concern of who audits this one.
+    // An audit of one named log ignores the other logs.
     served.run(&["log", "create", "other", "-p", "1", "--integrity", "signed"]).text();
     audit(&served, &state, &["other"]).json();
-    // The alarm names the file that it comes from.
+    // The alarm names the state file that causes it.
     let what = found[0]["what"].as_str().unwrap();
     let remembered = std::fs::read_dir(&state).unwrap().map(|entry| entry.unwrap().path());
     let named = remembered.filter(|path| what.contains(path.to_str().unwrap()));
@@ -88,7 +89,7 @@ fn a_tree_that_stands_still_is_no_sound_audit() {
     served.run(&["log", "truncate", "ledger", "--partition", "0", "--before", "2", "--yes"]).text();
     audit(&served, &state, &[]).json();
     served.stop();
-    // The nodes are gone, and so is the beginning of the log: nothing can be proven that comes from now on.
+    // The tree nodes and the start of the log are both deleted, so no new record can be proven.
     std::fs::remove_file(data.join("logs/1/0/tree")).unwrap();
     let served = Served::start(&data, &[]);
     served.run_with(&["produce", "ledger"], b"four\n").text();

@@ -1,4 +1,5 @@
-//! A backup under load that is killed and goes on, the loss of everything, and the restore: every record is compared.
+//! A backup under load is killed and resumed, all data is lost, and the backup is restored. Every record is then
+//! compared.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -17,7 +18,7 @@ fn lines(from: u64, to: u64) -> Vec<u8> {
         .collect()
 }
 
-/// Everything of a log, with offsets, times and ids, ordered.
+/// Returns all records of a log with their offsets, timestamps and ids, sorted.
 fn records(served: &Served, log: &str) -> Vec<String> {
     let arguments = ["consume", log, "--from", "earliest", "--format", "ndjson-with-metadata"];
     let mut all: Vec<String> = served.run(&arguments).text().lines().map(str::to_owned).collect();
@@ -29,7 +30,7 @@ fn describe(served: &Served, log: &str) -> Value {
     served.run(&["log", "describe", log, "--json"]).json()
 }
 
-/// Headers of all batches of a partition, as they lie on the disk.
+/// Returns the headers of all batches of a partition, as stored on disk.
 fn batches(data: &Path, log: u64, partition: u32) -> Vec<String> {
     let dir = data.join(format!("logs/{log}/{partition}"));
     let text = run(&["inspect", path(&dir), "--batches", "--json"]).text();
@@ -49,7 +50,7 @@ fn batches(data: &Path, log: u64, partition: u32) -> Vec<String> {
     lines.filter_map(batch).collect()
 }
 
-/// While a producer is at work a backup is killed, goes on, and is followed by another.
+/// Kills a backup while a producer is running, resumes it, and then takes another backup.
 fn back_up_under_load(served: &Served, copy: &Path) {
     let mut load = served
         .command(&["produce", "events"])
@@ -72,7 +73,7 @@ fn back_up_under_load(served: &Served, copy: &Path) {
     served.run(&["backup", path(copy), "--json"]).json();
     feed.join().unwrap();
     assert!(load.wait().unwrap().success());
-    // What came meanwhile is in the next one.
+    // The next backup includes the records that arrived in the meantime.
     let last = served.run(&["backup", path(copy), "--json"]).json();
     assert_eq!(last["records"], 16_010, "{last}");
 }
@@ -115,7 +116,7 @@ fn what_was_backed_up_under_load_comes_back_to_the_record() {
     );
     assert_ne!(restored["cluster"], restored["cluster_before"]);
     assert_eq!((0..2).map(|partition| batches(&data, 2, partition)).collect::<Vec<_>>(), on_disk);
-    // Closed cleanly: the server has nothing to recover.
+    // The restored partitions are closed cleanly, so the server has nothing to recover.
     let found = run(&["inspect", path(&data), "--verify", "--json"]).json();
     for log in found["logs"].as_array().unwrap() {
         for partition in log["partitions"].as_array().unwrap() {
@@ -140,7 +141,7 @@ fn what_was_backed_up_under_load_comes_back_to_the_record() {
     let next: u64 = served.run(&["obelisk", "next", "orders"]).text().trim().parse().unwrap();
     assert!(dealt.iter().all(|number| *number < next), "{next} after {dealt:?}");
     let new = served.run(&["log", "create", "new", "--json"]).json();
-    assert_eq!(new["id"], 4, "ids of logs go on behind those of the backup");
+    assert_eq!(new["id"], 4, "new log ids continue after the ids in the backup");
     served.run_with(&["produce", "events"], &lines(16_000, 16_100)).text();
     assert_eq!(records(&served, "events").len(), 16_100);
 }

@@ -1,5 +1,5 @@
-//! Closed segments of a log with proofs have their root beside them: `inspect` and the scrubber find what somebody altered, even
-//! with every checksum repaired.
+//! Tests of the Merkle root that is stored next to each closed segment of a log with proofs. `inspect` and the scrubber
+//! detect tampering even if every checksum was recomputed.
 
 use serde_json::Value;
 
@@ -8,7 +8,7 @@ use crate::tamper::{Segment, segments};
 
 const RECORDS: u64 = 3000;
 
-/// A stopped server's data, with a log of some closed segments that a checkpoint covers.
+/// Fills `data` with a log of several closed segments that a checkpoint covers, then stops the server.
 fn proven(data: &std::path::Path) {
     let served = Served::start(data, &[]);
     let create = ["log", "create", "ledger", "-p", "1", "--integrity", "signed"];

@@ -1,4 +1,4 @@
-//! The schema registry, as serializers of Kafka's clients call it.
+//! Tests of the schema registry, using the requests that the serializers of Kafka clients send.
 
 use std::path::Path;
 
@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use crate::http::request;
 use crate::process::Served;
 
-/// Status and document of an answer.
+/// Sends a registry request and returns the status and the JSON body of the response.
 fn ask(served: &Served, what: &str, body: &Value) -> (u16, Value) {
     let head = format!("{what} HTTP/1.1\r\nContent-Type: application/vnd.schemaregistry.v1+json");
     let answer = request(served, &head, body.to_string().as_bytes());
     (answer.status, answer.json())
 }
 
-/// A record with these fields, all of them numbers.
+/// Returns a request body with a record schema whose `fields` are all integers.
 fn record(fields: &[&str]) -> Value {
     let fields: Vec<_> =
         fields.iter().map(|name| json!({ "name": name, "type": "int", "default": 0 })).collect();

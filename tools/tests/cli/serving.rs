@@ -1,4 +1,4 @@
-//! `pyralog serve`: ready, refused, drained, and what it says meanwhile.
+//! Tests of `pyralog serve`: readiness, startup failures, graceful shutdown and its output.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -83,7 +83,7 @@ fn settings_of_the_server_reach_it_through_every_layer() {
     let file = data.path().join("p.toml");
     std::fs::write(&file, "[server]\nshards = 7\nnode_name = \"from-file\"\n").unwrap();
     let file = file.to_str().unwrap();
-    // `Served` asks for two shards with a flag, which wins over the file.
+    // `Served` requests two shards with a flag, which overrides the file.
     let served = Served::start(&data.path().join("data"), &["--config", file]);
     assert_eq!(served.ready["shards"].as_array().unwrap().len(), 2);
 }
@@ -97,7 +97,7 @@ fn a_memory_only_server_writes_nothing() {
     served.run(&["log", "create", "cache", "--memory", "--max-bytes", "64MiB", "-p", "1"]).text();
     served.run_with(&["produce", "cache"], b"a\nb\n").text();
     assert_eq!(served.run(&["consume", "cache"]).text(), "a\nb\n");
-    // A partition so small that a batch of the default size does not fit it.
+    // This partition is too small to hold a batch of the default size.
     served.run(&["log", "create", "small", "--memory", "--max-bytes", "1MiB", "-p", "1"]).text();
     served
         .run_with(&["produce", "small", "--linger", "1s"], &b"0123456789abcdef\n".repeat(200_000))

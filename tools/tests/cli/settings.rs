@@ -1,4 +1,4 @@
-//! `pyralog config` and the layers of settings as the binary applies them.
+//! Tests of `pyralog config` and of how the binary applies the settings layers.
 
 use std::process::Command;
 

@@ -1,10 +1,10 @@
-//! `pyralog sql`: it becomes the program that answers queries, or says how to get it.
+//! Tests of `pyralog sql`: it executes the query program, or explains how to build it.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-/// The binary in a folder of its own, as it is installed.
+/// Copies the binary into `folder`, as an installation would, and returns a command that runs the copy.
 fn installed(folder: &Path) -> Command {
     let program = folder.join("pyralog");
     std::fs::copy(env!("CARGO_BIN_EXE_pyralog"), &program).unwrap();

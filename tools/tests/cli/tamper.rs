@@ -1,4 +1,5 @@
-//! What somebody does who can write the server's files, knows the format and repairs the checksums: only proofs find it.
+//! Helpers that tamper with the server's files like an attacker who knows the format and recomputes the checksums. Only
+//! proofs detect these changes.
 
 use std::fs::OpenOptions;
 use std::ops::Range;
@@ -7,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use pyralog_log::batch::{BatchHeader, HEADER_BYTES};
 
-/// Bytes of a commit mark, and the grain of segments.
+/// The size of a commit mark in bytes, which is also the alignment unit within segments.
 const LINE: usize = 64;
 
-/// The segment files of a partition, by base offset.
+/// Returns the segment files of a partition, sorted by base offset.
 pub(crate) fn segments(data: &Path, log: u64, partition: u32) -> Vec<PathBuf> {
     let folder = data.join(format!("logs/{log}/{partition}"));
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
@@ -20,7 +21,8 @@ pub(crate) fn segments(data: &Path, log: u64, partition: u32) -> Vec<PathBuf> {
     found
 }
 
-/// Copies a directory with everything in it to a place where nothing is. The files of counters are nothing but long.
+/// Recursively copies a directory to a path that does not exist yet. Counter files are sparse, so only their length is
+/// copied.
 pub(crate) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -40,13 +42,13 @@ pub(crate) fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Puts the copy of a directory in its place.
+/// Replaces the directory `to` with its earlier copy `copied`.
 pub(crate) fn put_back(copied: &Path, to: &Path) {
     std::fs::remove_dir_all(to).unwrap();
     copy(copied, to);
 }
 
-/// A segment in memory.
+/// The contents of a segment file, loaded into memory.
 pub(crate) struct Segment {
     path: PathBuf,
     bytes: Vec<u8>,
@@ -57,7 +59,7 @@ impl Segment {
         Self { path: path.to_owned(), bytes: std::fs::read(path).unwrap() }
     }
 
-    /// Where the batches are, in order.
+    /// Returns the byte ranges of the batches, in order.
     fn batches(&self) -> Vec<Range<usize>> {
         let lines = (0..self.bytes.len() / LINE).map(|line| line * LINE);
         let batch =
@@ -65,7 +67,7 @@ impl Segment {
         lines.filter_map(batch).collect()
     }
 
-    /// The offsets of the batch with these bytes, and where it is.
+    /// Returns the offsets and the byte range of the batch that contains `wanted`.
     fn holder(&self, wanted: &[u8]) -> (Range<u64>, Range<usize>) {
         let found = self.bytes.windows(wanted.len()).position(|bytes| bytes == wanted);
         let at = found.expect("it is in the segment");
@@ -74,7 +76,8 @@ impl Segment {
         (header.owner.base_offset.get()..header.next_offset().get(), place)
     }
 
-    /// Writes `with` over `what`, which is as long, and repairs every checksum. Returns the offsets of the batch.
+    /// Overwrites `what` with `with`, which must have the same length, and recomputes every checksum. Returns the
+    /// offsets of the batch.
     pub(crate) fn alter(&mut self, what: &[u8], with: &[u8]) -> Range<u64> {
         assert_eq!(what.len(), with.len());
         let (offsets, place) = self.holder(what);
@@ -84,7 +87,7 @@ impl Segment {
         offsets
     }
 
-    /// Exchanges the records of two batches of one length, each of which keeps its place and its offsets.
+    /// Swaps the records of two batches of equal length. Each batch keeps its position and its offsets.
     pub(crate) fn exchange(&mut self, one: &[u8], other: &[u8]) -> Range<u64> {
         let ((first, a), (second, b)) = (self.holder(one), self.holder(other));
         assert_eq!((a.len(), first.end), (b.len(), second.start), "neighbours of one length");
@@ -96,7 +99,8 @@ impl Segment {
         first.start..second.end
     }
 
-    /// Cuts the segment before the group of the batch with these bytes; returns its first offset.
+    /// Truncates the segment before the write group of the batch that contains `before`. Returns the first offset of
+    /// that batch.
     pub(crate) fn cut(&mut self, before: &[u8]) -> u64 {
         let (offsets, place) = self.holder(before);
         let mark = self.mark_of(&place);
@@ -104,7 +108,7 @@ impl Segment {
         offsets.start
     }
 
-    /// Makes the checksums of a batch and of its group true.
+    /// Recomputes the checksums of a batch and of its write group.
     fn repair(&mut self, batch: &Range<usize>) {
         let body_len = number(&self.bytes, batch.start + 72);
         let body = crc32c(&self.bytes[batch.start + 68..batch.start + HEADER_BYTES + body_len]);
@@ -123,7 +127,7 @@ impl Segment {
         self.put(mark + 4, own);
     }
 
-    /// Where the commit mark of a batch's group is.
+    /// Returns the byte position of the commit mark of a batch's write group.
     fn mark_of(&self, batch: &Range<usize>) -> usize {
         let lines = (0..batch.start).rev().filter(|at| at % LINE == 0);
         let covers = |at: &usize| {
@@ -146,7 +150,7 @@ fn number(bytes: &[u8], at: usize) -> usize {
     u32::from_le_bytes(*bytes[at..].first_chunk().unwrap()) as usize
 }
 
-/// CRC32C, bit by bit: of the segments of a test there is little.
+/// Computes CRC32C bit by bit, which is fast enough for the small segments of these tests.
 fn crc32c(bytes: &[u8]) -> u32 {
     let step = |crc: u32, _| crc >> 1 ^ (0x82f6_3b78 & (crc & 1).wrapping_neg());
     let byte = |crc: u32, byte: &u8| (0..8).fold(crc ^ u32::from(*byte), step);

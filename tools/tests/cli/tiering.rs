@@ -1,4 +1,4 @@
-//! Closed segments in an object store, with real processes: a directory, and a server that speaks S3 and is not ours.
+//! Tests of tiering with real processes. The object store is either a local directory or a third-party S3 server.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::process::{Served, pyralog, run};
 
-/// Lines of 1000 bytes, none like another.
+/// Returns distinct lines of 1000 bytes each.
 fn lines(from: usize, count: usize) -> Vec<u8> {
     let mut text = Vec::with_capacity(count * 1000);
     for number in from..from + count {
@@ -28,7 +28,7 @@ fn number(value: &Value, field: &str) -> u64 {
     value["partitions"].as_array().unwrap().iter().map(|p| p[field].as_u64().unwrap()).sum()
 }
 
-/// Looks again and again until the partitions are as they should be; the looking itself takes its time.
+/// Polls the server's status until `done` accepts it. Each request takes time, so the loop needs no sleep.
 fn wait_until(served: &Served, done: impl Fn(&Value) -> bool) -> Value {
     loop {
         let status = served.status();
@@ -83,7 +83,7 @@ fn a_server_killed_while_it_uploads_and_lets_go_loses_nothing_and_a_deleted_log_
         let text = lines(round * 6_000, 6_000);
         served.run_with(&["produce", "x"], &text).text();
         expected.extend(text);
-        // Some are there, more are on their way.
+        // Kill the server when some segments are uploaded and more uploads are in progress.
         let wanted = 3 * (round as u64 + 1);
         wait_until(&served, |status| number(status, "store_segments") >= wanted);
         served.kill();
@@ -118,7 +118,7 @@ fn a_reader_is_told_that_the_store_is_away_and_reads_on_when_it_is_back() {
     let text = lines(0, 6_000);
     served.run_with(&["produce", "x"], &text).text();
     wait_until(&served, |status| number(status, "store_only_segments") >= 2);
-    // Another life has none of it in memory.
+    // Restart the server so that none of the data is cached in memory.
     assert_eq!(served.stop().0, 0);
     let served = start(&data, &flags(&format!("file://{}", store.display())), &[]);
     let away = place.path().join("away");
@@ -129,7 +129,7 @@ fn a_reader_is_told_that_the_store_is_away_and_reads_on_when_it_is_back() {
     assert_eq!((done.code, done.stdout.len()), (1, 0), "{told}");
     assert!(told.contains("object store"), "{told}");
     let one = served.run(&["consume", "x", "--from", "offset:5999"]).stdout;
-    assert!(one == text[5_999_000..], "what is on disk is read without it");
+    assert!(one == text[5_999_000..], "records on the local disk are readable without the object store");
     std::fs::remove_file(&store).unwrap();
     std::fs::rename(&away, &store).unwrap();
     assert!(served.run(&["consume", "x"]).stdout == text);
@@ -153,8 +153,8 @@ fn a_server_without_a_store_says_what_to_do() {
     }
 }
 
-/// A server that speaks S3, of the Python package `moto`, on a free port. `None` without Python, or without the package and
-/// a way to get it.
+/// An S3 server from the Python package `moto`, on a free port. Starting it returns `None` if Python is missing, or if
+/// the package is missing and cannot be installed.
 struct Moto {
     child: Child,
     endpoint: String,
@@ -176,7 +176,7 @@ impl Moto {
                 return None;
             }
         }
-        // It says which port it took.
+        // The script prints the port that the server bound.
         let serve = "from moto.server import ThreadedMotoServer\n\
                      server = ThreadedMotoServer(ip_address='127.0.0.1', port=0)\n\
                      server.start()\n\
@@ -189,10 +189,10 @@ impl Moto {
             .stderr(Stdio::null())
             .spawn()
             .ok()?;
-        // It talks before it says its port.
+        // The server prints other lines before the port.
         let said = BufReader::new(child.stdout.take()?).lines();
         let port = said.map_while(Result::ok).find_map(|line| line.trim().parse::<u16>().ok());
-        let port = port.expect("moto is there and does not start");
+        let port = port.expect("moto is installed but did not start");
         let endpoint = format!("http://127.0.0.1:{port}");
         let bucket = format!(
             "import urllib.request as r; r.urlopen(r.Request('{endpoint}/bucket', method='PUT')).read()"
@@ -221,7 +221,7 @@ fn segments_go_to_a_server_that_speaks_s3_and_come_back() {
         ("AWS_ACCESS_KEY_ID", "any"),
         ("AWS_SECRET_ACCESS_KEY", "any"),
         ("AWS_REGION", "us-east-1"),
-        // No server listens there; the setting wins.
+        // No server listens at this address. The setting must override the variable.
         ("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:9"),
     ];
     let served = start(data.path(), &flags, &secrets);
@@ -237,7 +237,7 @@ fn segments_go_to_a_server_that_speaks_s3_and_come_back() {
     let middle = served.run(&["consume", "x", "--from", "offset:9000", "-n", "2"]).stdout;
     assert!(middle == text[9_000_000..9_002_000]);
 
-    // What is on disk is read without the store.
+    // Records on the local disk are readable without the object store.
     drop(moto);
     let local = served.run(&["consume", "x", "--from", "offset:29999"]).stdout;
     assert!(local == text[29_999_000..]);

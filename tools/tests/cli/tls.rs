@@ -1,4 +1,4 @@
-//! TLS for clients: certificates, the three ports, and what users are told when something is wrong.
+//! Tests of client TLS: certificates, the three ports, and the error messages that users see.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -18,11 +18,12 @@ use tempfile::TempDir;
 
 use crate::process::{Done, Served, run};
 
-/// `ApiVersions` of version 0 with the number 7, and how its answer goes on behind the length.
+/// An `ApiVersions` version 0 request with correlation id 7, and the first bytes of its response after the length
+/// prefix.
 const KAFKA_REQUEST: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 255, 255];
 const KAFKA_ANSWER: [u8; 6] = [0, 0, 0, 7, 0, 0];
 
-/// A data directory.
+/// A temporary data directory.
 struct Data(TempDir);
 
 impl Data {
@@ -53,8 +54,8 @@ fn port<'s>(served: &'s Served, name: &str) -> &'s str {
     served.ready[name].as_str().unwrap()
 }
 
-/// Sends `request` in one piece with the end of the handshake, and returns the first `len` bytes of the answer. The hello is
-/// large and comes in many records.
+/// Sends `request` in the same write as the end of the handshake, and returns the first `len` bytes of the response.
+/// The client hello is large and spans many TLS records.
 fn over_tls(
     data: &Data,
     address: &str,
@@ -80,17 +81,18 @@ fn over_tls(
         socket.write_all(&flight).unwrap();
         assert!(tls.read_tls(&mut socket).unwrap() > 0, "closed after {answer:?}");
         tls.process_new_packets().unwrap();
-        tls.reader().read_to_end(&mut answer).ok(); // Err: there is no more for now
+        tls.reader().read_to_end(&mut answer).ok(); // An error means no more data yet
     }
     answer[..len].to_vec()
 }
 
-/// The first `len` bytes of the answer, or fewer if the server closes.
+/// Sends `request` without TLS. Returns the first `len` bytes of the response, or fewer if the server closes the
+/// connection.
 fn in_plain(address: &str, request: &[u8], len: u64) -> Vec<u8> {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.write_all(request).unwrap();
     let mut answer = Vec::new();
-    socket.take(len).read_to_end(&mut answer).ok(); // Err: closed with the request unread
+    socket.take(len).read_to_end(&mut answer).ok(); // Fails if closed with the request unread
     answer
 }
 
@@ -102,7 +104,7 @@ fn metrics(served: &Served) -> String {
     String::from_utf8(in_plain(port(served, "http"), &get("/metrics"), u64::MAX)).unwrap()
 }
 
-/// Asks until the answer is the wanted one: the server looks at its files once a second.
+/// Polls until `is_there` holds. The server checks its certificate files only once per second.
 fn until(mut is_there: impl FnMut() -> bool) {
     let deadline = now() + 60;
     while !is_there() {
@@ -134,7 +136,7 @@ fn kafka_and_http_take_every_cipher_and_data_right_behind_the_handshake() {
     let data = Data::with_certificate();
     let served = Served::start(data.path(), &["--kafka", "127.0.0.1:0"]);
     let (kafka, http) = (port(&served, "kafka"), port(&served, "http"));
-    // Handshakes that never end hold up no other.
+    // Stalled handshakes must not block other connections.
     let _stuck = [kafka, http].map(|address| {
         let mut socket = TcpStream::connect(address).unwrap();
         socket.write_all(&[0x16, 3, 1]).unwrap();
@@ -150,7 +152,7 @@ fn kafka_and_http_take_every_cipher_and_data_right_behind_the_handshake() {
     }
     assert_eq!(in_plain(kafka, &KAFKA_REQUEST, 10)[4..], KAFKA_ANSWER);
     assert_eq!(in_plain(kafka, &[0x16, 3, 1, 0, 4, 9, 0, 0, 0], 1), [0x15], "an alert");
-    let counted = "pyralog_connections_failed_total 1\n"; // the others closed without a word, which is no failure
+    let counted = "pyralog_connections_failed_total 1\n"; // Clean closes do not count as failures
     until(|| metrics(&served).contains(counted));
 }
 
@@ -159,7 +161,7 @@ fn other_machines_must_use_tls_unless_the_server_is_insecure() {
     let data = Data::empty();
     let names = data.tls(&["init", "--json"]).json()["names"].clone();
     let addresses = names.as_array().unwrap().iter().filter_map(|it| it.as_str()?.parse().ok());
-    // What comes from the address of a network interface counts as another machine.
+    // A connection from the address of a network interface counts as coming from another host.
     let Some(own) = addresses.into_iter().find(|ip: &IpAddr| ip.is_ipv4() && !ip.is_loopback())
     else {
         return pyralog_skip::skip("an IPv4 address other than loopback");
@@ -219,7 +221,7 @@ fn a_running_server_follows_its_files_and_keeps_what_works() {
 #[test]
 fn a_client_is_told_what_is_wrong_with_a_certificate() {
     let (data, other) = (Data::with_certificate(), Data::with_certificate());
-    // On Linux all of 127/8 is this machine, and the certificate names only the first address.
+    // On Linux all of 127/8 is loopback, but the certificate names only 127.0.0.1.
     let misnamed = Served::start(other.path(), &["--listen", "127.0.0.2:0"]);
     let refusal = misnamed.run(&["status", "--ca", &other.file("ca.pem")]).failed(3);
     assert!(refusal.contains("tls init --host 127.0.0.2"), "{refusal}");

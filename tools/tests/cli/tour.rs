@@ -1,4 +1,4 @@
-//! The first steps: `pyralog quickstart` verifies itself and cleans up, and the README's commands work.
+//! Tests of the first steps: `pyralog quickstart` verifies its data and cleans up, and the commands in the README work.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -52,7 +52,7 @@ fn an_interrupted_tour_cleans_up() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // The first progress line: it is in the middle of the ingest.
+    // Wait for the first progress line, which shows that the ingest is in progress.
     let mut stderr = BufReader::new(child.stderr.take().unwrap());
     let mut line = String::new();
     stderr.read_line(&mut line).unwrap();
@@ -65,8 +65,9 @@ fn an_interrupted_tour_cleans_up() {
     assert_eq!(std::fs::read_dir(place.path()).unwrap().count(), 0);
 }
 
-/// The first block of the README after the build, as a new user pastes it. The server is started here, because it needs free
-/// ports; that a command waits for a server which is still starting has a test of its own.
+/// Runs the commands that follow the build in the README's first block, as a new user would paste them. The test starts
+/// the server itself, because it needs free ports. A separate test checks that a command waits for a server that is
+/// still starting.
 #[test]
 fn the_block_in_the_readme_works_as_it_stands() {
     let readme = concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md");

@@ -1,4 +1,4 @@
-//! Wrong usage, and commands that need no server.
+//! Tests of usage errors and of commands that need no server.
 
 use std::process::Stdio;
 
@@ -22,7 +22,7 @@ fn wrong_flags_and_values_are_usage_errors_with_a_hint() {
 
 #[test]
 fn a_server_that_is_not_there_is_exit_code_3() {
-    // Port 1 of loopback: nobody listens there, and the answer comes at once.
+    // Nothing listens on loopback port 1, so the connection is refused immediately.
     let commands: [&[&str]; 11] = [
         &["status"],
         &["log", "list"],
@@ -47,7 +47,7 @@ fn a_server_that_is_not_there_is_exit_code_3() {
 
 #[test]
 fn errors_are_json_when_json_was_asked_for() {
-    // Long enough for what people are told while they wait.
+    // The timeout is long enough that text output would include the notice about waiting for the server.
     let timeout = ["--timeout", "1200ms"];
     let status = ["status", "--json", "--server", "127.0.0.1:1"];
     let text = run(&[&status[..], &timeout].concat()).failed(3);
@@ -99,7 +99,7 @@ fn colours_are_used_when_asked_for_only() {
 fn doctor_judges_this_machine_and_leaves_nothing_behind() {
     let place = tempfile::tempdir().unwrap();
     let directory = place.path().join("not/yet").display().to_string();
-    // A machine may have its troubles; what it says is checked all the same.
+    // Checks may fail on the test host, so accept both exit codes and still validate the output.
     let done = run(&["doctor", "--json", "--data-dir", &directory]);
     assert!(matches!(done.code, 0 | 1), "{}", done.stderr);
     let checks: serde_json::Value = serde_json::from_slice(&done.stdout).unwrap();

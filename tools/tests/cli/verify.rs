@@ -1,4 +1,5 @@
-//! `pyralog consume --verify`: what is sound comes out as without, and nothing else does.
+//! Tests of `pyralog consume --verify`: valid records are printed as they are without the flag, and invalid records are
+//! never printed.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -8,10 +9,10 @@ use tempfile::TempDir;
 use crate::process::{Done, Served, run};
 use crate::tamper::{Segment, copy, put_back, segments};
 
-/// A key that signs nothing here.
+/// A public key that signs nothing in these tests.
 const OTHER_KEY: &str = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";
 
-/// A server whose checkpoints come quickly, with a signed log `ledger` of one partition.
+/// A server with a short checkpoint interval and a signed single-partition log `ledger`.
 struct Ledger {
     place: TempDir,
     served: Option<Served>,
@@ -63,7 +64,7 @@ impl Ledger {
         self.served().run(&[&["consume", "ledger"], flags].concat())
     }
 
-    /// Reads all, with every batch verified by the server's key and by what is remembered.
+    /// Reads the whole log, and verifies every batch against the server's key and the trust file.
     fn verify(&self, flags: &[&str]) -> Done {
         let (key, trust) = (self.key(), self.text("trust"));
         let verify = ["--verify", "every", "--key", &key, "--trust", &trust];
@@ -104,7 +105,7 @@ fn what_is_sound_comes_out_whatever_its_form() {
     let wide = served.run(&["consume", "wide", "--verify", "every"]);
     assert!(wide.stderr.contains("not signed"), "{}", wide.stderr);
     assert_eq!(wide.text().lines().count(), 9_000);
-    // From the middle, and to a place where nothing is yet.
+    // Start in the middle of the log, and then follow the log from its last record.
     let from = ledger.verify(&["--from", "offset:8990"]).text();
     assert_eq!(from.lines().count(), 10);
     assert_eq!(
@@ -162,7 +163,7 @@ fn a_record_that_was_altered_on_disk_with_its_checksums_does_not_come_out() {
     assert!(said.contains("altered"), "{said}");
     let said = ledger.consume(&["--verify", "sampled:1"]).failed(4);
     assert!(said.contains("offsets 1 to 3"), "{said}");
-    // What lies around it is sound, and can be had.
+    // The records outside the altered batch are valid and can still be read.
     assert_eq!(ledger.verify(&["--from", "offset:3"]).text(), "the last\n");
 }
 
@@ -174,7 +175,7 @@ fn a_key_that_is_not_pinned_is_refused() {
     assert!(said.contains("not a key that is trusted here"), "{said}");
     let both = ["--verify", "every", "--key", OTHER_KEY, "--key", &ledger.key()];
     assert_eq!(ledger.consume(&both).text(), "first\n");
-    // What was believed once binds the next run.
+    // The next run must be consistent with the checkpoint that an earlier run saved in the trust file.
     ledger.verify(&[]).text();
     let trust = ledger.text("trust");
     ledger.served().run(&["log", "delete", "ledger", "--yes"]).text();
@@ -212,10 +213,10 @@ fn a_server_that_comes_back_with_an_older_disk_is_refused() {
         said.contains("offsets 1 to 2 (exclusive), not verified: the log was rolled back"),
         "{said}"
     );
-    // It goes on with another history, as long and then longer.
+    // The log continues with a different history, first of the same length and then longer.
     for line in ["SECOND\n", "THIRD\n"] {
         ledger.append(line);
-        // Who remembers nothing believes it; by then a checkpoint covers it.
+        // A consumer without a trust file accepts the new history. When it returns, a checkpoint covers the new record.
         ledger.consume(&["--verify", "every"]).text();
         let refused = ledger.verify(&[]);
         assert_eq!(refused.stdout, b"");

@@ -1,4 +1,4 @@
-//! SIGKILL while a burst that was acknowledged from memory waits to be written.
+//! Tests SIGKILL while a burst of records that were acknowledged from memory is still unwritten.
 
 use std::time::Duration;
 
@@ -7,9 +7,10 @@ use pyralog_client::{ConsumerConfig, Durability, LogConfig, ProducerConfig, Reco
 use super::server::{Extra, Ports, ServerProcess};
 use super::workload::connect;
 
-/// What may wait to be written: far more than one record.
+/// The memory budget for unwritten records, which is much larger than one record.
 const BUDGET: &str = "memory.unwritten_bytes_max=16MiB";
-/// First byte of a record that was acknowledged once it was in the file, and of one that was not.
+/// The first byte of a record. `WRITTEN` marks records with `written` durability, and `BURST` marks records with
+/// `memory` durability.
 const WRITTEN: u8 = 1;
 const BURST: u8 = 0;
 
@@ -30,7 +31,7 @@ fn what_was_acknowledged_as_written_survives_a_kill_in_the_middle_of_a_burst() {
         connect(&server.address()).producer("burst", config).unwrap()
     };
     let (mut burst, mut careful) = (producer(Durability::Memory), producer(Durability::Written));
-    // It ends with the test: the next server has other ports, so nothing of it arrives there.
+    // The thread runs until the test ends. The next server uses different ports, so it receives none of these records.
     std::thread::spawn(move || {
         let value = vec![BURST; 256 << 10];
         while burst.send_detached(Record::new(&value)).is_ok() {}

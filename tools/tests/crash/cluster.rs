@@ -1,4 +1,5 @@
-//! Three nodes as processes, under load: whatever happens to one of them, every acknowledged record is there, once and in order.
+//! Tests of three node processes under load. After any fault on one node, every acknowledged record is present exactly
+//! once and in order.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -21,16 +22,16 @@ use super::{namespace, rounds, seed};
 
 const LOG: &str = "a";
 
-/// The test that cuts links, as its process in a namespace of its own is told.
+/// The name of the network partition test, which is used to rerun it in its own namespace.
 const TEST: &str = "cluster::links_are_cut_and_a_disk_is_full_and_no_record_is_lost_or_doubled";
 
-/// The node with a disk of its own in that test.
+/// The index of the node that has its own small disk in the network partition test.
 const SMALL: usize = 1;
 
-/// Bytes of it: many times what is written before it is filled up.
+/// The size of the small disk in bytes, many times the data that is written before the test fills the disk.
 const SMALL_BYTES: u64 = 1 << 30;
 
-/// What only that test has.
+/// The network and the disk that only the network partition test uses.
 struct Surroundings {
     network: Network,
     disk: SmallDisk,
@@ -47,7 +48,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three nodes, and a log with replicas on all of them.
+    /// Creates a cluster of three nodes.
     fn begin(place: TempDir, surroundings: Option<Surroundings>) -> Self {
         let (nodes, ports) = (vec![None], vec![Ports::reserve()]);
         let mut cluster = Self { place, token: String::new(), nodes, ports, surroundings };
@@ -67,7 +68,7 @@ impl Cluster {
         }
     }
 
-    /// Adds a node with an empty directory.
+    /// Adds a node with an empty data directory.
     fn join(&mut self) {
         let (at, data) = (self.nodes.len(), self.data(self.nodes.len()));
         let (server, name) = (self.any().address(), format!("server.node_name=node-{at}"));
@@ -95,20 +96,20 @@ impl Cluster {
         self.nodes.iter().flatten().next().unwrap()
     }
 
-    /// Where all nodes are that run.
+    /// Returns the comma-separated addresses of all running nodes.
     fn addresses(&self) -> String {
         let addresses: Vec<&str> = self.nodes.iter().flatten().map(Served::address).collect();
         addresses.join(",")
     }
 
     fn client(&self) -> Client {
-        // No answer is given up only because it takes long.
+        // Use a long timeout, so that a slow response does not fail the test.
         let request_timeout = Duration::from_mins(10);
         let config = ClientConfig { request_timeout, ..ClientConfig::default() };
         Client::connect(self.addresses().split(','), config).unwrap()
     }
 
-    /// Begins to write to a new log.
+    /// Creates a log and starts writing to it.
     fn write(&self) -> Workload {
         let config = LogConfig { partitions: 4, segment_bytes: 1 << 20, ..LogConfig::default() };
         let workload = Workload::start(&self.addresses(), LOG, config);
@@ -116,13 +117,13 @@ impl Cluster {
         workload
     }
 
-    /// Ends that, and reads everything.
+    /// Stops the workload and verifies all records.
     fn check(&self, workload: Workload) {
         let sent = workload.stop();
         assert_eq!(verify(&self.addresses(), LOG, &sent), Verdict::Exact);
     }
 
-    /// Which of the nodes leads the first partition.
+    /// Returns the index of the node that leads the first partition.
     fn leader(&self) -> usize {
         let client = self.client();
         until(|| {
@@ -133,7 +134,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until three replicas have all that there is now.
+    /// Waits until each partition has three replicas that have caught up with its current end offset.
     fn settle(&self) {
         let client = self.client();
         let mut due = None;
@@ -141,7 +142,7 @@ impl Cluster {
             let members = client.describe_cluster().ok()?.members;
             let is_there = |it: &ClusterMember| it.is_voter && it.health == MemberHealth::Alive;
             let partitions = client.list_replicas(LOG).ok()?.partitions;
-            // A replica of which its leader knows nothing ends at 0.
+            // A leader reports end offset 0 for a replica whose progress it does not know yet.
             let end = |it: &PartitionReplicas| it.replicas.iter().map(|at| at.end).max();
             let ends: Vec<_> = partitions.iter().map(end).collect();
             if !members.iter().all(is_there) || ends.contains(&Some(Offset::ZERO)) {
@@ -157,7 +158,7 @@ impl Cluster {
     }
 }
 
-/// Repeats a request to a server until it has the wanted result.
+/// Repeats a request to a server until it returns the expected result.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "the deadline of a wait for real processes")]
 fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
@@ -177,10 +178,10 @@ fn whatever_happens_to_a_node_no_record_is_lost_or_doubled() {
     for at in 0..3 {
         cluster.suffer(Fault::Killed, at, &workload);
     }
-    // It keeps its connections and says nothing.
+    // A suspended node keeps its connections open but does not respond.
     cluster.suffer(Fault::Halted, cluster.leader(), &workload);
 
-    // Another node takes over what a lost one had.
+    // A new node takes over the replicas of a node that is permanently lost.
     cluster.nodes[2].take().unwrap().kill();
     std::fs::remove_dir_all(cluster.data(2)).unwrap();
     cluster.join();
@@ -194,11 +195,11 @@ enum Fault {
     Killed,
     Halted,
     Restarted,
-    /// Clients reach it, other nodes do not.
+    /// Clients can reach the node, but other nodes cannot.
     CutOff,
-    /// What it sends to other nodes is lost, and it receives what they send.
+    /// The node receives messages from other nodes, but its messages to them are lost.
     Mute,
-    /// It and one other node do not reach each other; the third reaches both.
+    /// The node and one other node cannot reach each other. The third node reaches both.
     Apart,
     Full,
 }
@@ -214,7 +215,8 @@ const ALL: [Fault; 7] = [
 ];
 
 impl Cluster {
-    /// Lets something happen to a node, waits until writers of all partitions go on without it, and takes it back.
+    /// Injects a fault into a node, waits until the writers of all partitions make progress without that node, and then
+    /// clears the fault.
     fn suffer(&mut self, fault: Fault, at: usize, workload: &Workload) {
         println!("node {at}: {fault:?}");
         let others = (0..3).filter(|other| *other != at);
@@ -256,7 +258,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Waits until a node lacks records that others have.
+    /// Waits until a node lags behind the other replicas.
     fn until_behind(&self, at: usize) {
         let (client, node) =
             (self.client(), self.nodes[at].as_ref().unwrap().ready["node"].as_u64());
@@ -289,7 +291,7 @@ fn links_are_cut_and_a_disk_is_full_and_no_record_is_lost_or_doubled() {
             let (mut faults, workload) = (ALL, cluster.write());
             rng.shuffle(&mut faults);
             for fault in faults {
-                // Most of them matter most to a node that leads.
+                // Most faults have the greatest effect on a leader.
                 let at = if rng.bool() { cluster.leader() } else { rng.usize(..3) };
                 cluster.suffer(fault, at, &workload);
             }

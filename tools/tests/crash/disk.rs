@@ -1,4 +1,5 @@
-//! A disk that loses power: two file systems, one in a file of the other, that can be stopped at once.
+//! A disk that simulates a power failure. It consists of two file systems, one stored in a file of the other, which can
+//! be shut down instantly.
 //!
 //! ```text
 //! place/cache           ext4 in place/cache.img: stands for the drive
@@ -6,11 +7,11 @@
 //! place/disk            ext4 in that file: where the server works
 //! ```
 //!
-//! A file system that is stopped (`EXT4_IOC_SHUTDOWN` without flushing its log) loses its page cache and its open
-//! transactions. Stopping the lower one alone is a drive that keeps what it took; stopping the upper one first is a
-//! drive whose cache is lost as well: a direct write that nobody flushed is gone, which a loop device over one file
-//! alone would keep. The order matters, because a file system that is stopped writes its journal's superblock with a
-//! flush. Device mapper could do the same with less, but not every kernel has it.
+//! A file system that is shut down (`EXT4_IOC_SHUTDOWN` without flushing its log) loses its page cache and its open
+//! transactions. Shutting down only `place/disk` models a drive that keeps every write that it accepted. Shutting down
+//! `place/cache` first models a drive that also loses its write cache: a direct write that was not flushed is lost,
+//! whereas a loop device over a single file would keep it. The order matters, because a file system writes and flushes
+//! its journal's superblock when it shuts down. Device mapper would be simpler, but not every kernel has it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -18,47 +19,49 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Length of the image that stands for the drive; sparse, as is the one in it.
+/// The size of the image that represents the drive, in bytes. Both this image and the image inside it are sparse.
 const CACHE_BYTES: u64 = 700 << 20;
 
-/// Length of the image that the server's file system is in.
+/// The size of the image that holds the server's file system, in bytes.
 const DISK_BYTES: u64 = 600 << 20;
 
-/// The file system shall do nothing of its own accord that the server forgot to ask for: neither commit by the clock (300
-/// s is the longest it takes) nor flush a file because it is renamed.
+/// Mount options that stop the file system from hiding a missing fsync in the server. They delay the periodic commit
+/// (300 s is the longest accepted interval) and disable the flush on rename.
 const MOUNT_OPTIONS: &str = "loop,commit=300,noauto_da_alloc";
 
-/// Block and sector of everything here.
+/// The block and sector size of both file systems, in bytes.
 const BLOCK: usize = 4096;
 
-/// Tries before a disk that remembers is believed: a writeback of the kernel's own may come between.
+/// The number of attempts before concluding that the disk keeps unsynced data. Kernel writeback may interfere with a
+/// single attempt.
 const TRIALS: usize = 3;
 
-/// Tries of an unmount: rings of a killed process let go of their files a little after its end.
+/// The number of attempts to unmount. The `io_uring` instances of a killed process release their files shortly after it
+/// exits.
 const UNMOUNTS: usize = 500;
 
-/// What a loss of power takes along.
+/// The data that a power failure loses.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Cut {
-    /// What the kernel had not written.
+    /// Data that the kernel had not yet written to the drive.
     Kernel,
-    /// That, and what the drive had not been told to flush.
+    /// Data that the kernel had not yet written, and data that the drive had not been told to flush.
     Drive,
 }
 
-/// What this machine lacks for such a disk, in the words of whoever refused.
+/// A prerequisite that this host lacks, described by the error of the step that failed.
 #[derive(Debug)]
 pub(crate) struct Missing(pub(crate) String);
 
-/// The disk. Unmounts, and so detaches, what it mounted, when it is dropped.
+/// The simulated disk. Dropping it unmounts its file systems, which also detaches their loop devices.
 pub(crate) struct Disk {
     place: PathBuf,
-    /// What is mounted, in that order.
+    /// The mount points, in the order in which they were mounted.
     mounted: Vec<PathBuf>,
 }
 
 impl Disk {
-    /// Makes one below `place`, mounts it and sees whether it forgets.
+    /// Creates and mounts a disk under `place`, and checks that a power failure loses unsynced data.
     pub(crate) fn try_new(place: &Path) -> Result<Self, Missing> {
         if !rustix::process::geteuid().is_root() {
             return Err(Missing("only root may mount".to_owned()));
@@ -81,17 +84,17 @@ impl Disk {
         Err(Missing("the file system kept what was not synced".to_owned()))
     }
 
-    /// Where to work. Empty at first, except for `lost+found`.
+    /// Returns the directory for the server's data. Initially it contains only `lost+found`.
     pub(crate) fn directory(&self) -> PathBuf {
         self.place.join("disk")
     }
 
-    /// Makes a cut ready, so that it then takes no time.
+    /// Prepares a power failure, so that it can later be triggered without delay.
     pub(crate) fn arm(&self, cut: Cut) -> Cutter {
         self.try_arm(cut).expect("it was cut before")
     }
 
-    /// Power is back: what had lasted is in the directory again. Nobody may have files of it open.
+    /// Restores power by remounting the disk with the data that survived. No process may have files open on the disk.
     pub(crate) fn restore(&mut self) {
         self.try_restore().expect("it was mounted before");
     }
@@ -139,15 +142,16 @@ impl Disk {
             let directory = directory.to_str().expect("our own names are text");
             let gone = (0..UNMOUNTS).any(|_| run("umount", &[directory]).is_ok());
             if !gone {
-                // Somebody has files open. At least nobody finds it any more, and it goes with the last of them.
+                // A process still has files open. A lazy unmount hides the file system now and releases it when the
+                // last file is closed.
                 let detached = run("umount", &["--lazy", directory]);
                 assert!(std::thread::panicking(), "{directory} stays busy, {detached:?}");
             }
         }
     }
 
-    /// Whether a name that was not synced and a direct write that was not flushed are gone after a cut, and the synced
-    /// content from before is back.
+    /// Returns whether a power failure loses an unsynced directory entry and an unflushed direct write, and leaves the
+    /// previously synced content.
     fn forgets(&mut self) -> Result<bool, Missing> {
         let (block, name) = (self.directory().join("block"), self.directory().join("name"));
         let before = OpenOptions::new().write(true).create(true).truncate(true).open(&block);
@@ -165,7 +169,7 @@ impl Disk {
         self.try_restore()?;
         let forgot = std::fs::read(&block).unwrap() == [b'a'; BLOCK] && !name.exists();
         for left in [block, name] {
-            std::fs::remove_file(left).ok(); // Either may be gone, that was the question.
+            std::fs::remove_file(left).ok(); // The file may have been lost, as intended.
         }
         Ok(forgot)
     }
@@ -177,20 +181,20 @@ impl Drop for Disk {
     }
 }
 
-/// Somebody with a finger on the switch. Holds the mount points busy.
+/// A helper process that is ready to trigger the power failure. It keeps the mount points busy.
 pub(crate) struct Cutter {
     child: Child,
 }
 
 impl Cutter {
-    /// The loss. From here on nothing that anybody does in the directory lasts.
+    /// Triggers the power failure. No later change to the directory is persisted.
     pub(crate) fn cut(self) {
         self.try_cut().expect("it was cut before");
     }
 
     fn try_cut(mut self) -> Result<(), Missing> {
         let mut input = self.child.stdin.take().unwrap();
-        // If it has ended before, that is said below.
+        // If the helper has already exited, its exit status is checked below.
         input.write_all(b"!").ok();
         drop(input);
         let mut said = String::new();
@@ -202,13 +206,13 @@ impl Cutter {
 
 impl Drop for Cutter {
     fn drop(&mut self) {
-        // Errors mean that it has ended, which is what we want.
+        // An error means that the helper has already exited, which is the goal.
         self.child.kill().ok();
         self.child.wait().ok();
     }
 }
 
-/// Runs a tool; what it says is the error if it fails.
+/// Runs an external tool. If the tool fails, returns its output as the error.
 pub(crate) fn run(tool: &str, arguments: &[&str]) -> Result<(), Missing> {
     let output = Command::new(tool).args(arguments).output();
     let output = output.map_err(|error| Missing(format!("{tool}: {error}")))?;

@@ -1,6 +1,8 @@
-//! A real file system that is full: counters and ids go on or say so, the server lives, and nothing comes twice.
+//! Tests a real file system that is full. Counters and ids either keep working or report the error, the server keeps
+//! running, and nothing is issued twice.
 //!
-//! It takes root, a loop device and ext4; where one is missing the test passes and says so on standard error.
+//! The test requires root, a loop device and ext4. If any of them is missing, the test passes and reports the skip on
+//! standard error.
 
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Write as _};
@@ -18,19 +20,19 @@ use super::oracle::{BLOCK, COUNTERS, Dealt, Oracle};
 use super::server::{Ports, ServerProcess};
 use super::workload::connect;
 
-/// The test, as its process in a namespace of its own is told.
+/// The name of the test, which is used to rerun it in its own namespace.
 const TEST: &str = "full::a_full_disk_is_told_and_nothing_comes_twice";
 
-/// Bytes of the file system: a server with one log has 10 MiB.
+/// The size of the file system in bytes. A server with one log uses 10 MiB.
 const DISK_BYTES: u64 = 48 << 20;
 
-/// A small file system in a file. Unmounted with the namespace that it is mounted in.
+/// A small file system stored in a file. It is unmounted when its mount namespace is destroyed.
 pub(crate) struct SmallDisk {
     pub(crate) directory: PathBuf,
 }
 
 impl SmallDisk {
-    /// Makes one of so many bytes below `place`.
+    /// Creates a file system of size `bytes` under `place`.
     pub(crate) fn try_new(place: &Path, bytes: u64) -> Result<Self, Missing> {
         if !rustix::process::geteuid().is_root() {
             return Err(Missing("only root may mount".to_owned()));
@@ -39,7 +41,7 @@ impl SmallDisk {
         File::create_new(&image).unwrap().set_len(bytes).unwrap();
         std::fs::create_dir(&directory).unwrap();
         let [image, mount_point] = [&image, &directory].map(|path| path.to_str().unwrap());
-        // Nothing is kept back for root, who fills it.
+        // Reserve no blocks for root, because the test fills the disk as root.
         run("mkfs.ext4", &["-q", "-F", "-m", "0", image])?;
         run("mount", &["-t", "ext4", "-o", "loop", image, mount_point])?;
         Ok(Self { directory })
@@ -49,7 +51,7 @@ impl SmallDisk {
         self.directory.join("filler")
     }
 
-    /// Takes every block that is left.
+    /// Fills every free block with a filler file.
     pub(crate) fn fill(&self) {
         let mut file = OpenOptions::new().append(true).create(true).open(self.filler()).unwrap();
         for size in [1 << 20, 64 << 10, 4096] {
@@ -64,7 +66,7 @@ impl SmallDisk {
         }
     }
 
-    /// Gives them back.
+    /// Frees the disk space by deleting the filler file.
     pub(crate) fn make_room(&self) {
         std::fs::remove_file(self.filler()).unwrap();
     }
@@ -72,7 +74,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Busy for a moment after its server has ended: then it goes with the namespace.
+        // The mount stays busy briefly after the server exits. In that case it is released with the namespace.
         let directory = self.directory.to_str().expect("our own names are text");
         run("umount", &["--lazy", directory]).ok();
     }
@@ -82,7 +84,7 @@ fn no_space(error: &ClientError) -> bool {
     error.reply().and_then(ErrorReply::code) == Some(ErrorCode::NoSpace)
 }
 
-/// Takes several reservations from every counter: numbers, or the news that the disk is full.
+/// Requests several reservations from every counter. Each request must return numbers or report that the disk is full.
 fn take(client: &Client, oracle: &mut Oracle) {
     for (counter, _) in COUNTERS {
         for _ in 0..20 {
@@ -100,7 +102,7 @@ fn mint(address: &str, oracle: &mut Oracle) {
     oracle.note(&Dealt::Ids(ids.next_many(1_000).unwrap().collect()));
 }
 
-/// Appends records of 100 KiB until the log takes no more. How many it took.
+/// Appends records of 100 KiB until the log rejects one. Returns the number of accepted records.
 fn append_until_full(client: &Client) -> u32 {
     let config = ProducerConfig {
         linger: Duration::ZERO,
@@ -111,7 +113,7 @@ fn append_until_full(client: &Client) -> u32 {
     let value = vec![7; 100 << 10];
     for taken in 0.. {
         if let Err(error) = producer.send(Record::new(&value)).unwrap().wait() {
-            // The client has tried again until its time was up: it says why, lastly.
+            // The client retries until its delivery timeout, and its error includes the last failure.
             assert!(error.to_string().contains("NoSpace"), "{error}");
             return taken;
         }
@@ -147,7 +149,7 @@ fn fill_and_go_on(disk: &SmallDisk) {
     client.ping().unwrap();
     server.kill();
 
-    // A log that was not closed has to write an index to be opened, so a start needs some room.
+    // Opening a log that was not closed cleanly writes an index, so startup needs some free disk space.
     disk.make_room();
     let server = ServerProcess::start(&disk.directory, ports, 2);
     let client = connect(&address);

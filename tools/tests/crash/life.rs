@@ -1,4 +1,4 @@
-//! Kills while old segments are compacted, and while a Merkle tree grows behind the writers.
+//! Tests that kill the server during compaction, and while the Merkle tree is catching up with the writers.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,13 +16,13 @@ use super::{rounds, seed};
 
 const PARTITIONS: u32 = 2;
 
-/// Keys of a partition: most records are soon not the newest of theirs.
+/// The number of keys per partition. It is small, so that most records are soon superseded.
 const KEYS: u64 = 300;
 
-/// Questions asked at most until something has come: each is a round trip, so this is no tight loop.
+/// The maximum number of polls while waiting for a condition. Each poll is a round trip, so this is not a busy loop.
 const QUESTIONS_MAX: u32 = 100_000;
 
-/// Starts a server whose background is always at work.
+/// Starts a server whose background tasks run continuously.
 fn start(directory: &Path, ports: Ports, shards: u32) -> ServerProcess {
     let settings = [
         "housekeeping.interval=10ms",
@@ -34,8 +34,9 @@ fn start(directory: &Path, ports: Ports, shards: u32) -> ServerProcess {
     ServerProcess::start_with(directory, ports, shards, Extra { flags: &flags, ..Extra::default() })
 }
 
-/// The numbers of the records that compaction has left in each partition. Each is whole, has its key, and lies at the
-/// offset that it was acknowledged at: that of its number, for each partition has one writer whose records get through once.
+/// Returns the numbers of the records that compaction has left in each partition. Asserts that each record is intact,
+/// has the right key, and is at its acknowledged offset. That offset equals the record's number, because each partition
+/// has one writer whose records are appended exactly once.
 fn survivors(client: &Client, log: &str) -> Vec<Vec<u64>> {
     let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
     let mut consumer = client.consumer(log, config).unwrap();
@@ -57,12 +58,12 @@ fn survivors(client: &Client, log: &str) -> Vec<Vec<u64>> {
     found
 }
 
-/// The newest record of each key among the first `count`.
+/// Returns the number of the newest record of each key among `numbers`.
 fn newest(numbers: impl Iterator<Item = u64>) -> BTreeMap<u64, u64> {
     numbers.map(|number| (key(number, KEYS).unwrap(), number)).collect()
 }
 
-/// No key has an older value than the newest that was acknowledged.
+/// Asserts that no key has a value older than its newest acknowledged value.
 fn check_keys(found: &[Vec<u64>], acknowledged: &[u64]) {
     for (numbers, count) in found.iter().zip(acknowledged) {
         let found = newest(numbers.iter().copied());
@@ -102,7 +103,7 @@ fn compaction_that_is_killed_keeps_the_newest_value_of_every_key() {
     let found = survivors(&client, "updates");
     check_keys(&found, &sent);
     for (numbers, count) in found.iter().zip(&sent) {
-        assert_eq!(numbers.last().map(|last| last + 1), Some(*count), "the last record is there");
+        assert_eq!(numbers.last().map(|last| last + 1), Some(*count), "compaction keeps the last record");
         println!("{} records of {count} are left", numbers.len());
     }
     let is_smaller = |client: &Client| {
@@ -116,13 +117,13 @@ fn compaction_that_is_killed_keeps_the_newest_value_of_every_key() {
     server.terminate();
 }
 
-/// The newest checkpoint of each partition.
+/// Returns the newest signed checkpoint of each partition.
 fn checkpoints(client: &Client, log: &str) -> Vec<Option<SignedCheckpoint>> {
     let partitions = (0..PARTITIONS).map(PartitionId::new);
     partitions.map(|partition| client.checkpoint(log, partition).unwrap().signed).collect()
 }
 
-/// Asks until the trees of all partitions hold so many records each.
+/// Polls until the signed checkpoint of each partition covers at least the number of records given in `records`.
 fn caught_up(client: &Client, log: &str, records: &[u64]) -> Vec<SignedCheckpoint> {
     let all = (0..QUESTIONS_MAX).find_map(|_| {
         let newest: Option<Vec<_>> = checkpoints(client, log).into_iter().collect();
@@ -134,7 +135,7 @@ fn caught_up(client: &Client, log: &str, records: &[u64]) -> Vec<SignedCheckpoin
     all.expect("the tree catches up")
 }
 
-/// What was signed once is the beginning of what is signed now, by the same key.
+/// Asserts that the tree of `before` is a prefix of the tree of `now`, and that the same key signed both.
 fn check_history(client: &Client, log: &str, before: &SignedCheckpoint, now: &SignedCheckpoint) {
     assert_eq!(before.key(), now.key());
     let of = |signed: &SignedCheckpoint| -> Checkpoint { *signed.checkpoint() };
@@ -160,7 +161,8 @@ fn a_tree_that_is_killed_catches_up_and_goes_on_from_every_checkpoint_that_anybo
     let workload = Workload::start(&server.address(), "ledger", config);
     let mut seen: Vec<SignedCheckpoint> = Vec::new();
     for _ in 0..rounds(6) {
-        // What somebody was told at any time binds the server, however short its life was after that.
+        // The server must stay consistent with every checkpoint that it has returned, even if it was killed right
+        // afterwards.
         for _ in 0..4 {
             workload.wait_for_acknowledgements(rng.u64(1..1_000));
             seen.extend(checkpoints(&connect(&server.address()), "ledger").into_iter().flatten());
@@ -187,6 +189,6 @@ fn a_tree_that_is_killed_catches_up_and_goes_on_from_every_checkpoint_that_anybo
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&audit.stderr);
-    assert!(audit.status.success(), "the records are not what the tree says: {said}");
+    assert!(audit.status.success(), "the records do not match the Merkle tree: {said}");
     server.terminate();
 }

@@ -1,27 +1,27 @@
-//! A namespace for what a test mounts: no other process sees it, and all of it goes with the last process in it, however that
-//! ends. Also for a network, if the test wants one of its own.
+//! Runs a test in its own mount namespace, and optionally in its own network namespace. No other process sees the
+//! test's mounts, and they are released when the last process in the namespace exits for any reason.
 //!
-//! The test is run a second time, in a process of its own within the namespace. Where that is not possible, or something
-//! else is missing, it is reported as skipped.
+//! The test is run again as a child process inside the namespace. If that is not possible or another prerequisite is
+//! missing, the test is reported as skipped.
 
 use std::process::Command;
 
 use super::disk::Missing;
 
-/// Set in the process that is in the namespace.
+/// The environment variable that is set in the process inside the namespace.
 const INSIDE: &str = "PYRALOG_CRASH_INSIDE";
 
-/// That process prints this when the test has passed.
+/// The text that the process inside the namespace prints when the test has passed.
 const DONE: &str = "done in a namespace of its own";
-/// It prints this, followed by the reason, when the test cannot run.
+/// The prefix that the process inside the namespace prints before the reason why the test cannot run.
 const CANNOT_RUN: &str = "cannot run: ";
 
-/// Runs `body` as the test of this name in a namespace of its own.
+/// Runs `body` as the test named `test` in a new namespace.
 pub(crate) fn enter(test: &str, body: impl FnOnce() -> Result<(), Missing>) {
     enter_with(&[], test, body);
 }
 
-/// The same with further namespaces, as `unshare` calls them.
+/// Runs `body` like `enter`, with the additional namespaces `others`, given as `unshare` options.
 pub(crate) fn enter_with(others: &[&str], test: &str, body: impl FnOnce() -> Result<(), Missing>) {
     if std::env::var_os(INSIDE).is_none() {
         return from_outside(others, test);

@@ -1,18 +1,19 @@
-//! A network for nodes on one machine: each has a namespace of its own, and this process is the router between them, so
-//! that links can be cut.
+//! A virtual network for nodes on one host. Each node has its own network namespace, and this process routes between
+//! them, so tests can partition the network.
 
 use std::process::{Child, Command};
 
 use super::disk::{Missing, run};
 
-/// Nodes are 10.0.0.2, 10.0.1.2, …; the other end of each one's cable is here.
+/// The virtual network. The nodes have the addresses 10.0.0.2, 10.0.1.2, …, and each node's link ends in this process's
+/// namespace.
 pub(crate) struct Network {
-    /// A process for each node, which keeps its namespace.
+    /// One process per node, which keeps the node's namespace alive.
     keepers: Vec<Child>,
 }
 
 impl Network {
-    /// One without nodes, for a process that is in a namespace of its own already.
+    /// Creates a network without nodes. The calling process must already be in its own network namespace.
     pub(crate) fn try_new() -> Result<Self, Missing> {
         run("ip", &["link", "set", "lo", "up"])?;
         let forward = std::fs::write("/proc/sys/net/ipv4/ip_forward", "1");
@@ -20,7 +21,7 @@ impl Network {
         Ok(Self { keepers: Vec::new() })
     }
 
-    /// Connects the next node.
+    /// Creates the namespace of the next node and connects it to the network.
     pub(crate) fn connect(&mut self) -> Result<(), Missing> {
         let number = self.keepers.len();
         let keeper = Command::new("unshare").args(["--net", "sleep", "infinity"]).spawn();
@@ -45,7 +46,7 @@ impl Network {
         there(&["route", "add", "default", "via", &router])
     }
 
-    /// What a command begins with that runs at a node.
+    /// Returns the command prefix that runs a program in a node's namespace.
     pub(crate) fn at(&self, number: usize) -> [String; 4] {
         let process = self.keepers[number].id().to_string();
         ["nsenter".into(), "--net".into(), "--target".into(), process]
@@ -55,25 +56,25 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for keeper in &mut self.keepers {
-            // Errors mean that it has ended.
+            // An error means that the process has already exited.
             keeper.kill().ok();
             keeper.wait().ok();
         }
     }
 }
 
-/// Where a node is.
+/// Returns the IP address of a node.
 pub(crate) fn address(number: usize) -> String {
     format!("10.0.{number}.2")
 }
 
-/// From now on nothing that one node sends arrives at the other.
+/// Drops all packets from node `from` to node `to`.
 pub(crate) fn cut(from: usize, to: usize) {
     let (from, to) = (address(from), address(to));
     run("ip", &["rule", "add", "from", &from, "to", &to, "blackhole"]).expect("a rule");
 }
 
-/// Everything arrives again.
+/// Removes all network partitions.
 pub(crate) fn heal() {
     while run("ip", &["rule", "delete", "blackhole"]).is_ok() {}
 }

@@ -1,4 +1,4 @@
-//! Programs that take ids from several nodes, and a node that may not make its files longer.
+//! Tests of clients that get ids from several nodes, and of a node under a file size limit.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,13 +13,14 @@ use super::oracle::{BLOCK, COUNTERS, Dealt, Oracle};
 use super::server::{Extra, Ports, ServerProcess};
 use super::workload::{append, connect, numbers};
 
-/// Ids of a lease, and what a source keeps ready beside it.
+/// The number of ids in a lease, which is also the number that an id source keeps in reserve.
 const LEASE: u32 = 200;
 
-/// How long a source waits: far above a connection, and the price of seeing it give up.
+/// The time that an id source waits for ids. It is far longer than connecting takes, and a test of the timeout takes
+/// this long.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// A node that deals ids, by which it is known to others.
+/// A node that issues ids from the given slots.
 struct Node {
     data: TempDir,
     ports: Ports,
@@ -46,7 +47,7 @@ impl Node {
     }
 }
 
-/// A source of ids of both nodes.
+/// Connects an id source to both nodes.
 fn source(nodes: [&Node; 2]) -> IdSource {
     let addresses = nodes.map(|node| node.server.as_ref().expect("it runs").address());
     let config = IdConfig { block: LEASE, low_water: LEASE, wait: WAIT, ..IdConfig::default() };
@@ -55,7 +56,7 @@ fn source(nodes: [&Node; 2]) -> IdSource {
 
 fn mint(ids: &mut IdSource, oracle: &mut Oracle, leases: u32) {
     for _ in 0..leases {
-        // Whoever is told that there are none asks again.
+        // Retry when the source reports that no ids are available.
         let some = loop {
             match ids.next_many(LEASE) {
                 Err(ClientError::NoIds { .. }) => {}
@@ -81,7 +82,7 @@ fn two_nodes_stand_in_for_each_other_and_blocks_for_both() {
     }
     other.kill();
     let held: Vec<_> = std::iter::from_fn(|| ids.try_next()).collect();
-    assert!(held.len() >= LEASE as usize, "it goes on from what it holds, {} ids", held.len());
+    assert!(held.len() >= LEASE as usize, "the source must keep issuing its leased ids, but had {} ids", held.len());
     oracle.note(&Dealt::Ids(held));
     let error = ids.next().unwrap_err();
     assert!(matches!(error, ClientError::NoIds { .. }), "{error:?}");
@@ -92,7 +93,7 @@ fn two_nodes_stand_in_for_each_other_and_blocks_for_both() {
     other.kill();
     mint(&mut ids, &mut oracle, 20);
     let dealt = oracle.tally().0;
-    assert!(dealt >= 81 * LEASE as usize, "{dealt} ids: all that was asked for, and what was held");
+    assert!(dealt >= 81 * LEASE as usize, "got {dealt} ids, expected all requested ids plus the leased reserve");
 }
 
 #[test]
@@ -105,7 +106,7 @@ fn two_nodes_with_one_slot_are_found_out_by_whoever_asks_both() {
     assert_eq!(ids.try_next(), None, "nothing more");
 }
 
-/// Takes from a counter until it refuses, and returns how.
+/// Takes numbers from a counter until a request fails, and returns the error.
 fn exhaust(client: &Client, counter: &'static str, oracle: &mut Oracle) -> ClientError {
     for _ in 0..200 {
         match client.counter_take(counter, 1_000) {
@@ -113,7 +114,7 @@ fn exhaust(client: &Client, counter: &'static str, oracle: &mut Oracle) -> Clien
             Err(error) => return error,
         }
     }
-    panic!("{counter} deals beyond any limit: {}", oracle.highest(counter));
+    panic!("{counter} issued numbers beyond the file size limit: {}", oracle.highest(counter));
 }
 
 fn code_of(error: &ClientError) -> Option<ErrorCode> {
@@ -129,7 +130,8 @@ fn make(client: &Client) {
     client.create_log("kept", config).unwrap();
 }
 
-/// A life of the server in which all goes well: some ids, some numbers, some records.
+/// Starts the server without a file size limit, gets some ids and counter values, appends records, and kills the
+/// server.
 fn a_good_life(place: (&Path, Ports), oracle: &mut Oracle, work: impl FnOnce(&Client)) {
     let server = ServerProcess::start(place.0, place.1, 2);
     let client = connect(&server.address());
@@ -152,7 +154,7 @@ fn a_file_size_limit_is_told_and_nothing_comes_twice() {
     let mut oracle = Oracle::default();
     a_good_life(place, &mut oracle, make);
 
-    // 32 or 64 KiB, which what it says on standard error has reached already.
+    // The file size limit is 32 or 64 KiB, and the file for standard error already exceeds it.
     let said = directory.path().join("said");
     std::fs::write(&said, vec![b'\n'; 100_000]).unwrap();
     let extra = Extra { file_blocks: Some(64), stderr: Some(&said), ..Extra::default() };
@@ -164,7 +166,7 @@ fn a_file_size_limit_is_told_and_nothing_comes_twice() {
         assert!(error.to_string().contains("File too large"), "{counter}: {error}");
         let last = oracle.highest(counter);
         assert!(last > 20_000, "{counter} was refused after {last}");
-        // What still fits is dealt, and nobody is the worse for the refusal.
+        // The failed request has no lasting effect: a request that fits within the limit still succeeds.
         oracle.note(&Dealt::Numbers(counter, client.counter_take(counter, 1).unwrap()));
     }
     let config = IdConfig { wait: Duration::from_secs(2), ..IdConfig::default() };

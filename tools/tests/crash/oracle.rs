@@ -1,4 +1,4 @@
-//! An oracle that has seen every id and every number that was ever dealt, and accepts none of them twice.
+//! A test oracle that records every id and counter value ever issued, and panics on a duplicate.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
@@ -6,27 +6,27 @@ use std::ops::Range;
 use pyralog_client::blocking::Client;
 use pyralog_client::{ConsumerConfig, CounterMode, ScarabId, Stop};
 
-/// Something that a program was given.
+/// A result that a client received from the server.
 #[derive(Clone, Debug)]
 pub(crate) enum Dealt {
-    /// Ids of the id service.
+    /// Ids from the id service.
     Ids(Vec<ScarabId>),
-    /// Numbers of the counter of that name.
+    /// A range of numbers from the named counter.
     Numbers(&'static str, Range<u64>),
-    /// A record was acknowledged: its id is seen when it is read.
+    /// An acknowledged record. Its id is checked when the record is read.
     Record,
 }
 
-/// Everything so far.
+/// All ids, counter values and records observed so far.
 #[derive(Debug, Default)]
 pub(crate) struct Oracle {
     ids: HashSet<u64>,
     counters: BTreeMap<&'static str, Seen>,
-    /// The ids of the records of each partition, in order of offset.
+    /// The ids of each partition's records, in offset order.
     records: BTreeMap<u32, Vec<u64>>,
 }
 
-/// The numbers of a counter.
+/// The numbers that one counter has issued.
 #[derive(Debug, Default)]
 struct Seen {
     numbers: HashSet<u64>,
@@ -34,7 +34,7 @@ struct Seen {
 }
 
 impl Oracle {
-    /// Takes note of what was dealt. Panics if it was dealt before.
+    /// Records issued ids or numbers. Panics if any of them was issued before.
     pub(crate) fn note(&mut self, dealt: &Dealt) {
         match dealt {
             Dealt::Ids(ids) => {
@@ -54,8 +54,8 @@ impl Oracle {
         }
     }
 
-    /// Reads a log from its beginning: every record has an id, that of an earlier reading if it was read before, and one that
-    /// nobody else has if not.
+    /// Reads a log from the start and checks every record's id. A record that was read before must have the same id,
+    /// and a new record must have a unique id.
     pub(crate) fn read(&mut self, client: &Client, log: &str) {
         let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
         let mut consumer = client.consumer(log, config).unwrap();
@@ -78,7 +78,7 @@ impl Oracle {
         }
     }
 
-    /// What a server says of its counters is no less than what was seen of them.
+    /// Asserts that the server reports, for each counter, a value no lower than the highest number observed.
     pub(crate) fn check_told(&self, client: &Client) {
         for (counter, seen) in &self.counters {
             let told = client.describe_counter(counter).unwrap();
@@ -88,31 +88,31 @@ impl Oracle {
         }
     }
 
-    /// How many numbers of a counter nobody got.
+    /// Returns how many numbers of a counter were skipped, meaning that no client received them.
     pub(crate) fn skipped(&self, counter: &str) -> u64 {
         self.counters.get(counter).map_or(0, |seen| seen.highest - seen.numbers.len() as u64)
     }
 
-    /// The highest number of a counter.
+    /// Returns the highest number observed from a counter.
     pub(crate) fn highest(&self, counter: &str) -> u64 {
         self.counters.get(counter).map_or(0, |seen| seen.highest)
     }
 
-    /// Ids of the id service and of records, numbers of counters, and records.
+    /// Returns the counts of ids (from the id service and from records), counter values and records.
     pub(crate) fn tally(&self) -> (usize, usize, usize) {
         let numbers = self.counters.values().map(|seen| seen.numbers.len()).sum();
         (self.ids.len(), numbers, self.records.values().map(Vec::len).sum())
     }
 }
 
-/// The counters that tests use: each promises that no number comes twice.
+/// The counters that the tests use. Each of these modes guarantees that no number is issued twice.
 pub(crate) const COUNTERS: [(&str, CounterMode); 3] = [
     ("reserved", CounterMode::Reserve),
     ("always", CounterMode::Always),
     ("grouped", CounterMode::Group),
 ];
 
-/// Numbers of a reservation: small, so that many are made.
+/// The size of a counter reservation. It is small, so that many reservations are made.
 pub(crate) const BLOCK: u64 = 500;
 
 #[test]

@@ -1,13 +1,15 @@
-//! Power is cut under a real server on a real file system: what was acknowledged `synced` is there, once and in order.
+//! Power failure tests with a real server on a real file system. Every record acknowledged as `synced` must survive,
+//! exactly once and in order.
 //!
-//! The server works on a [`Disk`] that forgets what was not synced. In every round the power goes at a moment drawn from
-//! the seed, with the server frozen, so that it sees no error, as in life, or running, so that it gets nothing but
-//! errors and must acknowledge nothing more. Some rounds cut the recovery short as well. Then everything is read.
+//! The server runs on a [`Disk`] that loses unsynced data. In each round, power fails at a moment drawn from the seed.
+//! The server is either frozen, so that it sees no errors as in a real power failure, or running, so that all its I/O
+//! fails and it must acknowledge nothing more. Some rounds also interrupt the recovery. The test then reads all
+//! records.
 //!
-//! A sync makes durable what others forgot to sync, so the load differs: see [`Load`].
+//! One fsync can hide a missing fsync elsewhere, so the test uses several workloads; see [`Load`].
 //!
-//! All of it happens in a mount namespace of its own (`namespace`). It takes root, loop devices, ext4 and a C compiler; where
-//! one is missing the test passes and says so on standard error.
+//! The test runs in its own mount namespace (see `namespace`). It requires root, loop devices, ext4 and a C compiler.
+//! If any of them is missing, the test passes and reports the skip on standard error.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -21,17 +23,18 @@ use super::server::{Ports, ServerProcess};
 use super::workload::{Failures, Verdict, Workload, Writer, append, connect, numbers, verify};
 use super::{namespace, rounds, seed};
 
-/// The test, as its process in a namespace of its own is told.
+/// The name of the test, which is used to rerun it in its own namespace.
 const TEST: &str = "power::synced_records_survive_a_loss_of_power";
 
-/// Records whose acknowledgement means `synced` are numbered from here, others from zero: they may share a partition.
+/// Record numbers: `KEPT` for records that are acknowledged as `synced`, and `LOOSE` for the others. The ranges are
+/// disjoint because both kinds may share a partition.
 const KEPT: Range<u64> = 1 << 32..u64::MAX;
 const LOOSE: Range<u64> = 0..1 << 32;
 
-/// The smallest that there are, so that many are begun.
+/// The minimum segment size, so that many segments are created.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// Losses of power that one load sees; a run has every load as often as any other.
+/// The number of power failures per workload. A run uses every workload equally often.
 const ROUNDS_PER_LOAD: u32 = 3;
 
 #[test]
@@ -42,23 +45,23 @@ fn synced_records_survive_a_loss_of_power() {
     });
 }
 
-/// What is going on when power is lost.
+/// The workload that is running when power fails.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Load {
-    /// Four partitions of a `synced` log, two of a `written` one beside them.
+    /// Four partitions of a `synced` log and two partitions of a `written` log.
     Crowd,
-    /// One partition of a `synced` log, and nobody whose syncs could help it.
+    /// One partition of a `synced` log, with no other writer whose fsyncs could hide a missing one.
     Lone,
-    /// One partition of a `written` log that two share: one asks for `synced`, so that what the other wrote before has
-    /// to be synced as well.
+    /// One partition of a `written` log with two writers. One writer requests `synced`, so the other writer's earlier
+    /// records must be synced too.
     Mixed,
-    /// Nothing but the change of the catalog a moment before.
+    /// No writers, only a catalog change just before the power failure.
     Idle,
 }
 
 const LOADS: [Load; 4] = [Load::Crowd, Load::Lone, Load::Mixed, Load::Idle];
 
-/// Writers of a log.
+/// The running writers of one log.
 struct Running {
     log: String,
     partitions: usize,
@@ -66,16 +69,16 @@ struct Running {
     workload: Workload,
 }
 
-/// The writers of a load.
+/// The writers of one workload.
 #[derive(Default)]
 struct Act {
-    /// Those that must lose nothing.
+    /// The writers whose acknowledged records must survive.
     kept: Option<Running>,
-    /// Those that may.
+    /// The writers whose acknowledged records may be lost.
     loose: Option<Running>,
 }
 
-/// What a test has of a node while its power comes and goes.
+/// The state of a node that the test keeps across power failures.
 struct Node {
     disk: Disk,
     ports: Ports,
@@ -118,7 +121,7 @@ fn lose_power_again_and_again(disk: Disk) {
 }
 
 impl Act {
-    /// Makes the logs of the load and starts its writers.
+    /// Creates the logs of the workload and starts its writers.
     fn begin(load: Load, number: usize, address: &str) -> Self {
         let make = |level: Durability, partitions| {
             let log = format!("{load:?}-{number}-{level}").to_lowercase();
@@ -157,19 +160,20 @@ impl Act {
         }
     }
 
-    /// Returns when so many more records were acknowledged that must not be lost.
+    /// Waits until `count` more records that must survive have been acknowledged.
     fn wait(&self, count: u64) {
         if let Some(kept) = &self.kept {
             kept.workload.wait_for_acknowledgements(count);
         }
     }
 
-    /// How many of those each writer has, at least.
+    /// Returns a lower bound on each writer's number of acknowledged records that must survive.
     fn acknowledged(&self) -> Vec<u64> {
         self.kept.as_ref().map(|kept| kept.workload.acknowledged()).unwrap_or_default()
     }
 
-    /// Reads all: what must not be lost is there, and what is there of the rest is whole, in order, and there once.
+    /// Reads all records. Asserts that every record that must survive is present, and that the other surviving records
+    /// are intact, in order and not duplicated.
     fn check(&self, address: &str, acknowledged: &[u64]) {
         if let Some(kept) = &self.kept {
             check_kept(address, &kept.log, acknowledged);
@@ -190,7 +194,7 @@ impl Act {
         }
     }
 
-    /// Stops the writers. Returns the log that keeps what they sent.
+    /// Stops the writers. Returns the log whose records must survive, if there is one.
     fn end(self, address: &str) -> Option<AtRest> {
         let Self { kept, loose } = self;
         if let Some(Running { log, workload, .. }) = loose {
@@ -206,7 +210,7 @@ impl Act {
     }
 }
 
-/// A log that nobody writes to any more, and what was sent to each partition.
+/// A log that is no longer written, and the number of records sent to each partition.
 struct AtRest {
     log: String,
     sent: Vec<u64>,
@@ -219,7 +223,8 @@ impl AtRest {
     }
 }
 
-/// Each partition has, of the records that must not be lost, at least so many, in order and once.
+/// Asserts that each partition has at least `at_least` of the records that must survive, in order and without
+/// duplicates.
 fn check_kept(address: &str, log: &str, at_least: &[u64]) {
     let found = numbers(address, log, at_least.len());
     for (partition, (found, &at_least)) in found.into_iter().zip(at_least).enumerate() {
@@ -227,7 +232,8 @@ fn check_kept(address: &str, log: &str, at_least: &[u64]) {
         let count = found.len() as u64;
         assert!(
             count >= at_least,
-            "{log} partition {partition}: {at_least} records were acknowledged, {count} are there"
+            "{log} partition {partition}: {at_least} records were acknowledged, but only {count} \
+             were found"
         );
         let due = KEPT.start..KEPT.start + count;
         assert!(found.iter().copied().eq(due), "{log} partition {partition}: {found:?}");
@@ -235,12 +241,12 @@ fn check_kept(address: &str, log: &str, at_least: &[u64]) {
 }
 
 impl Node {
-    /// A server with another number of shards each time.
+    /// Starts the server with a random number of shards.
     fn start(&mut self) -> ServerProcess {
         ServerProcess::start(&self.disk.directory(), self.ports, self.rng.u32(1..=3))
     }
 
-    /// Takes the power away when `moment` returns, then the server, and gives the power back.
+    /// Triggers a power failure when `moment` returns, kills the server, and restores power.
     fn lose_power(&mut self, server: ServerProcess, moment: impl FnOnce(&mut Self)) {
         let cut = if self.rng.bool() { Cut::Kernel } else { Cut::Drive };
         let frozen = self.rng.bool();
@@ -252,15 +258,15 @@ impl Node {
         }
         cutter.cut();
         if !frozen {
-            // Time to acknowledge what it should not.
+            // Give the server time to acknowledge records wrongly, so that the test would detect it.
             self.ports.call(self.rng.u32(..100));
         }
         server.kill();
         self.disk.restore();
     }
 
-    /// Waits for some acknowledgements, and changes the logs before or after: what syncs that may be the last thing
-    /// before the cut, or be long over.
+    /// Waits for some acknowledgements, and creates or deletes a log before or after the wait. The fsync of that
+    /// catalog change may thus come just before the power failure or long before it.
     fn let_work(&mut self, act: &Act, sides: &mut Sides, address: &str) {
         let (count, change_first) = (self.rng.u64(1..2_000), self.rng.bool());
         if change_first {
@@ -273,16 +279,16 @@ impl Node {
     }
 }
 
-/// Logs that come and go beside the load, so that power is also cut right after a change of the catalog.
+/// Extra logs that are created and deleted during the workload, so that power also fails right after a catalog change.
 #[derive(Default)]
 struct Sides {
-    /// The records of each that there must be.
+    /// The logs that must exist, with the number of records that each must have.
     there: BTreeMap<String, u64>,
     made: u32,
 }
 
 impl Sides {
-    /// Makes one with some records, or deletes one: its segments are then written over by others.
+    /// Creates a log with some records, or deletes a log. Other logs then overwrite the deleted segments.
     fn change(&mut self, address: &str, rng: &mut Rng) {
         if self.there.len() == 3 || rng.u8(..3) == 0 {
             if let Some((name, _)) = self.there.pop_first() {
@@ -309,7 +315,7 @@ impl Sides {
     }
 }
 
-/// How many files and folders below `directory` have this name.
+/// Counts the files and directories under `directory` that have this name.
 fn count(directory: &Path, name: &str) -> usize {
     let entries = std::fs::read_dir(directory).unwrap().map(Result::unwrap);
     entries

@@ -1,8 +1,9 @@
-//! Several programs take ids, numbers and records' offsets from a server that is killed under them: nothing comes twice, and
-//! what promises to be dense is, but for lost answers.
+//! Several clients get ids, counter values and record offsets from a server that is killed repeatedly. Nothing may be
+//! issued twice, and a gapless sequence may have gaps only where a response was lost.
 //!
-//! The kills follow from what the programs report. They report over a bounded queue that is only read between a start
-//! and a kill: so they have requests under way when a kill comes, and do not run ahead of the test.
+//! The clients' reports determine when the server is killed. The reports go through a bounded queue that is read only
+//! between a start and a kill. The clients therefore have requests in flight at each kill, and cannot run ahead of the
+//! test.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,16 +22,16 @@ use super::server::{Ports, ServerProcess};
 use super::workload::connect;
 use super::{rounds, seed};
 
-/// Reports that nobody has read.
+/// The capacity of the queue of unread reports.
 const REPORTS_MAX: usize = 16;
 
-/// Reports between a start and a kill, far above what it takes until everybody has told something.
+/// The maximum number of reports between a start and a kill, far more than it takes for every client to report once.
 const REPORTS_PER_ROUND_MAX: u32 = 200_000;
 
-/// How long the programs keep trying, far above a start.
+/// The time for which the clients keep retrying, far longer than a server start.
 const PATIENCE: Duration = Duration::from_mins(2);
 
-/// Rounds between two readings of all records.
+/// The number of rounds between two full reads of the log.
 const ROUNDS_PER_READING: u32 = 10;
 
 const LOG: &str = "records";
@@ -39,25 +40,25 @@ const LOG: &str = "records";
 type Receiver<T> = std::sync::mpsc::Receiver<T>;
 type Sender<T> = std::sync::mpsc::SyncSender<T>;
 
-/// Something that one of the programs was given.
+/// A result that one of the clients received.
 struct Report {
     program: usize,
     dealt: Dealt,
 }
 
-/// What a program ends with: how many numbers of which counter it may have lost.
+/// The result of a client thread: its counter, and the number of values that it may have lost.
 type Lost = Option<(&'static str, u64)>;
 
-/// The programs.
+/// The client threads.
 struct Programs {
     stopping: Arc<AtomicBool>,
     reports: Receiver<Report>,
-    /// To those that write records: how many.
+    /// Channels that tell each producer thread how many records to append.
     orders: Vec<Sender<u32>>,
     threads: Vec<JoinHandle<Lost>>,
 }
 
-/// What a program needs to run.
+/// The context of one client thread.
 #[derive(Clone)]
 struct Place {
     program: usize,
@@ -66,7 +67,7 @@ struct Place {
 }
 
 impl Place {
-    /// Tells what was dealt, until nobody wants to know.
+    /// Sends a result to the test thread, which reads reports until all clients have stopped.
     fn tell(&self, dealt: Dealt) {
         let report = Report { program: self.program, dealt };
         self.reports.send(report).expect("reports are read to their end");
@@ -82,7 +83,7 @@ impl Programs {
         let stopping = Arc::new(AtomicBool::new(false));
         let (sender, reports) = std::sync::mpsc::sync_channel(REPORTS_MAX);
         let mut programs = Self { stopping, reports, orders: Vec::new(), threads: Vec::new() };
-        // Two that share a source, and one of its own.
+        // Two clients share an id source, and the third has its own.
         let shared = source(address);
         for ids in [shared.clone(), shared, source(address)] {
             programs.spawn(&sender, |place| {
@@ -121,23 +122,25 @@ impl Programs {
         self.threads.push(std::thread::spawn(move || work(place)));
     }
 
-    /// Reads reports until every program that deals has told of something: it has found the server, and its counter.
+    /// Reads reports until every id and counter client has reported once, which shows that it has reached the server
+    /// and its counter.
     fn watch_all(&self, oracle: &mut Oracle) {
         self.watch_until(oracle, |told| told.iter().all(|&count| count > 0));
     }
 
-    /// Reads reports until every program that deals has told of so many, or all together of one: a kill may as well come
-    /// before some of them have found the server again.
+    /// Reads reports until every id and counter client has reported a random number of times, or sometimes only a
+    /// single report. A kill may thus also happen before some clients have reconnected.
     fn watch(&self, oracle: &mut Oracle, rng: &mut Rng) {
         for order in &self.orders {
-            // Full: it has not done what it was told before.
+            // A full channel means that the producer has not finished its previous request.
             order.try_send(rng.u32(1..64)).ok();
         }
         let (each, any) = (rng.u32(1..4), rng.u8(..4) == 0);
         self.watch_until(oracle, |told| any || told.iter().all(|&count| count >= each));
     }
 
-    /// Reads at least one report, and more until it is enough, by what every program that deals has told of.
+    /// Reads at least one report, and continues until `is_enough` accepts the report counts of the id and counter
+    /// clients.
     fn watch_until(&self, oracle: &mut Oracle, is_enough: impl Fn(&[u32]) -> bool) {
         let dealing = self.threads.len() - self.orders.len();
         let mut told: Vec<u32> = vec![0; self.threads.len()];
@@ -148,14 +151,15 @@ impl Programs {
             oracle.note(&report.dealt);
             told[report.program] += 1;
             let stuck = told.iter().sum::<u32>() > REPORTS_PER_ROUND_MAX;
-            assert!(!stuck, "some program gets nowhere: {told:?}");
+            assert!(!stuck, "a client is making no progress: {told:?}");
             if is_enough(&told[..dealing]) {
                 return;
             }
         }
     }
 
-    /// Stops them and reads what they still have to tell. What each counter may have lost.
+    /// Stops the clients and reads their remaining reports. Returns the number of values that each counter may have
+    /// lost.
     fn stop(self, oracle: &mut Oracle) -> BTreeMap<&'static str, u64> {
         self.stopping.store(true, Ordering::Relaxed);
         drop(self.orders);
@@ -173,7 +177,7 @@ impl Programs {
 }
 
 fn source(address: &str) -> IdSource {
-    // Small leases, so that there are many.
+    // Use small leases, so that many are requested.
     let config = IdConfig { block: 50, low_water: 50, wait: PATIENCE, ..IdConfig::default() };
     IdSource::connect([address], config).unwrap()
 }
@@ -198,7 +202,8 @@ fn mint(place: &Place, mut ids: IdSource) {
     }
 }
 
-/// Takes `block` numbers at a time. How many were lost with answers at most.
+/// Takes `block` numbers at a time until the test stops. Returns an upper bound on the numbers that were lost with
+/// responses.
 fn take(place: &Place, client: &Client, name: &'static str, block: u32) -> u64 {
     let lease = CounterLease { block: Some(block), gaps: Gaps::Accept };
     let mut counter = client.counter(name, lease).unwrap();
@@ -214,7 +219,7 @@ fn take(place: &Place, client: &Client, name: &'static str, block: u32) -> u64 {
     counter.lost()
 }
 
-/// Appends as many records as it is told to, some at a time.
+/// Appends the number of records that each message on `orders` requests.
 fn append(place: &Place, mut producer: Producer, orders: Receiver<u32>) {
     for count in orders {
         let deliveries: Vec<_> =
@@ -263,10 +268,10 @@ fn no_id_and_no_number_comes_twice_through_sigkills() {
     for (counter, _) in COUNTERS {
         let (skipped, lost) = (oracle.skipped(counter), lost[counter]);
         let crashes = if counter == "reserved" { u64::from(kills) * BLOCK } else { 0 };
-        println!("{counter}: {skipped} skipped, {lost} lost with answers");
+        println!("{counter}: {skipped} skipped, {lost} lost with responses");
         assert!(
             skipped <= lost + crashes,
-            "{counter}: {skipped} skipped, {lost} lost with answers"
+            "{counter}: {skipped} skipped, {lost} lost with responses"
         );
     }
     let (ids, numbers, records) = oracle.tally();

@@ -1,4 +1,4 @@
-//! A `pyralog serve` of our own, killed or terminated by its process id.
+//! A `pyralog serve` child process that tests kill or terminate by its process id.
 
 use std::fs::OpenOptions;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -8,30 +8,30 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// What a server is started with beside the usual.
+/// Optional settings for starting a server.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Extra<'a> {
-    /// Further flags.
+    /// Additional flags.
     pub(crate) flags: &'a [&'a str],
-    /// What `ulimit -f` says: blocks of 512 or 1024 bytes, as the shell has it.
+    /// The file size limit for `ulimit -f`, in blocks of 512 or 1024 bytes depending on the shell.
     pub(crate) file_blocks: Option<u32>,
-    /// The file that standard error goes to.
+    /// The file that receives standard error.
     pub(crate) stderr: Option<&'a Path>,
 }
 
-/// Shards that a test uses at most.
+/// The maximum number of shards that a test uses.
 const SHARDS_MAX: u16 = 4;
 
-/// A block of ports that were free together: the shared one and one per shard. A server keeps them across restarts, so
-/// that clients find it again.
+/// A block of ports that were all free: the shared port and one port per shard. A server keeps its ports across
+/// restarts, so that clients can reconnect.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ports {
     pub(crate) shared: u16,
 }
 
 impl Ports {
-    /// Looks for a block until one is free as a whole, below the ports that the system hands out: from those, a client
-    /// that calls a server that is down may get the very port it calls, and is then connected to itself.
+    /// Finds a block of free ports below the ephemeral port range. Within that range, a client that connects to a
+    /// stopped server could get the destination port as its source port, and connect to itself.
     pub(crate) fn reserve() -> Self {
         loop {
             let shared = fastrand::u16(10_000..32_000);
@@ -44,7 +44,7 @@ impl Ports {
         }
     }
 
-    /// Another block, which has no port of this one.
+    /// Finds another block of free ports that does not overlap this one.
     pub(crate) fn reserve_another(self) -> Self {
         loop {
             let other = Self::reserve();
@@ -54,7 +54,8 @@ impl Ports {
         }
     }
 
-    /// Calls so many times, whether somebody answers or not: how long others are left to themselves, without a clock.
+    /// Makes `count` connection attempts and ignores the results. This gives other processes time to run, without using
+    /// a clock.
     pub(crate) fn call(self, count: u32) {
         for _ in 0..count {
             drop(TcpStream::connect(("127.0.0.1", self.shared)));
@@ -62,19 +63,19 @@ impl Ports {
     }
 }
 
-/// A running server; killed when dropped, so that a failing test leaves nothing behind.
+/// A running server. It is killed when dropped, so that a failing test leaves no process behind.
 pub(crate) struct ServerProcess {
     child: Child,
     ports: Ports,
 }
 
 impl ServerProcess {
-    /// Starts one and waits until it says that it listens.
+    /// Starts a server and waits until it reports that it is listening.
     pub(crate) fn start(directory: &Path, ports: Ports, shards: u32) -> Self {
         Self::start_with(directory, ports, shards, Extra::default())
     }
 
-    /// The same with more to it.
+    /// Starts a server like `start`, with the settings in `extra`.
     pub(crate) fn start_with(
         directory: &Path,
         ports: Ports,
@@ -89,12 +90,12 @@ impl ServerProcess {
             let read = output.read_line(&mut line).unwrap();
             assert!(read > 0, "the server ended before it listened: {:?}", server.child.wait());
         }
-        // Whoever drains a pipe may end with it: the server must not block on a full one.
+        // Keep draining the pipe, so that the server never blocks on a full one. The thread ends when the pipe closes.
         std::thread::spawn(move || output.read_to_end(&mut Vec::new()));
         server
     }
 
-    /// Starts one that nobody waits for.
+    /// Starts a server without waiting until it is ready.
     pub(crate) fn launch(directory: &Path, ports: Ports, shards: u32) -> Self {
         Self::launch_with(directory, ports, shards, Extra::default())
     }
@@ -105,7 +106,7 @@ impl ServerProcess {
             None => Command::new(binary),
             Some(blocks) => {
                 let mut shell = Command::new("sh");
-                // The shell becomes the server, so its process id is the server's.
+                // The shell replaces itself with the server, so the child's process id is the server's.
                 shell.args(["-c", "ulimit -f \"$0\" && exec \"$@\"", &blocks.to_string(), binary]);
                 shell
             }
@@ -127,23 +128,23 @@ impl ServerProcess {
         Self { child, ports }
     }
 
-    /// Where clients connect.
+    /// Returns the address that clients connect to.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.ports.shared)
     }
 
-    /// SIGSTOP: it does nothing any more, and sees nothing of what happens.
+    /// Suspends the server with SIGSTOP, so that it neither acts nor observes what happens next.
     pub(crate) fn freeze(&self) {
         kill_process(Pid::from_child(&self.child), Signal::STOP).unwrap();
     }
 
-    /// SIGKILL.
+    /// Kills the server with SIGKILL and waits for it to exit.
     pub(crate) fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// SIGTERM; the server must end by itself and say that all went well.
+    /// Sends SIGTERM and asserts that the server exits successfully.
     pub(crate) fn terminate(mut self) {
         kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
         let status = self.child.wait().unwrap();
@@ -153,7 +154,7 @@ impl ServerProcess {
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
-        // Errors mean that it has ended, which is what we want.
+        // An error means that the helper has already exited, which is the goal.
         self.child.kill().ok();
         self.child.wait().ok();
     }

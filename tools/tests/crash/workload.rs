@@ -1,4 +1,4 @@
-//! Writers that number their records, and the reader that checks the numbers.
+//! Writers that number their records, and a reader that checks the numbers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use pyralog_client::{
 /// The time after which a wait fails its test. It exceeds the delivery timeout, so that a writer reports its own error first.
 pub(crate) const DEADLINE: Duration = Duration::from_mins(3);
 
-/// Records that a writer has in flight.
+/// The maximum number of records that a writer has in flight.
 const IN_FLIGHT_MAX: usize = 64;
 
 #[expect(clippy::disallowed_types, reason = "a test's main thread may block")]
@@ -25,70 +25,70 @@ type Receiver = std::sync::mpsc::Receiver<()>;
 pub(crate) struct Workload {
     stopping: Arc<AtomicBool>,
     acknowledged: Receiver,
-    /// How many records of each writer were acknowledged.
+    /// The number of acknowledged records of each writer.
     counts: Arc<[AtomicU64]>,
     writers: Vec<JoinHandle<u64>>,
 }
 
-/// Who writes what to which partition.
+/// The configuration of one writer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Writer {
     pub(crate) partition: u32,
-    /// The number of its first record.
+    /// The number of the writer's first record.
     pub(crate) first: u64,
-    /// What its acknowledgements mean, if not what the log says.
+    /// The durability that the writer requests, or `None` to use the log's durability.
     pub(crate) durability: Option<Durability>,
     pub(crate) failures: Failures,
-    /// How many keys its records have, 0 for none.
+    /// The number of distinct keys, or 0 for records without keys.
     pub(crate) keys: u64,
 }
 
-/// What a writer makes of a record that it cannot deliver.
+/// A writer's reaction to a record that it cannot deliver.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Failures {
-    /// It panics: the client has to get every record through.
+    /// The writer panics, because the client must deliver every record.
     Fatal,
-    /// It goes on: the level does not survive what is done to the log.
+    /// The writer continues, because its durability level does not survive the injected fault.
     Expected,
 }
 
 impl Writer {
-    /// One that numbers from zero and writes at the level of the log, and whose every record has to get through.
+    /// Returns a writer that numbers its records from zero, uses the log's durability, and must deliver every record.
     pub(crate) fn of(partition: u32) -> Self {
         Self { partition, first: 0, durability: None, failures: Failures::Fatal, keys: 0 }
     }
 
-    /// The same, of records with so many keys.
+    /// Returns a writer like `of`, whose records have `keys` distinct keys.
     pub(crate) fn keyed(partition: u32, keys: u64) -> Self {
         Self { keys, ..Self::of(partition) }
     }
 }
 
-/// What a reader found.
+/// The result of verifying a log.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Verdict {
-    /// Every record once, in order.
+    /// Every record is present exactly once and in order.
     Exact,
-    /// The first record that is not what it should be.
+    /// The first record that does not match.
     Wrong {
-        /// Where.
+        /// The partition of the mismatch.
         partition: u32,
-        /// The number that was due.
+        /// The expected record number.
         expected: u64,
-        /// The number that came, if any did.
+        /// The record number that was read, or `None` if the record is missing.
         found: Option<u64>,
     },
 }
 
 impl Workload {
-    /// Makes the log and starts a writer for each of its partitions.
+    /// Creates the log and starts a writer for each of its partitions.
     pub(crate) fn start(address: &str, log: &str, config: LogConfig) -> Self {
         connect(address).create_log(log, config).unwrap();
         let writers: Vec<_> = (0..config.partitions).map(Writer::of).collect();
         Self::with_writers(address, log, &writers)
     }
 
-    /// Starts writers of a log that is there.
+    /// Starts writers for an existing log.
     pub(crate) fn with_writers(address: &str, log: &str, writers: &[Writer]) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
         let counts: Arc<[_]> = writers.iter().map(|_| AtomicU64::new(0)).collect();
@@ -101,7 +101,7 @@ impl Workload {
                 write(producer, writer, &stopping, |outcome| {
                     if outcome.is_ok() {
                         counts[index].fetch_add(1, Ordering::Relaxed);
-                        // The main thread counts only while it waits.
+                        // The main thread counts these notifications only while it is waiting.
                         reports.send(()).ok();
                     } else if writer.failures == Failures::Fatal {
                         panic!("{writer:?}: {outcome:?}");
@@ -113,7 +113,7 @@ impl Workload {
         Self { stopping, acknowledged, counts, writers }
     }
 
-    /// Returns when `count` more records were acknowledged.
+    /// Waits until `count` more records have been acknowledged.
     pub(crate) fn wait_for_acknowledgements(&self, count: u64) {
         while self.acknowledged.try_recv().is_ok() {}
         for _ in 0..count {
@@ -121,7 +121,7 @@ impl Workload {
         }
     }
 
-    /// Returns when every writer has an acknowledgement for a record that it sends from now on.
+    /// Waits until every writer has an acknowledgement for a record that it sent after this call.
     pub(crate) fn wait_for_all(&self) {
         let before = self.acknowledged();
         let is_on_its_way = |(before, now): (&u64, u64)| now <= before + IN_FLIGHT_MAX as u64;
@@ -132,19 +132,20 @@ impl Workload {
         }
     }
 
-    /// How many records of each writer were acknowledged so far, at least.
+    /// Returns a lower bound on the number of acknowledged records of each writer.
     pub(crate) fn acknowledged(&self) -> Vec<u64> {
         self.counts.iter().map(|count| count.load(Ordering::Relaxed)).collect()
     }
 
-    /// Stops the writers once all they sent has its outcome; how many records each sent.
+    /// Stops the writers and waits for the outcome of every record. Returns the number of records that each writer
+    /// sent.
     pub(crate) fn stop(self) -> Vec<u64> {
         self.stopping.store(true, Ordering::Relaxed);
         self.writers.into_iter().map(|writer| writer.join().unwrap()).collect()
     }
 }
 
-/// Several nodes of a cluster are separated by commas.
+/// Connects a client. `address` may be a comma-separated list of a cluster's nodes.
 pub(crate) fn connect(address: &str) -> Client {
     Client::connect(address.split(','), ClientConfig::default()).unwrap()
 }
@@ -161,7 +162,8 @@ impl Writer {
     }
 }
 
-/// Key of record `number` where there are so many keys: some come all the time, some almost never.
+/// Returns the key of record `number`, out of `keys` distinct keys. The distribution is skewed: some keys are frequent
+/// and others are rare.
 pub(crate) fn key(number: u64, keys: u64) -> Option<u64> {
     (keys > 0).then(|| {
         let mut rng = fastrand::Rng::with_seed(!number);
@@ -170,7 +172,8 @@ pub(crate) fn key(number: u64, keys: u64) -> Option<u64> {
     })
 }
 
-/// Content of record `number`: the number, and what nobody makes of another one, a different length each.
+/// Returns the value of record `number`: the number, followed by pseudorandom bytes whose content and length depend on
+/// it.
 pub(crate) fn value(number: u64) -> Vec<u8> {
     let mut value = vec![0; 8 + usize::try_from(number * 37 % 1000).unwrap()];
     fastrand::Rng::with_seed(number).fill(&mut value[8..]);
@@ -178,7 +181,8 @@ pub(crate) fn value(number: u64) -> Vec<u8> {
     value
 }
 
-/// Sends its first record and what follows until told to stop, and waits for every outcome. Returns how many that were.
+/// Sends consecutively numbered records until `stopping` is set, and waits for every outcome. Returns the number of
+/// records sent.
 fn write(
     mut producer: Producer,
     writer: Writer,
@@ -208,7 +212,7 @@ fn write(
     }
 }
 
-/// Appends records 0, 1, 2, … to the first partition; all are acknowledged when it returns.
+/// Appends records 0, 1, 2, … to the first partition, and waits until all are acknowledged.
 pub(crate) fn append(address: &str, log: &str, count: u64) {
     let mut producer = Writer::of(0).producer(address, log);
     for number in 0..count {
@@ -217,7 +221,8 @@ pub(crate) fn append(address: &str, log: &str, count: u64) {
     producer.close().unwrap();
 }
 
-/// The numbers of the records in each partition, in order of offset. Every record is whole, and offsets have no gaps.
+/// Returns the record numbers of each partition in offset order. Asserts that every record is intact and that the
+/// offsets have no gaps.
 pub(crate) fn numbers(address: &str, log: &str, partitions: usize) -> Vec<Vec<u64>> {
     let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
     let mut consumer = connect(address).consumer(log, config).unwrap();
@@ -236,7 +241,7 @@ pub(crate) fn numbers(address: &str, log: &str, partitions: usize) -> Vec<Vec<u6
     found
 }
 
-/// Reads every partition to its end and compares it with what was sent.
+/// Reads every partition to its end and compares it with the records that were sent.
 pub(crate) fn verify(address: &str, log: &str, sent: &[u64]) -> Verdict {
     let found = numbers(address, log, sent.len());
     let wrong = found.iter().zip(sent).zip(0..).find_map(|((found, &sent), partition)| {

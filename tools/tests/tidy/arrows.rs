@@ -1,18 +1,18 @@
-//! Rules about dependencies: the arrows of the design, and who may name which library.
+//! Dependency rules: which packages may depend on each other, and which packages may use certain libraries.
 
 use std::collections::BTreeMap;
 
 use crate::none;
 use crate::tree::{File, cargo_metadata, root, sources};
 
-/// Which of our packages each of them may depend on (the second table of the design). Development
-/// dependencies are free: a test may look at anything.
+/// The workspace packages that each package may depend on (the second table of the design document). Development
+/// dependencies are unrestricted, because a test may use anything.
 const ARROWS: [(&str, &[&str]); 16] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
     ("pyralog-log", &["pyralog-runtime", "pyralog-formats"]),
-    // The other body of `log::remote`: it answers cores through the runtime's mesh.
+    // The other backend of `log::remote`. It responds to the cores through the runtime's mesh.
     ("pyralog-store", &["pyralog-log", "pyralog-runtime"]),
     ("pyralog-wire", &["pyralog-formats"]),
     ("pyralog-client", &["pyralog-wire", "pyralog-formats"]),
@@ -21,7 +21,7 @@ const ARROWS: [(&str, &[&str]); 16] = [
     ("pyralog-resp", &["pyralog-wire", "pyralog-formats"]),
     ("pyralog-replication", &["pyralog-runtime", "pyralog-log", "pyralog-seq"]),
     ("pyralog-text", &[]),
-    // The second program. Nothing depends on it: it builds for longer than all others together.
+    // The query program. Nothing depends on it, because it takes longer to build than all other packages together.
     ("pyralog-query", &["pyralog-formats", "pyralog-client", "pyralog-http", "pyralog-text"]),
     (
         "pyralog-shard",
@@ -37,8 +37,8 @@ const ARROWS: [(&str, &[&str]); 16] = [
             "pyralog-replication",
         ],
     ),
-    // The binary also probes the machine through the runtime and shows values of log, wire and seq, and it is the command
-    // line of the load generator.
+    // The binary also probes the host through the runtime, displays values from log, wire and seq, and provides the
+    // command line of the load generator.
     (
         "pyralog",
         &[
@@ -55,7 +55,7 @@ const ARROWS: [(&str, &[&str]); 16] = [
             "pyralog-wire",
         ],
     ),
-    // The simulation runs the server and the client's machines in one world, and judges what they say.
+    // The simulator runs the server and the client's state machines in one simulation, and checks their outputs.
     (
         "pyralog-sim",
         &[
@@ -70,15 +70,15 @@ const ARROWS: [(&str, &[&str]); 16] = [
     ),
 ];
 
-/// May depend on everything but the binary.
+/// The benchmark package, which may depend on every package except the binary.
 const BENCHES: &str = "pyralog-perf";
 
-/// Libraries that only some packages may name, with the crate's name in code.
+/// Libraries that only certain packages may use: the library, its crate name in code, and the allowed packages.
 const GUARDED: [(&str, &str, &[&str]); 7] = [
     ("glommio", "glommio", &["pyralog-runtime"]),
     ("io-uring", "io_uring", &["pyralog-runtime"]),
     ("socket2", "socket2", &["pyralog-runtime", "pyralog-perf"]),
-    // `shard` hands requests of the admin listener over: see `shard/server/src/protocols/http.rs`.
+    // `shard` hands over requests from the admin listener; see `shard/server/src/protocols/http.rs`.
     (
         "tokio",
         "tokio",
@@ -92,7 +92,8 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
         ],
     ),
     ("datafusion", "datafusion", &["pyralog-query"]),
-    // The benchmark reads what the store is asked for without it, for comparison. Queries give its clients to DataFusion.
+    // The benchmark makes the same reads directly, as a baseline for the store. The query program passes the library's
+    // clients to DataFusion.
     ("object_store", "object_store", &["pyralog-store", "pyralog-perf", "pyralog-query"]),
     ("axum", "axum", &["pyralog-http", "pyralog-query"]),
 ];
@@ -125,7 +126,7 @@ fn metadata() -> (Vec<Arrow>, BTreeMap<String, String>) {
     (arrows, folders)
 }
 
-/// Arrows between our packages that the design does not have.
+/// Returns a violation for each dependency between workspace packages that the design does not allow.
 fn wrong_arrows(arrows: &[Arrow]) -> Vec<String> {
     let wrong = arrows.iter().filter(|arrow| {
         if arrow.development || !arrow.to.starts_with("pyralog") {
@@ -140,7 +141,7 @@ fn wrong_arrows(arrows: &[Arrow]) -> Vec<String> {
     wrong.map(|arrow| format!("{} must not depend on {}", arrow.from, arrow.to)).collect()
 }
 
-/// Guarded libraries in manifests where they do not belong.
+/// Returns a violation for each manifest that depends on a restricted library without permission.
 fn wrong_libraries(arrows: &[Arrow]) -> Vec<String> {
     let wrong = arrows.iter().filter(|arrow| {
         let guard = GUARDED.iter().find(|(library, ..)| *library == arrow.to);
@@ -149,7 +150,7 @@ fn wrong_libraries(arrows: &[Arrow]) -> Vec<String> {
     wrong.map(|arrow| format!("{} must not name {}", arrow.from, arrow.to)).collect()
 }
 
-/// Guarded libraries in code of packages where they do not belong.
+/// Returns a violation for each use of a restricted library in a source file of a package that may not use it.
 fn wrong_names(package: &str, file: &File) -> Vec<String> {
     let mut complaints = Vec::new();
     for (index, line) in file.text.lines().enumerate() {
@@ -184,7 +185,7 @@ fn guarded_libraries_are_named_where_they_belong_only() {
     let mut complaints = wrong_libraries(&arrows);
     let ours = |file: &File| !file.path.starts_with("tools/tests/tidy/");
     for file in sources().into_iter().filter(ours) {
-        // The longest folder that holds the file: `shard/runtime/` before `shard/`.
+        // Choose the longest directory that contains the file, so that `shard/runtime/` takes precedence over `shard/`.
         let holds = folders.iter().filter(|(folder, _)| file.path.starts_with(folder.as_str()));
         let package = holds.max_by_key(|(folder, _)| folder.len()).map(|(_, package)| package);
         complaints.extend(package.map_or(Vec::new(), |package| wrong_names(package, &file)));
@@ -192,7 +193,7 @@ fn guarded_libraries_are_named_where_they_belong_only() {
     none(&complaints);
 }
 
-/// The modules of the second program that name Tokio: its threads, and its HTTP server.
+/// The modules of the query program that may use Tokio: its threads and its HTTP server.
 const BRIDGE: [&str; 2] = ["query/src/bridge.rs", "query/src/server"];
 
 #[test]
@@ -201,7 +202,7 @@ fn queries_reach_tokio_over_a_bridge() {
     let ours = |file: &File| file.path.starts_with("query/src/") && !is_bridge(file);
     let files: Vec<File> = sources().into_iter().filter(ours).collect();
     assert!(files.len() > 10, "only {} files were found", files.len());
-    // As if it were a package that must not name it.
+    // Check the files as if they belonged to a package that must not use Tokio.
     none(
         &files
             .iter()

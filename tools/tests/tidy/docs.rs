@@ -1,4 +1,4 @@
-//! Rules about the documents: paths that they name exist, generated parts are up to date.
+//! Documentation rules: referenced paths exist, and generated sections are up to date.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::none;
 use crate::tree::{File, files, root, sources};
 
-/// Top folders of the repository; a text that begins with one of them is taken for a path.
+/// The top-level directories of the repository. Text that starts with one of them is treated as a path.
 const TOP: [&str; 10] = [
     "shard/",
     "seq/",
@@ -20,7 +20,7 @@ const TOP: [&str; 10] = [
     ".ci/",
 ];
 
-/// Paths in backquotes and in links, with their lines. `base` is the folder of the document.
+/// Returns the paths in backticks and in links, with their line numbers. `base` is the directory of the document.
 fn paths(file: &File) -> Vec<(usize, String)> {
     let base = Path::new(&file.path).parent().unwrap().display().to_string();
     let mut found = Vec::new();
@@ -58,7 +58,7 @@ fn documents() -> Vec<File> {
     files().into_iter().filter(of_ours).collect()
 }
 
-/// What `pyralog` prints for these arguments.
+/// Runs `pyralog` with these arguments and returns its standard output.
 fn printed(arguments: &[&str]) -> String {
     let output =
         Command::new(env!("CARGO_BIN_EXE_pyralog")).args(arguments).env_clear().output().unwrap();
@@ -66,7 +66,7 @@ fn printed(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Compares a file with what it should be, or writes it if `UPDATE_GOLDEN=1`.
+/// Compares a file with the expected text, or rewrites the file if `UPDATE_GOLDEN=1` is set.
 fn golden(path: &str, expected: &str) {
     let path = root().join(path);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {

@@ -1,7 +1,7 @@
-//! The rules of the repository that a lint cannot see: `cargo test -p pyralog --test tidy`.
+//! Repository rules that lints cannot check. Run them with `cargo test -p pyralog --test tidy`.
 //!
-//! Each rule is a plain function from text to complaints, with a test that makes it fail, and one
-//! test that applies it to the tree. A complaint names file, line and rule.
+//! Each rule is a pure function from text to violations. One test shows that the rule can fail, and another applies it
+//! to the repository. A violation names the file, the line and the rule.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -11,7 +11,7 @@ mod licenses;
 mod sources;
 mod tree;
 
-/// Fails with all of `complaints`, one a line.
+/// Asserts that `complaints` is empty. On failure, prints one violation per line.
 fn none(complaints: &[String]) {
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }

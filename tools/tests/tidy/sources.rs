@@ -1,24 +1,24 @@
-//! Rules about Rust sources: size, first line, names, unsafe code, simulation.
+//! Rules for Rust source files: length, first line, names, unsafe code and simulation-specific code.
 
 use crate::none;
 use crate::tree::{File, files, root, sources};
 
-/// Longest source without its tests.
+/// The maximum number of lines in a source file, excluding its tests.
 const LINES_MAX: usize = 600;
 
-/// Names that say nothing.
+/// Names that are forbidden because they are too generic.
 const EMPTY_NAMES: [&str; 7] = ["common", "core", "util", "utils", "helpers", "misc", "types"];
 
 fn file(path: &str, text: &str) -> File {
     File { path: path.to_owned(), text: text.to_owned() }
 }
 
-/// Whether the whole file is tests.
+/// Returns whether the file contains only tests.
 fn is_tests(path: &str) -> bool {
     path.ends_with("/tests.rs") || path.contains("/tests/")
 }
 
-/// Lines before the tests at the end.
+/// Counts the lines before the test module at the end of the file.
 fn lines_without_tests(text: &str) -> usize {
     let lines: Vec<&str> = text.lines().collect();
     let tests = lines.windows(2).position(|pair| {
@@ -38,12 +38,12 @@ fn first_line(file: &File) -> Option<String> {
     (!sentence).then(|| format!("{}:1: must begin with `//! ` and what it is", file.path))
 }
 
-/// Empty names of files, folders and inline modules, and any `mod.rs`.
+/// Returns a violation for each generic name of a file, directory or inline module, and for any `mod.rs`.
 fn names(file: &File) -> Vec<String> {
     let mut found = Vec::new();
     for part in file.path.trim_end_matches(".rs").split('/') {
         if EMPTY_NAMES.contains(&part) || part == "mod" {
-            found.push(format!("{}: the name `{part}` says nothing", file.path));
+            found.push(format!("{}: the name `{part}` is too generic", file.path));
         }
     }
     for (index, line) in file.text.lines().enumerate() {
@@ -58,8 +58,8 @@ fn names(file: &File) -> Vec<String> {
     found
 }
 
-/// `shard/runtime/src/a/b.rs` as `runtime::a::b`, and a test by its path: how `docs/internals/unsafe.md` calls
-/// it.
+/// Returns the name that `docs/internals/unsafe.md` uses for a file: `runtime::a::b` for `shard/runtime/src/a/b.rs`,
+/// and the path for a test.
 fn module(path: &str) -> String {
     let Some((package, inside)) = path.split_once("/src/") else { return path.to_owned() };
     let package = package.rsplit('/').next().unwrap();
@@ -67,7 +67,7 @@ fn module(path: &str) -> String {
     format!("{package}::{inside}")
 }
 
-/// Unsafe code outside `listed` modules.
+/// Returns a violation for each use of unsafe code outside the `listed` modules.
 fn unlisted_unsafe(file: &File, listed: &[String]) -> Vec<String> {
     if listed.contains(&module(&file.path)) {
         return Vec::new();
@@ -92,13 +92,13 @@ fn unlisted_unsafe(file: &File, listed: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// Modules in the first column of the table of `docs/internals/unsafe.md`.
+/// Returns the modules in the first column of the table in `docs/internals/unsafe.md`.
 fn listed_modules(text: &str) -> Vec<String> {
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `"));
     rows.filter_map(|row| Some(row.split_once('`')?.0.to_owned())).collect()
 }
 
-/// `cfg`s for simulation outside the runtime.
+/// Returns a violation for each simulation `cfg` outside the runtime.
 fn simulation(file: &File) -> Vec<String> {
     if file.path.starts_with("shard/runtime/") {
         return Vec::new();
@@ -115,7 +115,7 @@ fn simulation(file: &File) -> Vec<String> {
         .collect()
 }
 
-/// Paths of the machine on which somebody worked.
+/// Returns a violation for each absolute path that is specific to a developer's host.
 fn machine_paths(file: &File) -> Vec<String> {
     let places = ["work", "root", "home"].map(|place| format!("/{place}/"));
     let numbered = file.text.lines().enumerate();
@@ -123,7 +123,7 @@ fn machine_paths(file: &File) -> Vec<String> {
         .filter(|(_, line)| {
             places.iter().any(|place| {
                 line.match_indices(place.as_str()).any(|(at, _)| {
-                    // `docs/work/` and `https://x/home/` are no absolute paths.
+                    // `docs/work/` and `https://x/home/` are not absolute paths.
                     let before = line[..at].chars().next_back();
                     before
                         .is_none_or(|c| !c.is_alphanumeric() && !matches!(c, '.' | '/' | '~' | '}'))

@@ -1,30 +1,32 @@
-//! The files of the repository.
+//! Lists and reads the files of the repository.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A text file: its path from the root of the repository, and what it holds.
+/// A text file: its path relative to the repository root, and its contents.
 pub(crate) struct File {
     pub(crate) path: String,
     pub(crate) text: String,
 }
 
 impl File {
-    /// Whether its name ends so, in the one way of writing that we use.
+    /// Returns whether the path ends with `ending`. The comparison is case-sensitive, because the repository uses only
+    /// one spelling.
     pub(crate) fn is(&self, ending: &str) -> bool {
         self.path.ends_with(ending)
     }
 }
 
-/// What holds no sources of ours. `.git` is a folder, or in a worktree a file that names one.
+/// Directory entries that contain no project sources. `.git` is a directory, or in a worktree a file that points to
+/// one.
 const SKIPPED: [&str; 3] = [".git", "target", ".tmp"];
 
-/// The root of the repository.
+/// Returns the root directory of the repository.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// Every text file, in the order of paths.
+/// Returns every text file, sorted by path.
 pub(crate) fn files() -> Vec<File> {
     let root = root();
     let mut files = Vec::new();
@@ -34,7 +36,7 @@ pub(crate) fn files() -> Vec<File> {
     files
 }
 
-/// Every Rust source.
+/// Returns every Rust source file.
 pub(crate) fn sources() -> Vec<File> {
     files().into_iter().filter(|file| file.is(".rs")).collect()
 }
@@ -59,7 +61,7 @@ fn visit(root: &Path, folder: &Path, files: &mut Vec<File>) {
         if kind.is_dir() {
             visit(root, &path, files);
         } else if kind.is_file() {
-            // What is not UTF-8 is no source.
+            // A file that is not UTF-8 is not a source file.
             let Ok(text) = std::fs::read_to_string(&path) else { continue };
             let path = path.strip_prefix(root).unwrap().display().to_string();
             files.push(File { path, text });

@@ -1,4 +1,4 @@
-//! In which encoding an input is written, and its conversion to UTF-8.
+//! Detects the character encoding of an input and converts it to UTF-8.
 
 use std::io::{self, Read};
 use std::str::FromStr;
@@ -7,15 +7,15 @@ use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_16BE, UTF_16LE};
 
 use crate::Stream;
 
-/// Bytes that are converted at a time: they stay in the second-level cache.
+/// The number of bytes that are converted at a time, small enough to stay in the L2 cache.
 const READ_BYTES: usize = 256 * 1024;
 
-/// What `--encoding` says.
+/// The value of `--encoding`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Charset {
-    /// Every byte is taken as it is: nothing is recognised, unpacked or converted.
+    /// The bytes are used unchanged, without detection, decompression or conversion.
     Bytes,
-    /// The input is written in this one, unless a byte order mark says otherwise.
+    /// The input uses this encoding, unless a byte order mark indicates another.
     Named(&'static Encoding),
 }
 
@@ -31,20 +31,21 @@ impl FromStr for Charset {
     }
 }
 
-/// The encoding that the beginning of a text tells, and the length of its byte order mark.
+/// Detects the encoding from the first bytes of a text. Returns the encoding and the length of its byte order mark.
 ///
 /// # Errors
-/// If it is one that cannot be converted.
+/// Fails if the encoding is UTF-32, which cannot be converted.
 pub fn detect(head: &[u8]) -> io::Result<Option<(&'static Encoding, usize)>> {
     if head.starts_with(b"\xff\xfe\0\0") || head.starts_with(b"\0\0\xfe\xff") {
-        let problem = "it is written in UTF-32; convert it first: `iconv -f UTF-32 -t UTF-8 FILE`";
+        let problem = "it is encoded in UTF-32; convert it first: `iconv -f UTF-32 -t UTF-8 FILE`";
         return Err(io::Error::other(problem));
     }
     Ok(Encoding::for_bom(head).or_else(|| Some((unmarked_utf16(head)?, 0))))
 }
 
-/// UTF-16 without a mark, if there is no doubt: it has line ends of two bytes and no control characters, and a quarter of it
-/// or more is Latin. Text in other encodings has no zero bytes, and binary data has control characters.
+/// Detects UTF-16 without a byte order mark, but only in unambiguous cases: the text has two-byte line endings, no
+/// control characters, and at least a quarter Latin characters. Text in other encodings has no zero bytes, and binary
+/// data has control characters.
 fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     if !head.contains(&0) {
         return None;
@@ -62,22 +63,22 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
         .map(|(encoding, _)| encoding)
 }
 
-/// Converts an input to UTF-8 while it is read, without its byte order mark.
+/// A reader that converts its input to UTF-8 and removes the byte order mark.
 pub struct Converted {
     input: Stream,
     decoder: Decoder,
     raw: Vec<u8>,
-    /// What was converted, and how much of it was handed out.
+    /// The converted text. `taken` is the number of its bytes that were already returned.
     text: String,
     taken: usize,
     ended: bool,
 }
 
 impl Converted {
-    /// Converts from this encoding.
+    /// Creates a reader that converts `input` from `encoding`.
     ///
     /// # Panics
-    /// Never: what is converted at a time is far below the address space.
+    /// Never panics in practice, because each converted chunk is far smaller than the address space.
     #[must_use]
     pub fn new(input: Stream, encoding: &'static Encoding) -> Self {
         let (decoder, raw) = (encoding.new_decoder_with_bom_removal(), vec![0; READ_BYTES]);
@@ -93,13 +94,13 @@ impl Read for Converted {
             self.taken = 0;
             self.text.clear();
             let room = self.decoder.max_utf8_buffer_length_without_replacement(count);
-            self.text.reserve(room.expect("a piece is far below the address space"));
+            self.text.reserve(room.expect("a chunk is far smaller than the address space"));
             let (raw, last) = (&self.raw[..count], self.ended);
             let (result, _) =
                 self.decoder.decode_to_string_without_replacement(raw, &mut self.text, last);
             if let DecoderResult::Malformed(..) = result {
                 let name = self.decoder.encoding().name();
-                return Err(io::Error::other(format!("it is not sound {name}")));
+                return Err(io::Error::other(format!("it is not valid {name}")));
             }
         }
         let count = (&self.text.as_bytes()[self.taken..]).read(into)?;

@@ -1,4 +1,5 @@
-//! Text as people save it and as terminals may show it: compressed, in old encodings, with marks, with control characters.
+//! Text input and output: decompression, legacy encodings, byte order marks, and escaping of control characters for
+//! terminals.
 #![forbid(unsafe_code)]
 
 pub mod charset;
@@ -7,5 +8,5 @@ pub mod unpack;
 
 use std::io::Read;
 
-/// What is left to read of an input.
+/// The unread remainder of an input.
 pub type Stream = Box<dyn Read + Send>;

@@ -1,13 +1,13 @@
 //! Text of strangers, made harmless for a terminal.
 
-/// Whether a character is seen where it stands and changes nothing else.
+/// Returns whether a character is displayed in place and has no other effect on a terminal.
 #[must_use]
 pub fn is_seen(c: char) -> bool {
     let hides = matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
     !c.is_control() && !hides
 }
 
-/// Appends a character: as its number, unless it is seen or `is_kept`.
+/// Appends `c` to `shown`. The character is written as a Unicode escape unless it is visible or `is_kept` is set.
 pub fn push(c: char, is_kept: bool, shown: &mut String) {
     if is_kept || is_seen(c) {
         shown.push(c);
@@ -16,8 +16,8 @@ pub fn push(c: char, is_kept: bool, shown: &mut String) {
     }
 }
 
-/// `text` of a stranger, for people: what moves the cursor, breaks the line or changes the direction of writing is shown as
-/// its number, so that it cannot be taken for our own words.
+/// Escapes untrusted `text` for display. Characters that move the cursor, break the line or change the text direction
+/// become Unicode escapes, so the text cannot pose as the program's own output.
 #[must_use]
 pub fn plain(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());

@@ -1,4 +1,4 @@
-//! Compressed input, known by its first bytes and not by its name.
+//! Decompresses input. The format is detected from the first bytes, not from the file name.
 
 use std::io::{self, Read};
 
@@ -6,12 +6,13 @@ use flate2::read::MultiGzDecoder;
 
 use crate::Stream;
 
-/// The beginning of gzip.
+/// The magic bytes of gzip.
 pub const GZIP: &[u8] = b"\x1f\x8b\x08";
-/// The beginning of Zstandard.
+/// The magic bytes of Zstandard.
 pub const ZSTD: &[u8] = b"\x28\xb5\x2f\xfd";
 
-/// What is no text and is not unpacked here: where its mark lies, the mark, what it is, and who unpacks it.
+/// Unsupported compression and archive formats: the offset of the magic bytes, the magic bytes, a description, and the
+/// command that extracts the data.
 const FOREIGN: [(usize, &[u8], &str, &str); 5] = [
     (0, b"\xfd7zXZ\0", "compressed with xz", "xz -dc"),
     (4, b"1AY&SY", "compressed with bzip2", "bzip2 -dc"),
@@ -20,10 +21,11 @@ const FOREIGN: [(usize, &[u8], &str, &str); 5] = [
     (257, b"ustar", "a tar archive", "tar -xOf"),
 ];
 
-/// `input`, unpacked if its `head` says that it is packed. Members that follow one another are one text, as for `zcat`.
+/// Wraps `input` in a decoder if `head` shows that it is compressed. Concatenated members are read as one stream, as
+/// `zcat` does.
 ///
 /// # Errors
-/// If the decoder cannot be made.
+/// Fails if the decoder cannot be created.
 pub fn unpack(head: &[u8], input: Stream) -> io::Result<Stream> {
     if head.starts_with(GZIP) {
         return Ok(Box::new(Packed { input: MultiGzDecoder::new(input), form: "gzip" }));
@@ -35,7 +37,7 @@ pub fn unpack(head: &[u8], input: Stream) -> io::Result<Stream> {
     Ok(input)
 }
 
-/// What a text is that is packed in a way that is not unpacked here, and the command that does it.
+/// Detects an unsupported compression or archive format. Returns its description and the command that extracts it.
 #[must_use]
 pub fn foreign(head: &[u8]) -> Option<(&'static str, &'static str)> {
     let is_there = |(at, mark, ..): &&(usize, &[u8], _, _)| {
@@ -44,7 +46,7 @@ pub fn foreign(head: &[u8]) -> Option<(&'static str, &'static str)> {
     FOREIGN.iter().find(is_there).map(|(_, _, what, command)| (*what, *command))
 }
 
-/// A decoder whose errors say what is broken.
+/// A decoder whose errors name the compression format.
 struct Packed<R> {
     input: R,
     form: &'static str,
@@ -53,7 +55,7 @@ struct Packed<R> {
 impl<R: Read> Read for Packed<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.input.read(into).map_err(|error| {
-            let problem = format!("its {} data is cut off or damaged ({error})", self.form);
+            let problem = format!("its {} data is truncated or corrupt ({error})", self.form);
             io::Error::new(error.kind(), problem)
         })
     }

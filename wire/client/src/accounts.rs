@@ -1,4 +1,4 @@
-//! Accounts: who this client is, who else there is, and changes of what they may do.
+//! Account operations: querying this client's rights, listing accounts, and changing them.
 
 use pyralog_wire::message::{Account, ChangeAccount, ListAccounts, WhoAmI};
 use pyralog_wire::rights::Rights;
@@ -10,18 +10,20 @@ use crate::error::ClientError;
 use crate::security::random;
 
 impl Client {
-    /// What this client may do now. On a server without accounts that is everything, and the name is empty.
+    /// Returns this client's current rights. On a server without accounts, the client has all rights and its name is
+    /// empty.
     ///
     /// # Errors
-    /// What any call can meet; `LoginRequired` once the account is gone, has expired or has another password.
+    /// Returns `LoginRequired` if the account was deleted, has expired or has a new password. Can also fail with the
+    /// errors common to all requests.
     pub async fn rights(&self) -> Result<Rights, ClientError> {
         answer!(WhoAmI, self.call(WhoAmI {}, Repeat::Harmless).await?, "the rights of an account")
     }
 
-    /// All users, roles and tokens, ordered by name. Who is no admin gets only the own ones.
+    /// Returns all users, roles and tokens, sorted by name. A client that is not an admin gets only its own accounts.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with the errors common to all requests.
     pub async fn accounts(&self) -> Result<Vec<Account>, ClientError> {
         let mut accounts: Vec<Account> = Vec::new();
         loop {
@@ -39,12 +41,13 @@ impl Client {
     /// Changes an account. Resolves when the change is durable.
     ///
     /// # Errors
-    /// A refusal, or what any call can meet. After a lost connection or a timeout it may have been made.
+    /// Fails if the server rejects the change, or with the errors common to all requests. After a lost connection or a
+    /// timeout, the change may still have been applied.
     pub async fn change_account(&self, change: ChangeAccount) -> Result<(), ClientError> {
         answer!(ChangeAccount, self.call(change, Repeat::Harmful).await?, "a change").map(drop)
     }
 
-    /// What a server keeps of a password, with a new salt. Takes some milliseconds.
+    /// Derives the verifier that a server stores for a password, using a new salt. Takes a few milliseconds.
     #[must_use]
     pub fn verifier(&self, password: &str) -> Box<Verifier> {
         Box::new(Verifier::new(password, random(&**self.host())))

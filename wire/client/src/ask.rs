@@ -1,4 +1,4 @@
-//! Asking a server: over which connection, for how long, and how often.
+//! Sends requests to a server: connection selection, deadlines and retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,14 @@ use crate::exchange::Answered;
 use crate::fleet::rest_after;
 use crate::link::{Ending, Link, Outgoing, ReplyTo, Undone};
 
-/// Time that must be left for another attempt, beyond what the last one took: a connection and a round trip.
+/// The time that must remain for another attempt, in addition to the duration of the previous attempt. It covers a new
+/// connection and a round trip.
 const LAST_ATTEMPT: Duration = Duration::from_millis(100);
 
-/// A log as a cluster has described it: its id, and which shards own its partitions.
+/// The routing information that a cluster returned for a log: the log's id, and the shards that own its partitions.
 #[derive(Clone, Debug)]
 pub(crate) struct RoutedLog {
-    /// The cluster that dealt the id.
+    /// The cluster that issued the log's id.
     pub(crate) cluster: ClusterId,
     pub(crate) route: LogRoute,
 }
@@ -40,7 +41,7 @@ impl RoutedLog {
         u32::try_from(self.route.shards.len()).unwrap_or(u32::MAX)
     }
 
-    /// Refuses a partition that the log does not have.
+    /// Returns an error if the log does not have this partition.
     pub(crate) fn check(&self, partition: PartitionId) -> Result<(), ClientError> {
         let partitions = self.partitions();
         if partition.get() < partitions {
@@ -49,18 +50,18 @@ impl RoutedLog {
         Err(ClientError::Partition { partition, partitions })
     }
 
-    /// The shard that owns a partition.
+    /// Returns the shard that owns a partition.
     pub(crate) fn owner(&self, partition: PartitionId) -> Target {
         Target::Shard(self.route.shards.get(partition.get() as usize).copied().unwrap_or(0))
     }
 
-    /// Another log has its name.
+    /// Returns the error for the case that a different log now has this log's name.
     pub(crate) fn replaced(&self) -> ClientError {
         ClientError::LogReplaced { name: self.name().to_owned() }
     }
 }
 
-/// Gives an unknown log its name.
+/// Converts an `UnknownLog` response to a `ClientError::UnknownLog` that includes the log's name.
 pub(crate) fn named<T>(log: &str, outcome: Result<T, ClientError>) -> Result<T, ClientError> {
     match outcome {
         Err(ClientError::Server(reply)) if reply.is(ErrorCode::UnknownLog) => {
@@ -70,26 +71,27 @@ pub(crate) fn named<T>(log: &str, outcome: Result<T, ClientError>) -> Result<T, 
     }
 }
 
-/// Whether nothing was done, and another node of the cluster, or this one later, may serve the request.
+/// Returns whether the request was rejected without any effect, and may succeed on another node of the cluster or on
+/// this node later.
 pub(crate) fn is_temporary(reply: &ErrorReply) -> bool {
     matches!(reply.code(), Some(ErrorCode::Busy | ErrorCode::NotOwner | ErrorCode::ShuttingDown))
 }
 
-/// Whether a request may be repeated if its outcome is unknown.
+/// Whether a request may be retried when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repeat {
-    /// It changes nothing, or changes it to the same twice.
+    /// The request is read-only or idempotent, so a retry is safe.
     Harmless,
-    /// It changes something.
+    /// The request changes state, so a retry is not safe.
     Harmful,
 }
 
-/// How long an operation may take.
+/// The deadline of an operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
     operation: &'static str,
     after: Duration,
-    /// By the host's clock.
+    /// The expiry time, on the host's clock.
     at: Duration,
 }
 
@@ -99,15 +101,15 @@ impl Deadline {
     }
 }
 
-/// What a call brought.
+/// The result of a successful request.
 pub(crate) struct Called {
-    /// Who answered.
+    /// The cluster that responded.
     pub(crate) cluster: ClusterId,
     pub(crate) response: Response,
     pub(crate) payload: Buffer,
 }
 
-/// The answer of this kind, or the error of a server that answers something else.
+/// Extracts the response of the given kind, or returns `ClientError::Unexpected` if the server sent another kind.
 macro_rules! answer {
     ($kind:ident, $response:expr, $expected:literal) => {
         match $response {
@@ -119,21 +121,23 @@ macro_rules! answer {
 pub(crate) use answer;
 
 impl Client {
-    /// The end of an operation that begins now.
+    /// Returns the deadline of an operation that starts now.
     pub(crate) fn deadline(&self, operation: &'static str, after: Duration) -> Deadline {
         Deadline { operation, after, at: self.host().now() + after }
     }
 
-    /// Waits for this time, or fails when the operation's is up.
+    /// Sleeps for `delay`. Fails with a timeout if the deadline `by` expires first.
     pub(crate) async fn pause(&self, delay: Duration, by: Deadline) -> Result<(), ClientError> {
         let host = self.host();
         host.by(by.at, host.sleep(delay)).await.ok_or_else(|| by.passed())
     }
 
-    /// An open connection for requests that name `log` by its id: ids mean something in one cluster only.
+    /// Returns an open connection for requests that identify `log` by its id. Log ids are valid only within one
+    /// cluster.
     ///
     /// # Errors
-    /// If none could be made; [`ClientError::LogReplaced`] if another cluster answers.
+    /// Fails if no connection can be opened. Returns [`ClientError::LogReplaced`] if the server belongs to a different
+    /// cluster.
     pub(crate) async fn link_to(
         &self,
         target: Target,
@@ -143,10 +147,10 @@ impl Client {
         if link.cluster() == log.cluster { Ok(link) } else { Err(log.replaced()) }
     }
 
-    /// An open connection, for requests about a log or none.
+    /// Returns an open connection for requests about `log`, or for requests about no particular log.
     ///
     /// # Errors
-    /// As [`Client::link_to`], and [`ClientError::Timeout`].
+    /// Fails like [`Client::link_to`], or returns [`ClientError::Timeout`] if the deadline expires.
     pub(crate) async fn link(
         &self,
         target: Target,
@@ -162,8 +166,8 @@ impl Client {
         self.host().by(by.at, link).await.unwrap_or_else(|| Err(by.passed()))
     }
 
-    /// Sends a request over a connection and waits for its answer. A connection that owes it for too long is given up: nobody
-    /// may be at the other end any more.
+    /// Sends a request over a connection and waits for the response. If the deadline expires, the connection is reset,
+    /// because the peer may be dead.
     pub(crate) async fn ask(
         &self,
         link: &Link,
@@ -183,10 +187,11 @@ impl Client {
         }
     }
 
-    /// Asks the owner of a partition, or the nearest replica if any may answer, once. `None` if there was no answer: ask for the route, then again.
+    /// Sends a request once to the owner of a partition, or to the nearest replica if the read level allows it. Returns
+    /// `None` if there was no response. The caller should then refresh the route and retry.
     ///
     /// # Errors
-    /// What does not pass, and [`ClientError::Timeout`].
+    /// Fails on a permanent error, or returns [`ClientError::Timeout`] if the deadline expires.
     pub(crate) async fn ask_owner(
         &self,
         log: &RoutedLog,
@@ -198,7 +203,7 @@ impl Client {
         self.ask_source(log, (partition, request.level()), request, by).await
     }
 
-    /// As [`Client::ask_owner`], with the read level that chooses between the owner and any replica.
+    /// Works like [`Client::ask_owner`], but takes the read level that selects the owner or any replica as an argument.
     pub(crate) async fn ask_source(
         &self,
         log: &RoutedLog,
@@ -224,11 +229,12 @@ impl Client {
         Ok(None)
     }
 
-    /// Asks which shards own the partitions of a log now.
+    /// Refreshes the route of a log, which lists the shards that own its partitions.
     ///
     /// # Errors
-    /// [`ClientError::UnknownLog`], [`ClientError::LogReplaced`]. If nobody answers, the route stays: the next request will
-    /// fail as well, and the delay grow.
+    /// Returns [`ClientError::UnknownLog`] if the log does not exist, or [`ClientError::LogReplaced`] if a different
+    /// log has its name. If no server responds, the old route is kept. The next request then fails too, and the backoff
+    /// grows.
     pub(crate) async fn reroute(&self, log: &mut RoutedLog) -> Result<(), ClientError> {
         self.nearest().forget(log.identity(), self.host().now());
         self.hub().leave_detours().await;
@@ -241,7 +247,8 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a request that names logs by name, or none, over any connection and waits for its answer.
+    /// Sends a request over any connection and waits for the response. The request must identify logs by name, if it
+    /// refers to any.
     pub(crate) async fn call(
         &self,
         request: impl Into<Request>,
@@ -251,7 +258,7 @@ impl Client {
         Ok(self.call_within(after, None, request.into(), repeat).await?.response)
     }
 
-    /// The same for a request that names this log by its id, and changes nothing if it is repeated.
+    /// Sends an idempotent request that identifies `log` by its id, and waits for the response.
     pub(crate) async fn call_about(
         &self,
         log: &RoutedLog,
@@ -262,10 +269,11 @@ impl Client {
         named(log.name(), called)
     }
 
-    /// Sends a request over any connection and waits for its answer. One that died unnoticed is worth a second try.
+    /// Sends a request over any connection and waits for the response. A request is retried once, if that is safe,
+    /// because the connection may have failed unnoticed.
     ///
-    /// In a cluster, a request that a node cannot serve now goes to the other nodes in turn until the time is up. The error is then
-    /// the last refusal, which names the cause and proves that nothing was done.
+    /// In a cluster, a request that a node cannot serve now is sent to the other nodes in turn until the deadline. The
+    /// error is then the last rejection, which names the cause and proves that the request had no effect.
     pub(crate) async fn call_within(
         &self,
         after: Duration,
@@ -274,7 +282,8 @@ impl Client {
         repeat: Repeat,
     ) -> Result<Called, ClientError> {
         let by = self.deadline(request.kind().name(), after);
-        // `failure` is what to report when the time is up. An unknown outcome stays, whatever is refused afterwards.
+        // `failure` is the error to report at the deadline. An unknown outcome takes precedence over any later
+        // rejection.
         let (mut is_first, mut refusals, mut failure) = (true, 0, None::<ClientError>);
         loop {
             let link = self.link(Target::Any, log, by).await;
@@ -288,7 +297,7 @@ impl Client {
                     return Ok(Called { cluster: link.cluster(), response, payload });
                 }
                 Ok(Answered { reply: Reply::Refused(reply), .. }) => {
-                    // The node has forwarded it, and lost that connection.
+                    // The node forwarded the request and then lost the connection that it used for forwarding.
                     let is_lost = reply.is(ErrorCode::DeadlineExceeded) && may_repeat;
                     let is_cluster = link.has_others || request.kind().is_about_cluster();
                     if !is_cluster || !is_temporary(&reply) && !is_lost {
@@ -300,7 +309,7 @@ impl Client {
                     let (delay, now) = (delay.max(rest_after(&reply)), self.host().now());
                     let unknown = failure.take().filter(ClientError::is_outcome_unknown);
                     let error = unknown.unwrap_or(ClientError::Server(reply));
-                    // An attempt that the deadline interrupts would end with an unknown outcome.
+                    // Give up early, because an attempt that the deadline interrupts would have an unknown outcome.
                     if now + delay + now.saturating_sub(sent) + LAST_ATTEMPT >= by.at {
                         return Err(error);
                     }

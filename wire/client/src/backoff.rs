@@ -1,14 +1,14 @@
-//! Delays between attempts: exponential, capped, with jitter.
+//! Capped exponential backoff with jitter.
 
 use std::time::Duration;
 
 use fastrand::Rng;
 
-/// How delays grow. Attempt `n` waits between half and all of `min * 2^(n-1)`, at most `max`.
+/// A backoff policy. After `n` failures, the delay is between half and all of `min * 2^(n-1)`, and at most `max`.
 ///
-/// The jitter keeps clients that lost the same server apart when it returns (Brooker, *Exponential
-/// Backoff and Jitter*, 2015: "equal jitter", chosen because a floor matters more to a server that
-/// said `Busy` than the last bit of spread).
+/// Jitter spreads out the clients that reconnect when a server returns. This is "equal jitter" (Brooker, *Exponential
+/// Backoff and Jitter*, 2015). It was chosen because a minimum delay helps a server that returned `Busy` more than a
+/// wider spread would.
 ///
 /// ```
 /// use std::time::Duration;
@@ -21,20 +21,20 @@ use fastrand::Rng;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
-    /// Delay before the second attempt, before jitter.
+    /// The delay before the second attempt, before jitter is applied.
     pub min: Duration,
-    /// Longest delay.
+    /// The maximum delay.
     pub max: Duration,
 }
 
 impl Backoff {
-    /// The delay after `failures` failures in a row; none after none.
+    /// Returns the delay after `failures` consecutive failures, or zero if there were none.
     #[must_use]
     pub fn delay(&self, failures: u32, rng: &mut Rng) -> Duration {
         if failures == 0 {
             return Duration::ZERO;
         }
-        // From 2^31 on every `min` of at least a nanosecond is over any `max` we allow.
+        // Cap the factor at 2^31 to avoid overflow. At that factor, any realistic `min` already exceeds `max`.
         let factor = 1_u32.checked_shl(failures - 1).unwrap_or(1 << 31);
         let whole = self.min.saturating_mul(factor).min(self.max);
         let half = whole / 2;

@@ -1,4 +1,4 @@
-//! Tests of the layers: order, strictness, and what a person is told.
+//! Tests of the settings layers: precedence, strict validation and error messages.
 
 use super::super::print_default;
 use super::*;
