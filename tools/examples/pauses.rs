@@ -1,13 +1,14 @@
-//! How long writes pause when the node that leads their partition hands over, is killed, or is halted, and how long until 1000
-//! partitions take writes whose leader is killed.
+//! Measures how long writes pause when a partition's leader transfers leadership, is killed, or is suspended. Also
+//! measures how long 1000 partitions take to accept writes again after their leader is killed.
 //!
-//! Three nodes on this machine, and a producer that writes one record at a time:
-//! `cargo run --release -p pyralog --example pauses -- target/release/pyralog 100`; with 0 only the part with many partitions.
+//! It runs three nodes on this host, and a producer that writes one record at a time: `cargo run --release -p pyralog
+//! --example pauses -- target/release/pyralog 100`. A count of 0 runs only the test with many partitions.
 //!
-//! What the servers log splits a pause: until another node has noticed, until the group of the replicas has a leader, and until
-//! that one has sealed the epoch and named the partition's next leader. The rest is the first record.
+//! The server logs divide a pause into steps: another node detects the failure, the replicas' Raft group elects a
+//! leader, and that leader seals the epoch and appoints the partition's next leader. The remaining time is the write of
+//! the first record.
 
-#![expect(clippy::disallowed_methods, reason = "it measures, on threads of its own")]
+#![expect(clippy::disallowed_methods, reason = "a benchmark that uses real time and its own threads")]
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -28,21 +29,22 @@ use serde_json::Value;
 
 const LOG: &str = "a";
 const ANY: &str = "127.0.0.1:0";
-/// Each fault is repeated for so long at most.
+/// The maximum time spent repeating each kind of fault.
 const TIME_MAX: Duration = Duration::from_mins(15);
-/// Records that are acknowledged after a fault before the longest wait counts as the pause.
+/// The number of records to acknowledge after a fault. The longest wait among them counts as the pause.
 const RECORDS_AFTER: u64 = 10;
-/// From the end of a fault to the next one, beside the time until all nodes have everything.
+/// The delay between the end of a fault and the next one, in addition to the time for all nodes to catch up.
 const BETWEEN: Duration = Duration::from_secs(1);
-/// From an acknowledgement to the next record.
+/// The delay between an acknowledgement and the next record.
 const REST: Duration = Duration::from_millis(1);
 
-/// Of each of the logs with many partitions. There are as many logs as nodes, so each node leads about so many partitions.
+/// The partition count of each large log. There are as many logs as nodes, so each node leads about this many
+/// partitions.
 const PARTITIONS: u32 = 1000;
 const MANY_LOGS: [&str; 3] = ["many-0", "many-1", "many-2"];
-/// From the first record of all partitions to the fault: by then the group has spread their leaders.
+/// The delay between writing to all partitions and the fault. It lets the Raft group balance their leaders.
 const BETWEEN_MANY: Duration = Duration::from_secs(10);
-/// How often a node is killed that leads many partitions.
+/// The number of times that a node leading many partitions is killed.
 const TIMES_MANY: usize = 5;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -51,7 +53,7 @@ struct Node {
     program: String,
     data: PathBuf,
     id: u64,
-    /// Where it listens, for clients and for nodes.
+    /// The node's listen addresses for clients and for other nodes.
     addresses: [String; 2],
     process: Child,
 }
@@ -71,13 +73,13 @@ impl Node {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()?;
-        let log = process.stderr.take().ok_or("no log")?;
+        let log = process.stderr.take().ok_or("the server's stderr is not piped")?;
         thread::spawn(move || steps.follow(log));
         let mut line = String::new();
-        BufReader::new(process.stdout.take().ok_or("no output")?).read_line(&mut line)?;
+        BufReader::new(process.stdout.take().ok_or("the server's stdout is not piped")?).read_line(&mut line)?;
         let ready: Value = serde_json::from_str(&line)?;
-        let id = ready["node"].as_u64().ok_or("no node")?;
-        let clients = ready["listen"].as_str().ok_or("no address")?.to_owned();
+        let id = ready["node"].as_u64().ok_or("the server reported no node id")?;
+        let clients = ready["listen"].as_str().ok_or("the server reported no listen address")?.to_owned();
         Ok(Self { program: program.to_owned(), data, id, addresses: [clients, nodes], process })
     }
 
@@ -99,25 +101,25 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.kill().ok(); // Err: it has ended already
+        self.kill().ok(); // Fails if the process has already ended.
     }
 }
 
-/// When servers last logged a step of a failover, in microseconds since the first of these was asked for.
+/// The times at which the servers last logged each failover step, in microseconds since the first call of `Steps::now`.
 #[derive(Default)]
 struct Steps {
-    /// A node has noticed that another one does not answer.
+    /// The time at which a node detected that another is unresponsive.
     noticed: AtomicU64,
-    /// The group of the replicas has a leader.
+    /// The time at which the replicas' Raft group elected a leader.
     elected: AtomicU64,
-    /// Partitions have another leader.
+    /// The time at which partitions got a new leader.
     led: AtomicU64,
-    /// How many.
+    /// The number of partitions that got a new leader.
     partitions: AtomicU64,
 }
 
 impl Steps {
-    /// Forgets the last failover.
+    /// Resets the state for a new failover, and returns the current time.
     fn begin(&self) -> u64 {
         self.noticed.store(0, Ordering::Release);
         self.partitions.store(0, Ordering::Release);
@@ -126,10 +128,10 @@ impl Steps {
 
     fn now() -> u64 {
         static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
-        BEGUN.elapsed().as_micros().try_into().expect("it has run for less than an age")
+        BEGUN.elapsed().as_micros().try_into().expect("the elapsed microseconds fit in 64 bits")
     }
 
-    /// Reads the log of a server to its end.
+    /// Reads a server's log output until it ends, and records the failover steps.
     fn follow(&self, log: ChildStderr) {
         for line in BufReader::new(log).lines().map_while(Result::ok) {
             let line: Value = serde_json::from_str(&line).unwrap_or_default();
@@ -150,7 +152,7 @@ impl Steps {
         }
     }
 
-    /// How long each step took of a failover that began at `start`. One that was not needed took no time.
+    /// Returns the duration of each step of a failover that began at `start`. A skipped step has a duration of zero.
     fn since(&self, start: u64) -> [u64; 3] {
         let mut before = start;
         [&self.noticed, &self.elected, &self.led].map(|step| {
@@ -160,7 +162,7 @@ impl Steps {
     }
 }
 
-/// What the producer has seen.
+/// The producer's measurements.
 #[derive(Default)]
 struct Seen {
     records: AtomicU64,
@@ -181,7 +183,7 @@ fn write(client: &Client, seen: &Seen) -> Outcome<()> {
     }
 }
 
-/// Waits until all nodes have a vote and what there is now. Returns the node that leads.
+/// Waits until all nodes are voters and have all records written so far. Returns the id of the leader.
 fn settle(client: &Client) -> u64 {
     let mut due = None;
     let is_well = |it: &ClusterMember| it.is_voter && it.health == MemberHealth::Alive;
@@ -209,7 +211,7 @@ enum Fault {
     IsHalted,
 }
 
-/// Does it to the node that leads, and returns how long a record waited, and the steps.
+/// Injects a fault into the leader. Returns the longest wait of a record, and the duration of each failover step.
 fn pause(
     fault: Fault,
     nodes: &mut [Node],
@@ -227,7 +229,7 @@ fn pause(
         Fault::IsKilled => node.kill()?,
         Fault::IsHalted => node.signal(Signal::STOP)?,
     }
-    // The record that is under way may have been acknowledged before.
+    // The record in flight may have been acknowledged before the fault.
     let before = seen.records.load(Ordering::Acquire);
     while seen.records.load(Ordering::Acquire) < before + RECORDS_AFTER {
         thread::sleep(REST);
@@ -242,8 +244,8 @@ fn pause(
     Ok([longest, noticed, elected, led])
 }
 
-/// Kills a node that leads a third of the many partitions, or more if it has taken over others, and says how many. Returns how long
-/// it takes until each partition has another record, and the steps.
+/// Kills a node that leads a third of the large logs' partitions, or more if it has taken over others, and prints their
+/// number. Returns the time until every partition has accepted another record, and the duration of each failover step.
 fn pause_many(
     nodes: &mut [Node],
     client: &Client,
@@ -270,7 +272,7 @@ fn pause_many(
     let [noticed, elected, led] = steps.since(start);
     let (partitions, pause) =
         (steps.partitions.load(Ordering::Acquire), Duration::from_micros(took));
-    writeln!(stdout(), "{partitions} partitions got another leader: {pause:?}")?;
+    writeln!(stdout(), "{partitions} partitions got a new leader: {pause:?}")?;
     nodes[0].start_again(steps)?;
     nodes.rotate_left(1);
     Ok([took, noticed, elected, led])
@@ -344,7 +346,7 @@ fn main() -> Outcome<()> {
     }
     for log in MANY_LOGS {
         let config = LogConfig { partitions: PARTITIONS, ..LogConfig::default() };
-        // It may take longer than a request waits, and is there then.
+        // The request may time out even though the log is created.
         while client.create_log(log, config).is_err() && client.list_replicas(log).is_err() {
             thread::sleep(BETWEEN);
         }

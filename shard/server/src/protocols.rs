@@ -1,4 +1,4 @@
-//! The Kafka, Redis and HTTP listeners. Each connects a codec of `wire/` to the Service.
+//! The Kafka, Redis and HTTP listeners. Each connects a codec from `wire/` to the Service.
 
 pub(crate) mod http;
 pub(crate) mod kafka;

@@ -1,5 +1,5 @@
-//! What can be asked, one module for each kind of operation: functions of a core or a partition that return an answer or an
-//! error. Which core that is, who asked, and how it is told is the business of the [door](crate::service).
+//! Request handlers, with one module per kind of operation. A handler runs on a core or a partition, and returns a
+//! response or an error. The [Service](crate::service) chooses the core, tracks the caller and delivers the response.
 
 use std::rc::Rc;
 
@@ -31,7 +31,7 @@ mod truncate;
 pub(crate) use logs::{available_description, describe_local, measure_local};
 pub(crate) use node::{IDS_MARK, stats_local};
 
-/// Carries out a request about a partition of this core.
+/// Executes a request for a partition of this core.
 pub(crate) async fn of_partition(
     pending: &PendingRequest,
     owned: &Owned,
@@ -72,7 +72,7 @@ pub(crate) async fn of_partition(
     answer.map(CoreReply::from)
 }
 
-/// Answers what this core knows without waiting; `None` if it has to wait.
+/// Returns the response to a request that this core can serve without waiting, or `None` if the request must wait.
 pub(crate) fn at_once(
     shard: &Rc<Shard>,
     request: &Request,
@@ -99,7 +99,7 @@ pub(crate) fn at_once(
     }
 }
 
-/// Carries out a request about the node, its logs, or a counter of this core.
+/// Executes a request that concerns the node, its logs, or a counter of this core.
 pub(crate) async fn of_node(
     shard: &Rc<Shard>,
     request: Request,

@@ -1,8 +1,8 @@
-//! The door: the one way in to everything that a core can be asked.
+//! The Service: the single entry point for all requests to a core.
 //!
-//! A [`Caller`] hands over a request and takes the answer. The door decides which core carries it out and who may ask for it,
-//! waits for room, counts, and sees to it that there is one answer. It knows no protocol; an operation ([`request`]) knows
-//! neither callers nor other cores.
+//! A [`Caller`] submits a request and receives the response. The Service authorizes the request, routes it to a core,
+//! waits for memory budget, updates metrics, and guarantees exactly one response. It is independent of protocols, and
+//! the handlers ([`request`]) know nothing about callers or other cores.
 //!
 //! ```text
 //! connection (reader) ----+                      +-> request::* -> PendingRequest::answer -> Caller
@@ -10,9 +10,9 @@
 //! thread (threads) -------+                      +-> the core that owns the partition
 //! ```
 //!
-//! An append happens in the caller's turn, from its bytes into the partition's buffer, without a task or an allocation.
-//! Whatever else has to wait gets a task of its own, so that a reader at the tail never holds up the next request of its
-//! connection. The callers bound the number of such tasks.
+//! An append runs in the caller's task, and is copied from the caller's bytes into the partition's buffer without an
+//! allocation. Any other request that must wait gets its own task, so that a fetch at the tail never delays the next
+//! request on its connection. The callers limit the number of such tasks.
 
 pub(crate) mod asking;
 mod nodes;
@@ -53,36 +53,37 @@ use crate::spaces;
 
 pub(crate) use pending::{Caller, CoreReply, Outcome, Payload, PendingRequest, Room};
 
-/// What a request is about, which says who carries it out.
+/// The target of a request, which determines the core that executes it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Subject<'r> {
-    /// A partition: its owner.
+    /// A partition. Its owning core executes the request.
     Partition(LogId, PartitionId),
-    /// The counter of this name: its owner.
+    /// The named counter. Its owning core executes the request.
     Counter(&'r str),
-    /// A change of the logs: shard 0; in a cluster that of the node that leads it.
+    /// A catalog change. Shard 0 executes it, in a cluster on the leader node.
     Catalog,
-    /// The cluster: shard 0.
+    /// The cluster. Shard 0 executes the request.
     Cluster,
-    /// The node: any core.
+    /// The node. Any core can execute the request.
     Node,
 }
 
-/// Who carries a request out.
+/// The routing decision for a request.
 enum Location {
-    /// This core, which owns the partition.
+    /// This core executes the request, and owns its partition.
     Partition(Rc<Owned>),
-    /// This core.
+    /// This core executes the request.
     Here,
-    /// That core.
+    /// Another core of this node executes the request.
     There(usize),
-    /// That node.
+    /// Another node executes the request.
     Node(NodeId),
-    /// The node that this one finds: this node is on standby, and its view of the cluster may be old.
+    /// The given proxy node routes the request, because this node is on standby and its view of the cluster may be
+    /// stale.
     Proxy(NodeId),
-    /// None just now, for this reason.
+    /// The request cannot be routed yet, for the given reason.
     Later(&'static str),
-    /// None, for this reason.
+    /// The request is rejected with this error.
     Nowhere(ErrorReply),
 }
 
@@ -161,7 +162,7 @@ impl<'r> Subject<'r> {
         }
     }
 
-    /// Which of so many cores carries it out, if not all can.
+    /// Returns the core, out of `shards`, that executes the request, or `None` if any core can.
     pub(crate) fn owner(self, shards: usize) -> Option<usize> {
         match self {
             Self::Partition(log, partition) => Some(ownership::owner(log, partition, shards)),
@@ -172,9 +173,9 @@ impl<'r> Subject<'r> {
     }
 }
 
-/// Bytes that the answer of another core may bring beside the message.
+/// Returns the maximum payload size in bytes of another core's response to a request.
 fn payload_bytes_max(request: &Request) -> u32 {
-    let bytes = |bytes: usize| u32::try_from(bytes).expect("a payload has a length of 32 bits");
+    let bytes = |bytes: usize| u32::try_from(bytes).expect("a payload length fits in 32 bits");
     match request {
         Request::Fetch(Fetch { bytes_max, .. })
         | Request::FetchEncrypted(FetchEncrypted { bytes_max, .. }) => {
@@ -193,7 +194,7 @@ fn is_about_counters(request: &Request) -> bool {
     is_list || matches!(Subject::of(request), Subject::Counter(_))
 }
 
-/// Whether the node serves requests of this kind.
+/// Checks that a node with this role serves requests of this kind.
 fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
     let text = match kind {
         Kind::CreateLog
@@ -205,7 +206,7 @@ fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
         | Kind::DeleteLog
             if !role.stores_records() =>
         {
-            format!("a node of the role {role} stores no records: ask a pyramid node")
+            format!("a node with the role {role} stores no records: send the request to a pyramid node")
         }
         Kind::DealIds
         | Kind::CreateCounter
@@ -215,14 +216,15 @@ fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
         | Kind::RaiseCounter
             if !role.serves_ids() =>
         {
-            format!("a node of the role {role} serves no ids and no counters: ask an obelisk node")
+            format!("a node with the role {role} serves no ids or counters: send the request to an \
+                 obelisk node")
         }
         _ => return Ok(()),
     };
     Err(ErrorReply::new(ErrorCode::WrongRole, text))
 }
 
-/// Whether the node belongs to a cluster if the request is about that, and the caller if only nodes may ask.
+/// Checks that cluster requests go only to cluster members, and that inter-node requests come only from nodes.
 fn permit_in_cluster(kind: Kind, is_member: bool, is_from_node: bool) -> Result<(), ErrorReply> {
     if kind.is_about_cluster() && !is_member {
         return Err(ErrorCode::NotClustered.into());
@@ -233,27 +235,27 @@ fn permit_in_cluster(kind: Kind, is_member: bool, is_from_node: bool) -> Result<
     Ok(())
 }
 
-/// `Busy`, with a hint when to try again.
+/// Returns a `Busy` error with a retry delay.
 pub(crate) fn busy(reason: &str) -> ErrorReply {
     let ms = u64::try_from(BUSY_RETRY.as_millis()).unwrap_or(u64::MAX);
     ErrorReply::new(ErrorCode::Busy, format!("{reason}: try again in {ms} ms"))
         .with_detail(ErrorDetail::RetryAfter { ms })
 }
 
-/// The way in for a request of a caller: it is [judged](access), and begun. Resolves when the caller may hand over its next one.
+/// [Authorizes](access) a caller's request and starts it. Resolves when the caller may submit its next request.
 pub(crate) async fn enter(pending: PendingRequest, request: Request, payload: &[u8]) {
     let Some(pending) = access::admit(pending, &request, payload).await else { return };
     match request {
         Request::Append(batches) => append(pending, batches, payload).await,
         Request::AskSpace(asked) if asked.client != 0 && pending.visitor().is_some() => {
-            spawn(spaces::blocking::relay(pending, asked, payload.to_vec())).detach(); // holds its request
+            spawn(spaces::blocking::relay(pending, asked, payload.to_vec())).detach(); // The task owns the request.
         }
         request => start(pending, request, payload),
     }
 }
 
-/// Takes the batches of an append, here or on the core that owns the partition. While there is no room for them it waits, and
-/// the caller with it, who feels that as backpressure; after [`APPEND_WAIT`] the answer is `Busy`.
+/// Submits an append, locally or to the core that owns the partition. While buffers are full it waits, which applies
+/// backpressure to the caller. After [`APPEND_WAIT`] it responds with `Busy`.
 async fn append(mut pending: PendingRequest, append: Append, payload: &[u8]) {
     let shard = Rc::clone(pending.shard());
     let deadline = pending.started() + APPEND_WAIT;
@@ -264,12 +266,13 @@ async fn append(mut pending: PendingRequest, append: Append, payload: &[u8]) {
             return refused.pending.refuse(busy(refused.reason));
         }
         pending = refused.pending;
-        // Elapsed or not, the loop looks again.
+        // The loop retries after a wakeup and after a timeout alike.
         time::timeout_at(deadline, relief).await.ok();
     }
 }
 
-/// Takes the batches of an append if there is room for them now. Those of a partition without a leader wait for one, in order.
+/// Submits an append if there is buffer space now. Appends to a partition without a leader are queued in order until it
+/// has one.
 fn try_append(pending: PendingRequest, append: Append, payload: &[u8]) -> Result<(), NoRoom> {
     let location = pending.shard().leader(append.log, append.partition);
     match waiting::queue(pending.shard(), &append, &location) {
@@ -278,7 +281,7 @@ fn try_append(pending: PendingRequest, append: Append, payload: &[u8]) -> Result
     }
 }
 
-/// Has a partition take an append, here or elsewhere.
+/// Submits an append to its partition, or forwards it to another core or node.
 fn carry_out(
     mut pending: PendingRequest,
     location: Location,
@@ -294,7 +297,7 @@ fn carry_out(
         _ => {}
     }
     if !pending.hold(payload.len()) {
-        return Err(NoRoom { pending, reason: "the core holds as many bytes in flight as it may" });
+        return Err(NoRoom { pending, reason: "the core has reached its limit of in-flight bytes" });
     }
     match location {
         Location::Partition(owned) => {
@@ -305,20 +308,20 @@ fn carry_out(
             forward_to_node(pending, location, append.into(), payload.to_vec());
         }
         Location::Here | Location::Later(_) | Location::Nowhere(_) => {
-            unreachable!("a partition is somewhere")
+            unreachable!("an append is routed to a partition, a core or a node")
         }
     }
     Ok(())
 }
 
-/// Starts to carry out any request but an append; the answer comes by itself.
+/// Starts any request other than an append. The response is sent asynchronously.
 fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
     let shard = Rc::clone(pending.shard());
     match shard.locate(&pending, &request) {
         Location::Nowhere(error) => pending.refuse(error),
         Location::Later(_) => {
             let waiting = start_later(pending, request, payload.to_vec());
-            spawn(waiting).detach(); // holds its request
+            spawn(waiting).detach(); // The task owns the request.
         }
         Location::There(owner) => forward(pending, owner, request, payload.to_vec()),
         to @ (Location::Node(_) | Location::Proxy(_)) => {
@@ -342,14 +345,14 @@ fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
                 let outcome = request::of_partition(&pending, &owned, request).await;
                 pending.answer(outcome);
             };
-            spawn_into(class, task).detach(); // holds its request
+            spawn_into(class, task).detach(); // The task owns the request.
         }
         Location::Here => {
             if let Some(answer) = request::at_once(&shard, &request) {
                 return pending.answer(answer.map(CoreReply::from));
             }
             if is_about_counters(&request) && shard.directory.is_some() {
-                return spawn(counters::ask_issuer(pending, request)).detach(); // holds its request
+                return spawn(counters::ask_issuer(pending, request)).detach(); // The task owns the request.
             }
             let (payload, is_from_node) = (payload.to_vec(), pending.is_from_node());
             let task = async move {
@@ -361,12 +364,12 @@ fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
                 };
                 pending.answer(answer);
             };
-            spawn(task).detach(); // holds its request
+            spawn(task).detach(); // The task owns the request.
         }
     }
 }
 
-/// Starts a request as soon as there is a leader to carry it out: people and programs need not know of elections.
+/// Starts a request as soon as there is a leader to execute it, so that clients do not notice elections.
 async fn start_later(pending: PendingRequest, request: Request, payload: Vec<u8>) {
     let shard = Rc::clone(pending.shard());
     let deadline = time::now() + LEADER_WAIT;
@@ -379,7 +382,7 @@ async fn start_later(pending: PendingRequest, request: Request, payload: Vec<u8>
     start(pending, request, &payload);
 }
 
-/// Has another core carry a request out.
+/// Forwards a request to another core.
 fn forward(mut pending: PendingRequest, owner: usize, mut request: Request, payload: Vec<u8>) {
     if pending.was_forwarded() {
         return pending.refuse(ErrorCode::NotOwner);
@@ -394,10 +397,10 @@ fn forward(mut pending: PendingRequest, owner: usize, mut request: Request, payl
             Err(error) => pending.refuse(error),
         }
     };
-    spawn(task).detach(); // holds its request
+    spawn(task).detach(); // The task owns the request.
 }
 
-/// Has another node carry a request out. Requests about one partition arrive there in the order of these calls.
+/// Forwards a request to another node. Requests for the same partition arrive there in call order.
 fn forward_to_node(
     mut pending: PendingRequest,
     to: Location,
@@ -405,7 +408,8 @@ fn forward_to_node(
     payload: Vec<u8>,
 ) {
     let links = pending.shard().links.clone();
-    // A node that says where it is may know no way to the leader, nor the leader one to it.
+    // Only `JoinCluster` is forwarded a second time. A node that announces its address may have no route to the leader,
+    // nor the leader to it.
     let may_go_on = !pending.is_from_node() || matches!(request, Request::JoinCluster(_));
     let Some(links) = links.filter(|_links| may_go_on) else {
         return pending.refuse(ErrorCode::NotOwner);
@@ -420,14 +424,14 @@ fn forward_to_node(
             _ => unreachable!("only requests for other nodes are forwarded"),
         };
         pending.relay(outcome.map_err(ErrorReply::from).and_then(|reply| match &reply.response {
-            // To another node, a node describes only the partitions that it leads.
+            // A node's response to another node describes only the partitions that it leads.
             Response::DescribeLog(log) if log.partitions.len() < log.config.partitions as usize => {
                 Err(busy("the node has not heard of the log yet"))
             }
             _ => Ok((reply.response, vec![reply.payload])),
         }));
     };
-    spawn(task).detach(); // holds its request
+    spawn(task).detach(); // The task owns the request.
 }
 
 fn slices(payload: Vec<u8>) -> Vec<Slice> {
@@ -435,7 +439,7 @@ fn slices(payload: Vec<u8>) -> Vec<Slice> {
     vec![Slice::of_shared(Rc::new(payload), range)]
 }
 
-/// Makes room for the records that another core or node will answer with.
+/// Reserves budget for the records in the response from another core or node.
 async fn make_room(pending: &mut PendingRequest, request: &mut Request) -> Result<(), ErrorReply> {
     let bytes = payload_bytes_max(request);
     if bytes == 0 {
@@ -450,8 +454,8 @@ async fn make_room(pending: &mut PendingRequest, request: &mut Request) -> Resul
     Ok(())
 }
 
-/// Carries out a request that another core forwarded. It is the one that waits for room, so an append is taken or refused at
-/// once; and in the order of the lane.
+/// Executes a request that another core forwarded, in lane order. The forwarding core does the waiting for buffer
+/// space, so an append is accepted or rejected immediately.
 pub(crate) fn take_forwarded(shard: &Rc<Shard>, from: usize, forward: Forward) {
     let pending = PendingRequest::forwarded(shard, from, &forward);
     let Forward { request, payload, .. } = forward;
@@ -461,7 +465,7 @@ pub(crate) fn take_forwarded(shard: &Rc<Shard>, from: usize, forward: Forward) {
     }
 }
 
-/// Another core, whose requests are carried out here.
+/// The caller for requests that another core forwards to this one.
 #[derive(Debug)]
 pub(crate) struct OtherCore(pub(crate) usize);
 
@@ -477,10 +481,11 @@ impl Caller for OtherCore {
 }
 
 impl Shard {
-    /// Who carries out a request. A log that this core has not heard of may be new: shard 0 knows.
+    /// Decides where a request is executed. A log that this core does not know may be new, so shard 0 is consulted.
     fn locate(&self, pending: &PendingRequest, request: &Request) -> Location {
         let (kind, subject) = (request.kind(), Subject::of(request));
-        // Whichever node leads the cluster issues the numbers, for those whose role it is to serve them.
+        // The cluster leader issues counter numbers whatever its role, on behalf of the nodes whose role is to serve
+        // them.
         let is_for_others = pending.is_from_node() && is_about_counters(request);
         let permitted = if is_for_others { Ok(()) } else { permit(kind, self.config.role) };
         let is_member = self.links.is_some();
@@ -513,12 +518,12 @@ impl Shard {
         }
     }
 
-    /// Who takes appends to a partition, and answers clients who want its newest records.
+    /// Returns the location of a partition's leader, which accepts appends and serves reads of the latest records.
     fn leader(&self, log: LogId, partition: PartitionId) -> Location {
         self.elsewhere(log, partition).unwrap_or_else(|| self.owner(log, partition))
     }
 
-    /// Which core of this node has a partition.
+    /// Returns the core of this node that owns a partition.
     fn owner(&self, log: LogId, partition: PartitionId) -> Location {
         if let Some(owned) = self.partitions.get(log, partition) {
             return Location::Partition(owned);

@@ -1,7 +1,7 @@
-//! Everything that one core owns, and how its tasks reach it.
+//! The state that one core owns, and the methods through which its tasks access it.
 //!
-//! There is one [`Shard`] per core, shared by the core's tasks and by nobody else. Its parts have interior mutability,
-//! are borrowed for a moment, and never across an `await`.
+//! There is one [`Shard`] per core, and only that core's tasks share it. Its fields use interior mutability. They are
+//! borrowed briefly, and never across an `await`.
 
 pub(crate) mod in_flight;
 pub(crate) mod inbox;
@@ -55,29 +55,29 @@ use crate::shard::message::{Answer, Forward, Listening, Message, Question};
 use crate::shard::slab::Slab;
 use crate::spaces::Spaces;
 
-/// Where a core is in its life. Only ever moves forward.
+/// The lifecycle phase of a core. It only moves forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// Opening partitions; nothing is accepted yet.
+    /// The core is opening partitions, and accepts no connections yet.
     Booting,
-    /// Serving.
+    /// The core is serving requests.
     Serving,
-    /// Nothing new is accepted or read.
+    /// The core is quiesced: it accepts no connections and reads no new requests.
     Quiet,
-    /// Partitions are synced and closed, connections finish.
+    /// Partitions are being synced and closed, and connections are finishing.
     Draining,
-    /// Over.
+    /// The core has shut down.
     Closed,
 }
 
-/// What all cores of a node are told at its start.
+/// The settings that every core of a node receives at startup.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeSettings {
     pub(crate) config: ServerConfig,
     pub(crate) identity: Identity,
-    /// What it signs checkpoints with; a node that has just joined a cluster gets it from there.
+    /// The key for signing checkpoints. A node that has just joined a cluster fetches it from the cluster instead.
     pub(crate) key: Option<NodeKey>,
-    /// If the node belongs to a cluster.
+    /// The member state, if the node belongs to a cluster.
     pub(crate) member: Option<Member>,
     pub(crate) certificates: Certificates,
 }
@@ -90,17 +90,18 @@ pub(crate) struct Shard {
     pub(crate) config: Rc<ServerConfig>,
     pub(crate) identity: Identity,
     key: OnceCell<NodeKey>,
-    /// What the node shows to clients that use TLS.
+    /// The certificates that the node presents to TLS clients.
     pub(crate) certificates: Certificates,
     pub(crate) started: Monotonic,
     pub(crate) metrics: Metrics,
-    /// Bytes of requests in flight.
+    /// The budget for the bytes of requests in flight.
     pub(crate) in_flight: Budget,
-    /// Bytes that were acknowledged from memory and are not written yet, of all partitions.
+    /// The budget, across all partitions, for bytes that were acknowledged with `memory` durability and are not written
+    /// yet.
     pub(crate) unwritten: Budget,
-    /// Bytes of records on their way to sockets.
+    /// The budget for fetched record bytes that are waiting to be sent.
     pub(crate) fetched: Budget,
-    /// Part of these, for readers that go on.
+    /// The part of the `fetched` budget that is used to read ahead for sequential readers.
     pub(crate) ahead: Rc<ReadAhead>,
     pub(crate) catalog: RefCell<Catalog>,
     pub(crate) access: Access,
@@ -108,40 +109,41 @@ pub(crate) struct Shard {
     pub(crate) partitions: Partitions,
     pub(crate) ids: Ids,
     pub(crate) counters: Counters,
-    /// Consumer groups whose positions this core has.
+    /// The coordinator of the consumer groups whose committed offsets this core stores.
     pub(crate) coordinator: Coordinator,
     pub(crate) spaces: Spaces,
-    /// A log was altered: housekeeping need not wait for its time.
+    /// Fires when a log is altered, so that housekeeping runs immediately.
     pub(crate) housekeeping_due: Event,
     pub(crate) connections: RefCell<Slab<Rc<Connection>>>,
     pub(crate) flights: RefCell<Slab<PendingOperation>>,
-    /// Where the cores of the node listen.
+    /// The addresses on which the node's cores listen.
     pub(crate) listening: RefCell<Listening>,
-    /// Bound at boot, until they accept.
+    /// The listeners that were bound at startup, held here until they start accepting.
     pub(crate) listeners: RefCell<Vec<(Port, net::Listener)>>,
-    /// The connections of this core to other nodes, if the node belongs to a cluster.
+    /// This core's connections to other nodes, if the node belongs to a cluster.
     pub(crate) links: Option<Links>,
-    /// What this core knows of the cluster, if the node belongs to one.
+    /// This core's view of the cluster, if the node belongs to one.
     pub(crate) directory: Option<Directory>,
     /// Shard 0 only: the Raft groups of the node.
     cluster: RefCell<Option<Rc<Cluster>>>,
-    /// Of all that the background reads and writes.
+    /// The rate limiter for all background reads and writes.
     pub(crate) pace: Rc<Pace>,
     /// The object store, if the server has one.
     pub(crate) tier: Option<Tier>,
-    /// Shard 0 only: objects of a deleted log are to go.
+    /// Shard 0 only: fires when a deleted log has objects to remove.
     pub(crate) objects_left: Event,
-    /// Shard 0 only: where changes of the catalog wait.
+    /// Shard 0 only: the queue of catalog changes.
     pub(crate) changes: RefCell<Option<Sender<Change>>>,
-    /// Those whose requests are carried out here: all cores, by number, and threads.
+    /// The callers that represent the node's cores, by index. `threads` holds those for requests from other threads.
     pub(crate) cores: Vec<Rc<dyn Caller>>,
     pub(crate) threads: RefCell<HashMap<u64, Rc<Thread>>>,
     lanes: Lanes<Message>,
     calls: RefCell<Slab<OnceSender<Answer>>>,
-    /// Replies that found their lane full. Bounded by the requests that other cores may forward.
+    /// Messages that are queued because their lane was full. Bounded by the number of requests that other cores may
+    /// forward.
     late: RefCell<VecDeque<(usize, Message)>>,
     late_added: Event,
-    /// Something was finished that may have made room.
+    /// Fires when an operation completes that may have freed budget or buffer space.
     pub(crate) relief: Event,
     phase: Cell<Phase>,
     phase_changed: Event,
@@ -205,34 +207,34 @@ impl Shard {
         }
     }
 
-    /// What the node signs checkpoints with.
+    /// Returns the key with which the node signs checkpoints.
     ///
     /// # Panics
-    /// Before the core has booted.
+    /// Panics if the core has not booted yet.
     pub(crate) fn key(&self) -> &NodeKey {
         self.key.get().expect("a core has the key before it opens partitions")
     }
 
-    /// The node signs with this key. Not if it has one.
+    /// Sets the node's signing key, unless it already has one.
     pub(crate) fn take_key(&self, key: NodeKey) {
         self.key.get_or_init(|| key);
     }
 
-    /// The key of the node, if it had one when it was started.
+    /// Returns the node's signing key, if it had one at startup.
     pub(crate) fn own_key(&self) -> Option<&NodeKey> {
         self.key.get()
     }
 
-    /// What this core knows of the cluster.
+    /// Returns this core's view of the cluster.
     ///
     /// # Panics
-    /// If the node belongs to none: what calls this is for members.
+    /// Panics if the node does not belong to a cluster.
     pub(crate) fn directory(&self) -> &Directory {
         self.directory.as_ref().expect("the node belongs to a cluster")
     }
 
-    /// Whether this is a new member that has not applied its own admission yet. Its catalog may still lack the accounts, so it must not
-    /// take the cluster for open.
+    /// Returns whether this is a new member that has not applied its own admission yet. Its catalog may still lack the
+    /// accounts, so it must not assume that the cluster needs no authentication.
     pub(crate) fn is_catching_up(&self) -> bool {
         self.directory.as_ref().is_some_and(|directory| {
             let members = directory.members();
@@ -247,7 +249,7 @@ impl Shard {
         }
     }
 
-    /// The Raft groups of the node, on shard 0 of a member that has opened them.
+    /// Returns the node's Raft groups. Only shard 0 of a cluster member has them, once they are open.
     pub(crate) fn cluster(&self) -> Option<Rc<Cluster>> {
         self.cluster.borrow().clone()
     }
@@ -260,7 +262,7 @@ impl Shard {
         self.phase.get()
     }
 
-    /// Moves on to `phase`, never back.
+    /// Advances to `phase`. Does nothing if the core has already reached it.
     pub(crate) fn advance(&self, phase: Phase) {
         if phase > self.phase.get() {
             self.phase.set(phase);
@@ -283,17 +285,17 @@ impl Shard {
         }
     }
 
-    /// Resolves after something was finished that may have made room.
+    /// Resolves after an operation completes that may have freed budget or buffer space.
     pub(crate) fn relief(&self) -> Listener {
         self.relief.listen()
     }
 
-    /// Something was finished that may have made room.
+    /// Wakes the tasks that wait for budget or buffer space.
     pub(crate) fn relieve(&self) {
         self.relief.notify_all();
     }
 
-    /// Tries `take` now and after each relief, for at most `most`.
+    /// Calls `take` now and whenever budget may have been freed, until it succeeds or `most` has elapsed.
     pub(crate) async fn wait_for(
         &self,
         most: Duration,
@@ -311,8 +313,8 @@ impl Shard {
         }
     }
 
-    /// Sends to another core. If its lane is full the message waits its turn in a queue of this core, so only what is
-    /// bounded elsewhere goes this way: answers, and changes of the catalog.
+    /// Sends a message to another core. If the lane is full, the message waits in a queue on this core. Use this only
+    /// for messages that are bounded elsewhere: responses and catalog changes.
     pub(crate) fn post(&self, to: usize, message: Message) {
         if !self.late.borrow().is_empty() {
             self.late.borrow_mut().push_back((to, message));
@@ -324,11 +326,11 @@ impl Shard {
                 self.late.borrow_mut().push_back((to, message));
                 self.late_added.notify_all();
             }
-            Err(Refused::Closed(_)) => tracing::debug!(to, "a core that has ended gets no answer"),
+            Err(Refused::Closed(_)) => tracing::debug!(to, "dropped a message for a core that has ended"),
         }
     }
 
-    /// Sends what [`Shard::post`] could not, for as long as the core lives.
+    /// Sends the messages that [`Shard::post`] has queued. Runs until the core ends.
     pub(crate) async fn post_late(&self) {
         loop {
             let added = self.late_added.listen();
@@ -338,12 +340,13 @@ impl Shard {
                 continue;
             };
             if self.lanes.send(to, message).await.is_err() {
-                tracing::debug!(to, "a core that has ended gets no answer");
+                tracing::debug!(to, "dropped a message for a core that has ended");
             }
         }
     }
 
-    /// Hands a request to the core that carries it out; its answer will come by itself. Answers `Busy` if the lane is full.
+    /// Forwards a request to the core that executes it. The response arrives asynchronously. Responds with `Busy` if
+    /// the lane is full.
     pub(crate) fn forward(
         &self,
         to: usize,
@@ -360,17 +363,18 @@ impl Shard {
         let operation = self.flights.borrow_mut().remove(number);
         if let Some(PendingOperation::Forwarded(pending)) = operation {
             pending.refuse(if refused.is_full() {
-                busy("the core that owns the partition is behind")
+                busy("the core that owns the partition is overloaded")
             } else {
                 ErrorCode::ShuttingDown.into()
             });
         }
     }
 
-    /// Asks every core the same, this one included, and takes `wanted` from each answer. In order of the cores.
+    /// Sends the same query to every core, including this one, and applies `wanted` to each response. Returns the
+    /// results in core order.
     ///
     /// # Errors
-    /// If one has ended or does not answer within [`CALL_WAIT`].
+    /// Fails if a core has ended or does not respond within [`CALL_WAIT`].
     pub(crate) async fn ask_all<T>(
         self: &Rc<Self>,
         question: Question,
@@ -385,19 +389,19 @@ impl Shard {
                 self.ask(to, question).await
             };
             answer.and_then(wanted).ok_or_else(|| {
-                let text = format!("shard {to} did not answer: try again");
+                let text = format!("shard {to} did not respond: try again");
                 ErrorReply::new(ErrorCode::DeadlineExceeded, text)
             })
         });
         join_all(answers).await.into_iter().collect()
     }
 
-    /// Asks another core. `None` if it has ended or does not answer within [`CALL_WAIT`].
+    /// Sends a query to another core. Returns `None` if it has ended or does not respond within [`CALL_WAIT`].
     pub(crate) async fn ask(&self, to: usize, question: Question) -> Option<Answer> {
         self.ask_within(to, question, CALL_WAIT).await
     }
 
-    /// As [`Shard::ask`], with another deadline.
+    /// Sends a query like [`Shard::ask`], with the timeout `most`.
     pub(crate) async fn ask_within(
         &self,
         to: usize,
@@ -411,7 +415,7 @@ impl Shard {
         let call = self.calls.borrow_mut().insert(sender);
         let question = Box::new(question);
         let exchange = async {
-            self.lanes.send(to, Message::Ask { call, question }).await.ok()?; // Err: it has ended
+            self.lanes.send(to, Message::Ask { call, question }).await.ok()?; // Fails if the core has ended.
             receiver.await.ok()
         };
         let answer = time::timeout(most, exchange).await;
@@ -419,8 +423,9 @@ impl Shard {
         answer.ok().flatten()
     }
 
-    /// Tells another core something that it must not miss, after everything it was told before. The answer may take as
-    /// long as it takes; `Err` when the core has ended. Only for what is bounded elsewhere, as [`Shard::post`].
+    /// Sends another core a message that must not be lost, in order after all earlier ones. The response has no
+    /// timeout, and is an error if the core has ended. As with [`Shard::post`], use this only for messages that are
+    /// bounded elsewhere.
     pub(crate) fn tell(&self, to: usize, question: Question) -> OnceReceiver<Answer> {
         let (sender, receiver) = oneshot();
         let call = self.calls.borrow_mut().insert(sender);
@@ -428,21 +433,21 @@ impl Shard {
         receiver
     }
 
-    /// An answer came.
+    /// Delivers another core's response to the task that waits for it.
     pub(crate) fn answered(&self, call: u64, answer: Answer) {
         let waiting = self.calls.borrow_mut().remove(call);
         if let Some(sender) = waiting {
-            // Err: nobody waits any more.
+            // An error means that the caller has stopped waiting.
             sender.send(answer).ok();
         }
     }
 
-    /// What a connection to a port is granted.
+    /// Returns the protocol limits for a connection to the given port.
     pub(crate) fn protocol_config(&self, port: Port) -> ProtocolConfig {
         let limits = &self.config.limits;
         let mut granted = ProtocolConfig::default();
         if port == Port::Nodes {
-            // One connection has the requests of many clients, some of which wait for new records.
+            // An inter-node connection carries the requests of many clients, some of which wait for new records.
             granted.limits.credit_requests = CREDIT_REQUESTS_MAX;
             return granted;
         }
@@ -464,7 +469,7 @@ impl Shard {
         PartitionSnapshot { is_led, ..owned.snapshot(self.index) }
     }
 
-    /// The numbers of this core.
+    /// Returns the metrics of this core.
     pub(crate) fn snapshot(&self) -> ShardSnapshot {
         let catalog = self.catalog.borrow();
         let partitions = self.partitions.all();
@@ -492,7 +497,7 @@ impl Shard {
         }
     }
 
-    /// The answer to a Hello; the machine fills in what it has agreed on.
+    /// Builds the response to a `Hello`. The protocol state machine fills in the negotiated values.
     pub(crate) fn welcome(&self, port: Port) -> Welcome {
         let (shard, shards) = match port {
             Port::Clients | Port::Kafka | Port::Redis => (self.number(), self.told_to_clients()),
@@ -511,13 +516,13 @@ impl Shard {
         }
     }
 
-    /// The wall clock.
-    #[expect(clippy::unused_self, reason = "a core's clock, also when it is simulated")]
+    /// Returns the wall clock time.
+    #[expect(clippy::unused_self, reason = "the clock belongs to the core, also in a simulation")]
     pub(crate) fn wall(&self) -> Timestamp {
         Timestamp::new(time::unix_us())
     }
 
-    /// An answer of one kind, made now: keeps the callers of [`Response`] short.
+    /// Builds the response to a ping, with the current time. This spares callers from constructing the [`Response`].
     pub(crate) fn pong(&self, token: u64) -> Response {
         Response::Ping(pyralog_wire::message::Pong { token, server_time: self.wall() })
     }
@@ -525,7 +530,7 @@ impl Shard {
 
 #[cfg(test)]
 impl Shard {
-    /// A core of a node that a test runs in a simulated world.
+    /// Creates a core for a test that runs in a simulation.
     pub(crate) fn simulated(lanes: Lanes<Message>, data: crate::config::DataConfig) -> Rc<Self> {
         let config = ServerConfig { shards: lanes.shards(), data, ..ServerConfig::default() };
         let identity = Identity { node_id: 1, cluster_id: 1, created_us: 0 };
@@ -540,7 +545,7 @@ impl Shard {
     }
 }
 
-/// The number of a shard on the wire.
+/// Converts a shard index to its number in the wire protocol.
 pub(crate) fn shard_number(index: usize) -> u16 {
     u16::try_from(index).expect("SHARDS_MAX is far below 65536")
 }

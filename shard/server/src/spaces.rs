@@ -1,7 +1,8 @@
-//! The partitions of key-value spaces that this core leads: carries out what an [`Owner`] decides.
+//! The partitions of key-value spaces that this core leads. This module executes the decisions of an [`Owner`].
 //!
-//! Commands run at once, in the turn of their request. Their replies wait until the [keeper](keeper) has appended what they rest on. If
-//! that fails, or another node leads, the table is dropped and read from the log again: it never runs ahead of the log for long.
+//! Commands run synchronously with their request. Their replies wait until the [keeper](keeper) has appended the
+//! changes that they depend on. If the append fails, or another node becomes the leader, the table is dropped and
+//! reloaded from the log. The table is therefore never ahead of the log for long.
 
 pub(crate) mod blocking;
 mod keeper;
@@ -26,39 +27,40 @@ use crate::service::asking::ask;
 use crate::service::{CoreReply, Payload, PendingRequest, busy};
 use crate::shard::{Phase, Shard};
 
-/// The feature level from which nodes load transactional batches of a space. Older nodes skip them.
+/// The first feature level at which nodes load transactional batches of a key-value space. Older nodes skip them.
 const LEVEL_OF_MARKERS: u32 = 6;
 
-/// The tables of a core.
+/// The key-value tables of a core.
 #[derive(Debug, Default)]
 pub(crate) struct Spaces {
     all: RefCell<BTreeMap<(LogId, PartitionId), Rc<Table>>>,
-    /// Open connections of Redis' clients.
+    /// The number of open Redis client connections.
     pub(crate) connections: Cell<usize>,
 }
 
-/// A partition of a space, for as long as this node leads it in one epoch.
+/// The in-memory table for a partition of a key-value space. It exists while this node leads the partition in one
+/// epoch.
 #[derive(Debug)]
 struct Table {
     owned: Rc<Owned>,
     epoch: Option<Epoch>,
     owner: RefCell<Owner>,
-    /// Requests whose commands wait, or whose replies are in `held`.
+    /// The requests whose commands are blocked, or whose replies are in `held`.
     pending: RefCell<BTreeMap<Ticket, PendingRequest>>,
     next_ticket: Cell<Ticket>,
     held: RefCell<Vec<Answer>>,
-    /// The log has all changes up to this version.
+    /// The version up to which all changes are in the log.
     kept: Cell<u64>,
-    /// Where the records begin that count, once that is known.
+    /// The offset of the first record that is part of the table, once known.
     start: Cell<Option<Offset>>,
-    /// The log has a new flush, and still the records before it.
+    /// Whether the log has a new flush record, and the records before it have not been removed yet.
     is_flushed: Cell<bool>,
-    /// Why it was dropped.
+    /// The reason why the table was dropped.
     end: RefCell<Option<ErrorReply>>,
     changed: Event,
-    /// A command waits for a time.
+    /// Fires when the next deadline of a blocked command changes.
     due: Event,
-    /// Loading has got on, or ended.
+    /// Fires when loading makes progress or ends.
     loaded: Event,
 }
 
@@ -68,7 +70,7 @@ impl Spaces {
         self.all.take();
     }
 
-    /// The numbers of each table, with the name of its space.
+    /// Returns the statistics of each table, with the name of its key-value space.
     pub(crate) fn stats(&self) -> Vec<(String, SpaceStats)> {
         let stats =
             |table: &Rc<Table>| (table.owned.name().to_owned(), table.owner.borrow().stats());
@@ -84,7 +86,8 @@ fn clock() -> Duration {
     time::now().since(Monotonic::ZERO)
 }
 
-/// The table of a partition that this core serves, if its log is a space. A new one begins to load.
+/// Returns the table of a partition that this core serves, if its log is a key-value space. A newly created table
+/// starts loading.
 fn table(shard: &Rc<Shard>, owned: &Rc<Owned>) -> Option<Rc<Table>> {
     let key = (owned.log(), owned.number());
     let known = shard.spaces.all.borrow().get(&key).cloned();
@@ -116,11 +119,11 @@ fn table(shard: &Rc<Shard>, owned: &Rc<Owned>) -> Option<Rc<Table>> {
         loaded,
     });
     shard.spaces.all.borrow_mut().insert(key, Rc::clone(&table));
-    spawn(keeper::run(Rc::clone(shard), Rc::clone(&table))).detach(); // ends when the table is dropped
+    spawn(keeper::run(Rc::clone(shard), Rc::clone(&table))).detach(); // Ends when the table is dropped.
     Some(table)
 }
 
-/// Loads the spaces that this core has begun to serve.
+/// Loads the key-value spaces that this core has started serving.
 pub(crate) fn tick(shard: &Rc<Shard>) {
     let logs: Vec<_> = shard.catalog.borrow().spaces().map(|space| space.log).collect();
     let owned = logs.into_iter().flat_map(|log| shard.partitions.of_log(log));
@@ -129,7 +132,8 @@ pub(crate) fn tick(shard: &Rc<Shard>) {
     }
 }
 
-/// A client reads a partition, which may be one of a space in memory.
+/// Records that a client reads a partition. If it belongs to an in-memory key-value space, the space starts
+/// logging which keys change.
 pub(crate) fn be_watched(shard: &Rc<Shard>, owned: &Rc<Owned>) {
     if shard.serves(owned)
         && let Some(table) = table(shard, owned)
@@ -138,11 +142,11 @@ pub(crate) fn be_watched(shard: &Rc<Shard>, owned: &Rc<Owned>) {
     }
 }
 
-/// Carries out commands for a partition of this core.
+/// Executes key-value commands on a partition of this core.
 pub(crate) fn answer(pending: PendingRequest, owned: &Rc<Owned>, asked: AskSpace, commands: &[u8]) {
     let Some(table) = table(pending.shard(), owned) else {
         let text =
-            format!("{} is a log, and no space: `pyralog kv create` makes one", owned.name());
+            format!("{} is a log, not a key-value space: create a space with `pyralog kv create`", owned.name());
         return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
     };
     if !table.owner.borrow().is_loading() {
@@ -151,13 +155,14 @@ pub(crate) fn answer(pending: PendingRequest, owned: &Rc<Owned>, asked: AskSpace
     let commands = commands.to_vec();
     let waiting = async move {
         match Box::pin(keeper::until_settled(pending.shard(), &table, &commands)).await {
-            // Its client may have gone meanwhile, and is to take no element. One that is still there asks again.
-            Ok(true) if asked.client != 0 => pending.refuse(busy("the space was loading")),
+            // The client may have disconnected during loading, and must not pop an element then. A connected client
+            // retries.
+            Ok(true) if asked.client != 0 => pending.refuse(busy("the key-value space was loading")),
             Ok(_) => table.run(pending, asked, &commands),
             Err(error) => pending.refuse(error),
         }
     };
-    spawn(waiting).detach(); // holds its request
+    spawn(waiting).detach(); // The task owns the request.
 }
 
 impl Table {
@@ -165,7 +170,7 @@ impl Table {
         self.kept.get() < u64::MAX
     }
 
-    /// Returns whether a request was given up.
+    /// Returns whether a request was cancelled.
     fn has_gone(&self, ticket: Ticket) -> bool {
         self.pending.borrow().get(&ticket).is_none_or(PendingRequest::is_leaving)
     }
@@ -180,7 +185,7 @@ impl Table {
             })
     }
 
-    /// Ends it. All that wait get this error.
+    /// Drops the table, and fails all waiting requests with `error`.
     fn drop_for(&self, shard: &Shard, error: ErrorReply) {
         if self.end.borrow().is_some() {
             return;
@@ -193,7 +198,7 @@ impl Table {
         [&self.changed, &self.due, &self.loaded].into_iter().for_each(Event::notify_all);
     }
 
-    /// Has the owner do something, and passes on what comes of it.
+    /// Runs `work` on the `Owner`, and dispatches the resulting changes, replies and published messages.
     fn step<R>(&self, shard: &Rc<Shard>, work: impl FnOnce(&mut Owner) -> R) -> R {
         let began = time::now();
         let mut owner = self.owner.borrow_mut();
@@ -217,7 +222,7 @@ impl Table {
             self.pass_on(answer);
         }
         if !published.is_empty() {
-            spawn(publish(Rc::clone(shard), self.owned.log(), published)).detach(); // ends with its requests
+            spawn(publish(Rc::clone(shard), self.owned.log(), published)).detach(); // Ends with its requests.
         }
         result
     }
@@ -229,7 +234,7 @@ impl Table {
         self.step(&shard, |owner| owner.run(ticket, asked, commands, &|it| self.has_gone(it)));
     }
 
-    /// Answers a request, as soon as the log has what that rests on.
+    /// Responds to a request as soon as the changes that its reply depends on are in the log.
     fn pass_on(&self, answer: Answer) {
         if answer.version > self.kept.get() {
             return self.held.borrow_mut().push(answer);
@@ -237,7 +242,7 @@ impl Table {
         if self.epoch.is_none() || answer.version == 0 {
             return self.send(answer);
         }
-        // Nothing was appended for it, so nothing says that this node still leads.
+        // This reply needed no append, so nothing has proven that this node still leads.
         let (Some(pending), owned) =
             (self.pending.borrow_mut().remove(&answer.ticket), Rc::clone(&self.owned))
         else {
@@ -247,7 +252,7 @@ impl Table {
             let confirmed = newness::confirm(&pending, &owned).await;
             pending.answer(confirmed.map(|()| reply(answer)));
         };
-        spawn(confirming).detach(); // holds its request
+        spawn(confirming).detach(); // The task owns the request.
     }
 
     fn send(&self, answer: Answer) {
@@ -257,7 +262,7 @@ impl Table {
         }
     }
 
-    /// The log has all changes up to a version.
+    /// Records that all changes up to `version` are in the log, and sends the replies that waited for them.
     fn keep(&self, version: u64) {
         self.kept.set(self.kept.get().max(version));
         let ready: Vec<_> =
@@ -276,7 +281,8 @@ fn reply(answer: Answer) -> CoreReply {
     }
 }
 
-/// Brings what a script or an event has published to the partition that has the channels. As in Redis, a message may get lost.
+/// Delivers messages that a script or an event has published to the partition that holds the channels. As in Redis, a
+/// message may be lost.
 async fn publish(shard: Rc<Shard>, log: LogId, mut commands: Vec<u8>) {
     let asked =
         AskSpace { log, partition: PartitionId::ZERO, client: 0, may_write: true, is_resp3: false };

@@ -1,4 +1,4 @@
-//! The command line.
+//! The command-line arguments of the simulator.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -8,106 +8,106 @@ use clap::Parser;
 use pyralog_sim::protocols::Workload;
 use pyralog_sim::scenario::{Fault, Scenario};
 
-/// Runs Pyralog's server, storage and client in simulated worlds, each from one seed, under faults, and judges what
-/// came of it.
+/// Runs Pyralog's server, storage and client in deterministic simulations with injected faults, and checks the results.
 ///
-/// With --seed it runs one world and says what happened in it; with --seeds or --minutes it runs many. A world that
-/// fails is made smaller, and its last line is the command that shows it again.
+/// Each simulation is determined by one seed. With --seed it runs one simulation and reports what happened. With
+/// --seeds or --minutes it runs many. A failing simulation is shrunk, and the last line of its report is the command
+/// that reproduces it.
 ///
-/// Exit codes: 0 nothing is wrong, 1 an oracle objects, 2 the command could not be carried out.
+/// Exit codes: 0 all checks passed, 1 an oracle found a violation, 2 the command could not be executed.
 #[derive(Debug, Parser)]
 #[command(name = "pyralog-sim", version, max_term_width = 100)]
-#[command(after_help = "Examples:\n  \
-    pyralog-sim --seeds 1000                     a thousand worlds from seed 0 on\n  \
-    pyralog-sim --minutes 60 --from 1000000      an hour of them, from another seed on\n  \
-    pyralog-sim --seed 42 --timeline 42.json     one world, to be looked at in ui.perfetto.dev\n  \
-    pyralog-sim --seed 42 --faults Kill,NetCut   the same world with these faults only")]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
+#[command(after_help = "Examples:\n  pyralog-sim --seeds 1000                     run 1000 simulations, starting at \
+     seed 0\n  pyralog-sim --minutes 60 --from 1000000      run for an hour, starting at another \
+     seed\n  pyralog-sim --seed 42 --timeline 42.json     run one, and write a trace for \
+     ui.perfetto.dev\n  pyralog-sim --seed 42 --faults Kill,NetCut   run the same seed with only \
+     these faults")]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub(crate) struct Args {
-    /// Run this one world.
+    /// Run one simulation with this seed.
     #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "minutes", "from"])]
     seed: Option<u64>,
-    /// Run so many worlds.
+    /// Run this many simulations.
     #[arg(long, value_name = "N", conflicts_with = "minutes")]
     seeds: Option<u64>,
-    /// Run worlds for so long.
+    /// Run simulations for this many minutes.
     #[arg(long, value_name = "N")]
     minutes: Option<u64>,
-    /// The first seed of many.
+    /// The first seed when running many simulations.
     #[arg(long, value_name = "SEED", default_value_t = 0)]
     pub(crate) from: u64,
-    /// Threads to run worlds on; each world has one. All cores unless given.
+    /// The number of threads; each simulation uses one. Defaults to the number of CPUs.
     #[arg(long, value_name = "N")]
     threads: Option<NonZeroUsize>,
-    /// Stop after so many worlds that fail.
+    /// Stop after this many failing simulations.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) failures: usize,
-    /// Do not make what fails smaller.
+    /// Do not shrink failing simulations.
     #[arg(long)]
     pub(crate) no_shrink: bool,
-    /// Let only these faults strike, of those that the seed has; `none` for none.
+    /// Of the faults that the seed selects, inject only these; `none` disables all.
     #[arg(long, value_name = "FAULT,…", value_delimiter = ',')]
     faults: Option<Vec<String>>,
-    /// Let only these faults strike, whatever the seed has.
+    /// Inject exactly these kinds of faults, regardless of the seed.
     #[arg(long, value_name = "FAULT,…", value_delimiter = ',', conflicts_with = "faults")]
     force_faults: Option<Vec<Fault>>,
-    /// So many clients at most.
+    /// The maximum number of clients.
     #[arg(long, value_name = "N")]
     clients: Option<usize>,
-    /// Replicas of one partition under a scripted leader.
+    /// Simulate the replicas of one partition with a scripted leader.
     #[arg(long, conflicts_with = "servers")]
     replicas: bool,
-    /// Members of one Raft group.
+    /// Simulate the members of one Raft group.
     #[arg(long, conflicts_with_all = ["replicas", "servers"])]
     groups: bool,
-    /// Servers that are the nodes of one cluster.
+    /// Simulate servers that form one cluster.
     #[arg(long, conflicts_with_all = ["replicas", "groups", "servers"])]
     cluster: bool,
-    /// A cluster with Kafka and Redis clients.
+    /// Simulate a cluster with Kafka and Redis clients.
     #[arg(long, conflicts_with_all = ["replicas", "groups", "cluster", "servers"])]
     protocols: bool,
-    /// Run these workloads, whatever the seed has.
+    /// Run these workloads, regardless of the seed.
     #[arg(long, value_name = "WORKLOAD,…", value_delimiter = ',', requires = "protocols")]
     workloads: Option<Vec<Workload>>,
-    /// So many servers, each a database of its own.
+    /// Simulate this many servers, each an independent database.
     #[arg(long, value_name = "N")]
     servers: Option<usize>,
-    /// So many shards of each server's first life.
+    /// The number of shards of each server at its first start.
     #[arg(long, value_name = "N")]
     shards: Option<usize>,
-    /// Only these of the seed's logs, by name, with so many partitions: log-0:1,log-2:3.
+    /// Keep only these of the seed's logs, with the given partition counts: log-0:1,log-2:3.
     #[arg(long, value_name = "LOG:N,…", value_delimiter = ',')]
     logs: Option<Vec<String>>,
-    /// No creation, change and deletion of logs.
+    /// Do not create, alter or delete logs during the run.
     #[arg(long)]
     no_churn: bool,
-    /// No requests for ids.
+    /// Do not request ids.
     #[arg(long)]
     no_ids: bool,
-    /// Only these of the seed's counters, by name; `none` for none.
+    /// Keep only these of the seed's counters, by name; `none` removes all.
     #[arg(long, value_name = "COUNTER,…", value_delimiter = ',')]
     counters: Option<Vec<String>>,
-    /// So many milliseconds of faults.
+    /// Inject faults for this many milliseconds.
     #[arg(long, value_name = "MS")]
     safety_ms: Option<u64>,
-    /// Print everything that happened in the one world.
+    /// Print every event of the simulation.
     #[arg(long, requires = "seed")]
     pub(crate) trace: bool,
-    /// Print what the clients saw in the one world.
+    /// Print the history that the clients observed.
     #[arg(long, requires = "seed")]
     pub(crate) history: bool,
-    /// Write the trace of the one world to a file that <https://ui.perfetto.dev> opens.
+    /// Write the trace of the simulation to a file for <https://ui.perfetto.dev>.
     #[arg(long, value_name = "FILE", requires = "seed")]
     pub(crate) timeline: Option<PathBuf>,
 }
 
 impl Args {
-    /// The one seed, if it is one.
+    /// Returns the seed, if a single simulation was requested.
     pub(crate) fn single(&self) -> Option<u64> {
         self.seed
     }
 
-    /// How many worlds; `None` without a number.
+    /// Returns the number of simulations, or `None` if only the time is limited.
     pub(crate) fn count(&self) -> Option<u64> {
         match (self.seeds, self.minutes) {
             (Some(seeds), _) => Some(seeds),
@@ -116,21 +116,21 @@ impl Args {
         }
     }
 
-    /// For how long.
+    /// Returns the time limit, if there is one.
     pub(crate) fn time(&self) -> Option<Duration> {
         self.minutes.map(|minutes| Duration::from_secs(minutes.saturating_mul(60)))
     }
 
-    /// Threads.
+    /// Returns the number of threads to use.
     pub(crate) fn threads(&self) -> usize {
         let all = || std::thread::available_parallelism();
         self.threads.map_or_else(|| all().map_or(1, NonZeroUsize::get), NonZeroUsize::get)
     }
 
-    /// What `seed` means under these flags.
+    /// Returns the scenario for `seed`, with these flags applied.
     ///
     /// # Errors
-    /// A sentence, if a flag names what is not there.
+    /// Returns a message if a flag names a fault, log or counter that does not exist.
     pub(crate) fn scenario(&self, seed: u64) -> Result<Scenario, String> {
         let mut scenario = match self.servers {
             _ if self.replicas => Scenario::of_replicas(seed),
@@ -182,7 +182,7 @@ fn narrow_logs(scenario: &mut Scenario, wanted: &[String]) -> Result<(), String>
         let (name, partitions) = text.split_once(':').unwrap_or((text, ""));
         let Some(mut log) = scenario.logs.iter().find(|log| log.name == name).cloned() else {
             let there: Vec<_> = scenario.logs.iter().map(|log| log.name.as_str()).collect();
-            return Err(format!("seed {} has no {name:?}, but {there:?}", scenario.seed));
+            return Err(format!("seed {} has no {name:?}; it has {there:?}", scenario.seed));
         };
         if !partitions.is_empty() {
             log.config.partitions = partitions
@@ -200,7 +200,7 @@ fn narrow_counters(scenario: &mut Scenario, wanted: &[String]) -> Result<(), Str
     let wanted = || wanted.iter().filter(|name| !name.eq_ignore_ascii_case("none"));
     let there: Vec<_> = scenario.counters.iter().map(|counter| counter.name.clone()).collect();
     if let Some(name) = wanted().find(|name| !there.contains(name)) {
-        return Err(format!("seed {} has no {name:?}, but {there:?}", scenario.seed));
+        return Err(format!("seed {} has no {name:?}; it has {there:?}", scenario.seed));
     }
     scenario.counters.retain(|counter| wanted().any(|name| *name == counter.name));
     Ok(())

@@ -1,14 +1,15 @@
-//! The client that ships, in a simulated world, with a journal of everything that it asks and is answered.
+//! The production client inside a simulation, with a journal of all its requests and responses.
 //!
 //! ```text
 //! workload --> pyralog_client --(host)--> tasks, time, sockets of a simulated core
 //!                    \--(every request and its end)--> journal --> history
 //! ```
 //!
-//! A workload calls the shipped client and need not report anything. [`Producer`] and [`Reader`] add what the wire does not show:
-//! which records are made, and that a program is told what the server has said.
+//! A workload calls the production client, and does not need to report anything. [`Producer`] and [`Reader`] add two
+//! things that the wire does not show: which records are generated, and that the application receives the same result
+//! as the server sent.
 //!
-//! Nothing here draws entropy or looks at a clock other than the core's, so a seed repeats a run.
+//! This module uses no entropy and no clock except the core's, so a seed reproduces a run.
 
 mod host;
 mod journal;
@@ -38,18 +39,18 @@ use crate::history::{History, RecordId};
 use host::{CoreHost, Tasks};
 use journal::Journal;
 
-/// Who a client is, and what its random choices repeat from.
+/// The identity of a simulated client, and the seed for its random choices.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Its number in the history. No two clients of a history have the same, because the records of a client are counted.
+    /// The client's number in the history. It must be unique within a history, because records are numbered per client.
     pub number: u32,
-    /// Seed of its records.
+    /// The seed for the client's records.
     pub seed: u64,
-    /// Its login.
+    /// The client's credentials.
     pub security: Security,
 }
 
-/// A client of one database: cheap to clone, shared by all tasks of one core.
+/// A client of one database. It is cheap to clone, and all tasks of one core share it.
 #[derive(Clone, Debug)]
 pub struct SimClient {
     inner: Client,
@@ -58,7 +59,7 @@ pub struct SimClient {
 
 struct Shared {
     number: u32,
-    /// Where servers of the database are.
+    /// The addresses of the database's servers.
     addresses: Vec<String>,
     security: Security,
     journal: Rc<Journal>,
@@ -81,10 +82,10 @@ impl Deref for SimClient {
 }
 
 impl SimClient {
-    /// Connects to the database at `addresses`; what happens goes into `history`.
+    /// Connects to the database at `addresses`, and records all events in `history`.
     ///
     /// # Errors
-    /// As [`Client::connect`].
+    /// Fails in the same cases as [`Client::connect`].
     pub async fn connect(
         addresses: &[SocketAddr],
         config: ClientConfig,
@@ -113,19 +114,20 @@ impl SimClient {
         Ok(Self { inner, shared })
     }
 
-    /// The same client with connections of its own, all of which end when `tasks` are dropped, as with the death of a process.
+    /// Returns a copy of this client with its own connections. They all close when `tasks` is dropped, as if the
+    /// process had died.
     async fn mortal(&self, tasks: &Tasks) -> Result<Self, ClientError> {
         Self::start(Rc::clone(&self.shared), self.config().clone(), Some(tasks)).await
     }
 
-    /// The identity of a record that nobody has made before.
+    /// Returns a new, unique record id.
     fn new_record(&self) -> RecordId {
         let sequence = self.shared.records.get();
         self.shared.records.set(sequence + 1);
         RecordId { client: self.shared.number, sequence }
     }
 
-    /// A generator of its own for a part of the client.
+    /// Returns an independent random number generator for a component of the client.
     fn fork_rng(&self) -> Rng {
         self.shared.rng.borrow_mut().fork()
     }

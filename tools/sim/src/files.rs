@@ -1,8 +1,8 @@
-//! The files of a data directory, class by class: which faults each must survive, and which it must only detect.
+//! The classes of files in a data directory, and which faults each class must survive or only detect.
 //!
-//! *Survive*: nothing that was promised is lost, and the server goes on or says what failed. *Detect*: data may be lost,
-//! but only with a report, and wrong bytes are never served. A fault that a class neither survives nor detects cannot
-//! strike it here: the last column says why that is fair.
+//! *Survive* means that no guaranteed data is lost, and the server continues or reports what failed. *Detect* means
+//! that data may be lost, but the loss is reported and incorrect bytes are never served. A fault that a class neither
+//! survives nor detects is not injected into it, and `why` gives the justification.
 
 use std::path::Path;
 
@@ -10,14 +10,14 @@ use pyralog_runtime::sim::DiskFault;
 
 use crate::history::{Place, Target};
 
-/// What a fault may do to a class of files.
+/// The guarantee that a class of files must give under a fault.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Duty {
-    /// Nothing promised is lost.
+    /// No guaranteed data is lost.
     Survive,
-    /// What is lost is reported.
+    /// Any loss is reported.
     Detect,
-    /// It does not happen here.
+    /// The fault is not injected into this class.
     Exempt,
 }
 
@@ -26,40 +26,40 @@ pub enum Duty {
 pub struct FileClass {
     /// Its name.
     pub name: &'static str,
-    /// Whether a path inside the data directory belongs to it.
+    /// Returns whether a path inside the data directory belongs to this class.
     matches: fn(&Path) -> bool,
-    /// What bit rot, lost writes and misdirected writes may do.
+    /// The guarantee under bit rot, lost writes and misdirected writes.
     pub silent: Duty,
-    /// Why so.
+    /// The justification for that guarantee.
     pub why: &'static str,
 }
 
-/// Faults that announce themselves (errors, short transfers, full disks, slow ones) and crashes: every class survives
-/// them. Faults that do not are below. The first class that matches is the file's.
+/// The file classes, with their guarantees under silent faults. Every class must survive crashes and visible faults:
+/// errors, short transfers, and full or slow disks. A file belongs to the first class that matches.
 pub const CLASSES: [FileClass; 16] = [
     FileClass {
         name: "index",
         matches: |path| has_extension(path, "idx"),
         silent: Duty::Survive,
-        why: "advisory: rebuilt from its segment when missing or wrong",
+        why: "advisory: rebuilt from its segment when missing or invalid",
     },
     FileClass {
         name: "root of a segment",
         matches: |path| has_extension(path, "root"),
         silent: Duty::Survive,
-        why: "advisory: made again from the tree when missing or wrong",
+        why: "advisory: rebuilt from the Merkle tree when missing or invalid",
     },
     FileClass {
         name: "recycled segment",
         matches: |path| under(path, "recycle"),
         silent: Duty::Survive,
-        why: "holds nothing: whatever is in it is of another generation",
+        why: "holds no data: its contents belong to another generation",
     },
     FileClass {
         name: "catalog",
         matches: |path| under(path, "catalog"),
         silent: Duty::Detect,
-        why: "the server refuses to start and names the folder to restore",
+        why: "the server refuses to start and names the directory to restore",
     },
     FileClass {
         name: "segment",
@@ -67,73 +67,74 @@ pub const CLASSES: [FileClass; 16] = [
             has_extension(path, "seg") || named(path, "next.tmp") || named(path, "swap.tmp")
         },
         silent: Duty::Detect,
-        why: "damaged ranges are quarantined, reported and refused",
+        why: "corrupt ranges are quarantined and reported, and reads of them fail",
     },
     FileClass {
         name: "checkpoint",
         matches: |path| named(path, "checkpoint"),
         silent: Duty::Detect,
-        why: "checked by its own checksum; what it vouched for is scanned again",
+        why: "protected by its own checksum; the data that it covered is scanned again",
     },
     FileClass {
         name: "manifest",
         matches: |path| named(path, "manifest"),
         silent: Duty::Survive,
-        why: "holds its content twice, and one sound copy is enough",
+        why: "stores two copies of its content, and one intact copy is enough",
     },
     FileClass {
         name: "tree",
         matches: |path| named(path, "tree"),
         silent: Duty::Survive,
-        why: "made again from the segments where it is short or wrong",
+        why: "rebuilt from the segments where it is truncated or invalid",
     },
     FileClass {
         name: "state of a tree",
         matches: |path| named(path, "tree.state"),
         silent: Duty::Detect,
-        why: "checked by its own checksum; the tree stops with an alarm and nothing is proven any more",
+        why: "protected by its own checksum; the tree stops with an alarm and serves no more proofs",
     },
     FileClass {
         name: "node key",
         matches: |path| under(path, "keys"),
         silent: Duty::Exempt,
-        why: "a backup of it is what the documentation asks for",
+        why: "the documentation tells operators to back it up",
     },
     FileClass {
         name: "node file",
         matches: |path| named(path, "node.toml"),
         silent: Duty::Detect,
-        why: "the server refuses to start and says that it is damaged",
+        why: "the server refuses to start and reports the corruption",
     },
     FileClass {
         name: "mark of ids",
         matches: |path| under(path, "scarab") && named(path, "sidecar"),
         silent: Duty::Detect,
-        why: "checked by its own checksum; the core deals no ids and takes no records until somebody answers for them",
+        why: "protected by its own checksum; the core issues no ids and accepts no records until \
+             an operator intervenes",
     },
     FileClass {
         name: "sidecar of a counter",
         matches: |path| under(path, "obelisk") && named(path, "sidecar"),
         silent: Duty::Detect,
-        why: "checked by its own checksum; the counter is refused until it is raised",
+        why: "protected by its own checksum; the counter rejects requests until it is raised",
     },
     FileClass {
         name: "length",
         matches: |path| has_extension(path, "obelisk"),
         silent: Duty::Survive,
-        why: "has no bytes that could change; one that comes back shorter is known by its sidecar",
+        why: "has no content that could change; its sidecar detects a shortened file",
     },
     FileClass {
         name: "lock",
         matches: |path| named(path, "lock"),
         silent: Duty::Survive,
-        why: "its content is only shown to people",
+        why: "its content is only informational",
     },
     FileClass {
         name: "staged or set aside",
         matches: |_| true,
         silent: Duty::Exempt,
-        why: "files on their way to another name, and copies that nobody reads",
+        why: "temporary files that await a rename, and copies that are never read",
     },
 ];
 
@@ -149,25 +150,25 @@ fn under(path: &Path, folder: &str) -> bool {
     path.components().any(|part| part.as_os_str() == folder)
 }
 
-/// The class of a file.
+/// Returns the class of a file.
 #[must_use]
 pub fn class(path: &Path) -> &'static FileClass {
     CLASSES.iter().find(|class| (class.matches)(path)).unwrap_or(&CLASSES[CLASSES.len() - 1])
 }
 
-/// Whether nobody is told of a fault when it strikes.
+/// Returns whether a fault occurs without any error being reported.
 #[must_use]
 pub fn is_silent(fault: DiskFault) -> bool {
     matches!(fault, DiskFault::BitRot | DiskFault::Misdirected | DiskFault::LostWrite)
 }
 
-/// Whether `fault` may strike `path`.
+/// Returns whether `fault` may be injected into `path`.
 #[must_use]
 pub fn may_strike(path: &Path, fault: DiskFault) -> bool {
     !is_silent(fault) || class(path).silent != Duty::Exempt
 }
 
-/// Whose file it is.
+/// Returns the component that a file belongs to.
 #[must_use]
 pub fn target(path: &Path) -> Target {
     if under(path, "catalog") {
@@ -189,15 +190,15 @@ pub fn target(path: &Path) -> Target {
     place.map_or(Target::Other, Target::Partition)
 }
 
-/// One bit has flipped.
+/// The name of the fault that flips one bit.
 pub const ROT: &str = "bit rot";
-/// Up to a page reads as something else.
+/// The name of the fault that corrupts up to one page.
 pub const WIDE_ROT: &str = "rotten sectors";
 
-/// A file is as it was long before.
+/// The name of the fault that reverts a file to a much older version.
 pub const OLD_FILE: &str = "an old file";
 
-/// The name of a fault.
+/// Returns the name of a fault.
 #[must_use]
 pub fn name(fault: DiskFault) -> &'static str {
     match fault {

@@ -1,12 +1,13 @@
-//! The objects of deleted logs: noted before the files go, deleted in the background, forgotten when they are gone.
+//! Background removal of a deleted log's objects from the object store.
 //!
-//! A deleted log has no partition that could delete its objects, and the store may be away. So shard 0 makes an empty file
-//! `tier/<log id>.deleted` in the data directory before the log goes, and a task of it works these off: it lists what lies
-//! below the name of the log and deletes it. The note goes when nothing was there for [`OBJECTS_LATE_MAX`]: an upload that was
-//! on its way when the log was deleted cannot be called back. It may be broken off anywhere and begins again.
+//! A deleted log has no partition left to delete its objects, and the store may be unavailable. Before the log is
+//! removed, shard 0 therefore creates the empty marker file `tier/<log id>.deleted` in the data directory. A task on
+//! shard 0 processes the markers: it lists the objects under the log's prefix and deletes them. It removes a marker
+//! only after the prefix has been empty for [`OBJECTS_LATE_MAX`], because an upload that was in flight during the
+//! deletion cannot be cancelled. The cleanup can be interrupted at any point, and then starts over.
 //!
-//! The folder is made by the first start with a store. A later start without one keeps notes there for the next start with
-//! it.
+//! The first start with an object store creates the `tier` directory. A later run without a store still writes markers
+//! there, for the next run that has one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,7 +29,7 @@ fn folder(data: &Path) -> PathBuf {
     data.join(TIER_FOLDER)
 }
 
-/// Notes that a log is deleted, if the server has or had an object store.
+/// Writes the marker file for a deleted log, if the server has or once had an object store.
 pub(crate) async fn note(shard: &Shard, log: LogId) {
     if let Err(error) = try_note(shard, log).await {
         tracing::warn!(log = log.get(), %error, "objects of a deleted log may be left in the object store");
@@ -41,28 +42,30 @@ async fn try_note(shard: &Shard, log: LogId) -> Result<(), IoError> {
     if shard.tier.is_some() {
         file::create_dir_all(&folder).await?;
     } else if !file::exists(&folder).await? {
-        return Ok(()); // There was never a store, so nothing of it is there.
+        return Ok(()); // The server never had an object store, so the log has no objects.
     }
     file::write_small_atomic(folder.join(format!("{log}{ENDING}")), Vec::new()).await
 }
 
-/// Removes the folder of a log that a deletion has left behind, and notes that its objects may be left, too.
+/// Removes the directory that an incomplete log deletion left behind, after writing a marker because its objects may
+/// remain too.
 pub(crate) async fn remove_folder(shard: &Shard, log: LogId, folder: &Path) -> Result<(), IoError> {
     try_note(shard, log).await?;
     file::remove_dir_all(folder).await
 }
 
-/// Starts to work the notes off, on shard 0, for as long as the core lives.
+/// Starts the task that processes the marker files. It runs on shard 0 until the core ends.
 pub(crate) fn start(shard: &Rc<Shard>) {
     let shard = Rc::clone(shard);
-    spawn_into(Class::Background, async move { run(&shard).await }).detach(); // ends with the core
+    spawn_into(Class::Background, async move { run(&shard).await }).detach(); // Ends with the core.
 }
 
 async fn run(shard: &Shard) {
     let (DataConfig::Dir(data), Some(tier)) = (&shard.config.data, &shard.tier) else { return };
     let folder = folder(data);
     if let Err(error) = file::create_dir_all(&folder).await {
-        tracing::warn!(%error, "deletions while there is no object store will not be noted");
+        tracing::warn!(%error, "cannot create the tier directory: logs deleted while no object store is configured \
+             will leave their objects behind");
     }
     let pause = OBJECTS_RETRY_AFTER.min(shard.config.housekeeping.interval);
     let mut work = Work { tier, folder: &folder, empty_since: BTreeMap::new() };
@@ -76,16 +79,16 @@ async fn run(shard: &Shard) {
     }
 }
 
-/// What is worked off.
+/// The state of the task that deletes the objects of deleted logs.
 struct Work<'a> {
     tier: &'a Tier,
     folder: &'a Path,
-    /// Since when nothing was found of a log.
+    /// For each log id, the time since which no objects have been found.
     empty_since: BTreeMap<u64, Monotonic>,
 }
 
 impl Work<'_> {
-    /// Deletes what it can. Whether nothing is left.
+    /// Runs one cleanup pass over all markers. Returns whether no marker remains.
     async fn round(&mut self) -> bool {
         let entries = match file::exists(self.folder).await {
             Ok(false) => return true,
@@ -97,8 +100,8 @@ impl Work<'_> {
                 continue;
             };
             if self.is_empty(log).await {
-                tracing::info!(log, "a deleted log has no objects any more");
-                // Err: the next start looks once more, and finds none.
+                tracing::info!(log, "all objects of a deleted log have been removed");
+                // If this fails, the next start checks the log again and finds no objects.
                 file::remove_file(self.folder.join(&entry.name)).await.ok();
                 self.empty_since.remove(&log);
             } else {
@@ -108,7 +111,8 @@ impl Work<'_> {
         is_done
     }
 
-    /// Deletes the objects of a log. Whether there were none for so long that none can come any more.
+    /// Deletes the objects of a log. Returns whether it has had none for `OBJECTS_LATE_MAX`, so that no late upload can
+    /// arrive.
     async fn is_empty(&mut self, log: u64) -> bool {
         match self.tier.delete_log(LogId::new(log)).await {
             Ok(0) => {
@@ -116,10 +120,10 @@ impl Work<'_> {
                 return time::now().since(since) >= OBJECTS_LATE_MAX;
             }
             Ok(objects) => {
-                tracing::info!(log, objects, "the objects of a deleted log were deleted");
+                tracing::info!(log, objects, "removed objects of a deleted log");
             }
             Err(error) => {
-                tracing::warn!(log, %error, "the objects of a deleted log are still there");
+                tracing::warn!(log, %error, "cannot remove the objects of a deleted log");
             }
         }
         self.empty_since.remove(&log);

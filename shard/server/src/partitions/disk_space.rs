@@ -1,8 +1,8 @@
-//! A full disk, as operators and other programs meet it: told once when it begins and once when it ends, and with a reserve.
+//! Handling of a full disk: logs the start and the end of the condition once each, and maintains a disk space reserve.
 //!
-//! A partition that finds no space tries again every second. A core notes the last of these, and tells shard 0 when the first
-//! has come and when there was none for a while; shard 0 logs both for the node. The same state is in `/status`, the metrics and
-//! the readiness.
+//! A partition that runs out of disk space retries every second. Each core records its latest failure, and notifies
+//! shard 0 at the first failure and again once failures have stopped for a while. Shard 0 logs both events for the
+//! node. The same state appears in `/status`, the metrics and the readiness check.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -25,36 +25,36 @@ use crate::partitions::recycle_folder;
 use crate::shard::message::Question;
 use crate::shard::{Phase, Shard};
 
-/// How often a core looks whether there is space again.
+/// The interval at which a core checks whether disk space is available again.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long no partition has found a lack of space before it is over: three of their tries.
+/// The time without a failure after which the shortage counts as over: three retry intervals of a partition.
 const QUIET: Duration = NO_SPACE_RETRY_AFTER.saturating_mul(3);
 
-/// Whether partitions refuse appends because their files cannot grow or cannot be opened.
+/// Tracks whether partitions reject appends because their files cannot grow or cannot be opened.
 #[derive(Debug, Default)]
 pub(crate) struct Space {
-    /// Why, and when a partition of this core last found it so.
+    /// The cause and the time of the latest such failure on this core.
     starved: Cell<Option<(Fault, Monotonic)>>,
     began: Event,
-    /// Shard 0 only: the cores whose partitions do.
+    /// Shard 0 only: the cores whose partitions reject appends.
     cores: RefCell<BTreeSet<usize>>,
 }
 
 impl Space {
-    /// A partition of this core found no space.
+    /// Records that a partition of this core could not grow or open a file.
     pub(crate) fn starve(&self, fault: Fault, now: Monotonic) {
         if self.starved.replace(Some((fault, now))).is_none() {
             self.began.notify_all();
         }
     }
 
-    /// Why appends to partitions of this core are refused for now, and what to do.
+    /// Returns the cause and the remedy, if partitions of this core currently reject appends.
     pub(crate) fn problem(&self) -> Option<&'static str> {
         self.starved.get().map(|(fault, _)| fault.remedy())
     }
 
-    /// Shard 0: a core's appends are refused from now on, or no more.
+    /// Records on shard 0 that a core has started (`Some`) or stopped (`None`) rejecting appends.
     pub(crate) fn heard(&self, core: usize, fault: Option<Fault>) {
         let mut cores = self.cores.borrow_mut();
         let was_starved = !cores.is_empty();
@@ -72,7 +72,7 @@ impl Space {
     }
 }
 
-/// Tells shard 0 when appends to this core's partitions begin to be refused and when that is over. Ends when the core is quiet.
+/// Notifies shard 0 when this core's partitions start and stop rejecting appends. Ends when the core is quiesced.
 pub(crate) async fn watch(shard: Rc<Shard>) {
     while shard.phase() < Phase::Quiet {
         let began = shard.partitions.space.began.listen();
@@ -94,12 +94,12 @@ fn tell(shard: &Shard, fault: Option<Fault>) {
     if shard.index == CATALOG_SHARD {
         shard.partitions.space.heard(shard.index, fault);
     } else {
-        // The answer says nothing.
+        // The response carries no information.
         drop(shard.tell(CATALOG_SHARD, Question::Starved(shard.index, fault)));
     }
 }
 
-/// Whether no partition has found it so for a while, and there is space if that was missing.
+/// Returns whether no partition has failed for a while and, if the disk was full, it has free space again.
 async fn is_over(shard: &Shard) -> bool {
     let Some((fault, last)) = shard.partitions.space.starved.get() else { return true };
     if time::now().since(last) < QUIET {
@@ -109,22 +109,23 @@ async fn is_over(shard: &Shard) -> bool {
     fault.kind != IoErrorKind::NoSpace || has_room(&recycle).await
 }
 
-/// Whether partitions of any core refuse appends, or the disk is nearly full. For shard 0.
+/// Returns whether partitions on any core reject appends, or the disk is nearly full. Must be called on shard 0.
 pub(crate) async fn is_exhausted(shard: &Shard) -> bool {
-    // More than the reserve: a full node releases that, and must not take it for a recovery.
+    // The threshold exceeds the reserve. A full node releases its reserve, and must not mistake that space for a
+    // recovery.
     const FREE_BYTES_MIN: u64 = 2 * RESERVE_BYTES;
     let Some(recycle) = recycle(shard) else { return false };
     let is_starved = !shard.partitions.space.cores.borrow().is_empty();
     is_starved || reserve::room(&recycle, FREE_BYTES_MIN).await.is_ok_and(|it| it < FREE_BYTES_MIN)
 }
 
-/// Whether the smallest segment fits on the disk.
+/// Returns whether the smallest segment fits on the disk.
 async fn has_room(recycle: &Path) -> bool {
-    // Err: the file system does not say, and appends go by what they meet.
+    // If the file system does not report its free space, assume that there is enough. Appends will detect a full disk.
     file::free_space(recycle).await.map_or(true, |free| free >= PREALLOCATE_STEP_MIN)
 }
 
-/// The folder of files that wait to be used again, if the node has files.
+/// Returns the directory of recycled segment files, if the node has a data directory.
 pub(crate) fn recycle(shard: &Shard) -> Option<PathBuf> {
     match &shard.config.data {
         DataConfig::Dir(data) => Some(recycle_folder(data)),
@@ -133,8 +134,8 @@ pub(crate) fn recycle(shard: &Shard) -> Option<PathBuf> {
 }
 
 impl Shard {
-    /// Sees to it that a full disk can be freed and the partitions be opened there, and that other programs get the space of
-    /// files that wait to be used again. Shard 0 does it for the node.
+    /// Maintains the disk space reserve, which lets a node open its partitions and free space on a full disk. Also
+    /// deletes recycled files when other programs need their space. Only shard 0 does this, for the whole node.
     pub(crate) async fn keep_reserve(&self) {
         if self.index != CATALOG_SHARD {
             return;
@@ -143,7 +144,7 @@ impl Shard {
             reserve::trim(&recycle).await;
             reserve::keep(&recycle).await;
             if !has_room(&recycle).await {
-                // Also if no producer has met it yet.
+                // Report the full disk even if no append has failed yet.
                 let fault = Fault { kind: IoErrorKind::NoSpace, operation: "reserve" };
                 self.partitions.space.starve(fault, time::now());
             }
@@ -151,8 +152,8 @@ impl Shard {
     }
 }
 
-/// Removes the files that earlier releases kept for each other core. For a node that has opened its partitions: that has synced
-/// their directories, so no loss of power brings back what was moved away from them.
+/// Removes the per-core recycle directories of earlier releases. Call this only after the node has opened its
+/// partitions. Opening syncs their directories, so a power failure cannot bring back files that were moved out of them.
 pub(crate) async fn remove_old(shard: &Shard) {
     let Some(kept) = recycle(shard) else { return };
     let Some(parent) = kept.parent() else { return };
@@ -162,12 +163,12 @@ pub(crate) async fn remove_old(shard: &Shard) {
             && path != kept
             && let Err(error) = file::remove_dir_all(&path).await
         {
-            tracing::warn!(%error, "files of deleted segments are left over");
+            tracing::warn!(%error, "cannot remove old recycled segment files");
         }
     }
 }
 
-/// Refuses partitions that the disk has no space for, before the catalog knows of them.
+/// Rejects new partitions that do not fit on the disk, before they are added to the catalog.
 pub(crate) async fn require(
     shard: &Shard,
     config: &LogConfig,
@@ -176,9 +177,9 @@ pub(crate) async fn require(
     let (Some(recycle), LogStorage::Durable) = (recycle(shard), config.storage) else {
         return Ok(());
     };
-    // And one for the catalog, which writes, too.
+    // The catalog also writes, so it counts as one more partition.
     let wanted = u64::from(partitions + 1) * PREALLOCATE_STEP_MIN;
-    // Err: then the partitions are made, or say themselves why not.
+    // If the free space is unknown, proceed. A partition that cannot be created reports its own error.
     let Ok(free) = reserve::room(&recycle, wanted).await else { return Ok(()) };
     if wanted <= free {
         return Ok(());

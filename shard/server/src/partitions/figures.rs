@@ -1,4 +1,4 @@
-//! The figures of a partition as clients get them.
+//! Converts partition statistics to their wire protocol form.
 
 use pyralog_log::compaction::CompactionStats;
 use pyralog_log::ids::{Offset, Timestamp};

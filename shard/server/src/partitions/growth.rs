@@ -1,10 +1,10 @@
-//! How fast a partition grows: the appends since the housekeeping round before the last.
+//! The growth rate of a partition, measured since the second-to-last housekeeping round.
 
 use std::time::Duration;
 
 use pyralog_runtime::time::Monotonic;
 
-/// What was appended to a partition until some moment, since it was opened.
+/// The totals appended to a partition between its opening and a point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Appended {
     pub(crate) at: Monotonic,
@@ -12,7 +12,7 @@ pub(crate) struct Appended {
     pub(crate) bytes: u64,
 }
 
-/// The last two looks at a partition. The older one counts, so that a rate is never that of a moment.
+/// The last two samples of a partition. Rates use the older sample, so that they never cover only an instant.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Growth {
     older: Appended,
@@ -20,18 +20,19 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    /// Of a partition that is opened now.
+    /// Creates the state for a partition that was opened at `at`.
     pub(crate) const fn new(at: Monotonic) -> Self {
         let nothing = Appended { at, records: 0, bytes: 0 };
         Self { older: nothing, newer: nothing }
     }
 
-    /// With one more look.
+    /// Returns the state after adding a sample.
     pub(crate) const fn after(self, newer: Appended) -> Self {
         Self { older: self.newer, newer }
     }
 
-    /// Records and bytes per second until now, rounded up: what grows slowly still grows.
+    /// Returns records per second and bytes per second up to `now`. Both are rounded up, so that slow growth is not
+    /// shown as zero.
     pub(crate) fn per_second(&self, now: Appended) -> (u64, u64) {
         let elapsed = now.at.since(self.older.at).max(Duration::from_millis(1)).as_millis();
         let rate = |now: u64, before: u64| {

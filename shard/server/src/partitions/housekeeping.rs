@@ -1,10 +1,10 @@
-//! Housekeeping: what keeps the partitions of a core within their bounds, one task per core.
+//! Housekeeping: segment rolling, retention and compaction for the partitions of a core.
 //!
-//! Two tasks per core, each of which goes through the partitions one after another: one rolls segments and removes the
-//! oldest, which takes a moment, and one compacts. A run of compaction may take hours, and a disk that fills up does not
-//! wait for it. The work of the background is never more than that of one partition, however many there are; and all that
-//! reads or writes records asks the core's [`Pace`] first. Then they sleep for `housekeeping.interval`, or until a log was
-//! altered.
+//! Each core runs two tasks, and each task processes one partition at a time. One rolls segments and removes the oldest
+//! ones, which is quick. The other compacts. They are separate because a compaction run may take hours, and retention
+//! must free disk space meanwhile. The background load is therefore that of one partition, however many there are, and
+//! all record I/O is throttled by the core's [`Pace`]. After each round the tasks sleep for `housekeeping.interval`, or
+//! until a log is altered.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,14 +25,14 @@ use crate::partitions::Owned;
 use crate::protocols::kafka::transactions;
 use crate::shard::{Phase, Shard};
 
-/// Starts to keep the partitions of this core, until it stops serving.
+/// Starts the housekeeping tasks, which run until the core stops serving.
 pub(crate) fn start(shard: &Rc<Shard>) {
-    // Both end when the core is quiet.
+    // Both tasks end when the core is quiesced.
     spawn_into(Class::Background, bound(Rc::clone(shard))).detach();
     spawn_into(Class::Background, compact_all(Rc::clone(shard))).detach();
 }
 
-/// Keeps the partitions within their bounds.
+/// Rolls segments and enforces retention on all partitions, round after round.
 async fn bound(shard: Rc<Shard>) {
     let mut clock = AgingClock::new(shard.wall(), time::now());
     while shard.phase() < Phase::Quiet {
@@ -42,7 +42,7 @@ async fn bound(shard: Rc<Shard>) {
             let now = clock.now(shard.wall(), time::now());
             partition.roll_if_older(now).await;
             retain(&owned, &partition, now).await;
-            // A space ends its own transactions.
+            // A key-value space ends its own transactions.
             if shard.catalog.borrow().space(owned.log()).is_none() {
                 transactions::end_forgotten(&shard, &owned, &partition, now).await;
             }
@@ -73,7 +73,7 @@ async fn compact_all(shard: Rc<Shard>) {
     }
 }
 
-/// The partitions that could be opened; the requests of others are told.
+/// Returns the partitions that are open. The others report their error to the requests that use them.
 fn open_ones(shard: &Shard) -> impl Iterator<Item = (Rc<Owned>, Partition)> + use<> {
     let all = shard.partitions.all().into_iter();
     all.filter_map(|owned| owned.partition().ok().map(|partition| (owned, partition)))
@@ -82,16 +82,17 @@ fn open_ones(shard: &Shard) -> impl Iterator<Item = (Rc<Owned>, Partition)> + us
 /// Resolves when the next round is due, or the core stops.
 async fn rest(shard: &Shard, due: Listener) {
     let woken = select(due, shard.phase_changed());
-    // Err: the time is over.
+    // An error means that the interval has elapsed.
     time::timeout(shard.config.housekeeping.interval, woken).await.ok();
 }
 
-/// The clock that records age by: the wall clock, unless it leaps ahead by more than [`CLOCK_LEAP_MAX`] while the server runs.
-/// Then it goes on by the monotonic clock, until the wall clock comes back or the server is started again: a clock that was set
-/// wrong by a year would take every log with an age at once, and that cannot be taken back.
+/// The clock that determines the age of records. It follows the wall clock, unless that jumps forward by more than
+/// [`CLOCK_LEAP_MAX`] while the server runs. It then advances with the monotonic clock until the wall clock is
+/// corrected or the server restarts. Otherwise a clock set a year ahead would irreversibly empty every log that has
+/// time-based retention.
 #[derive(Debug)]
 struct AgingClock {
-    /// The last reading that was believed, and when.
+    /// The last trusted wall clock reading, taken at the monotonic time `at`.
     shown: Timestamp,
     at: Monotonic,
     has_leapt: bool,
@@ -110,7 +111,8 @@ impl AgingClock {
         if leaps && !self.has_leapt {
             tracing::error!(
                 ahead_seconds = ahead / 1_000_000,
-                "the clock leapt: records age as if it had not; set it right, or restart the server if it is right"
+                "the system clock jumped forward, and retention ignores the jump: correct the \
+                 clock, or restart the server if the new time is right"
             );
         }
         self.has_leapt = leaps;
@@ -122,7 +124,7 @@ impl AgingClock {
     }
 }
 
-/// Takes out the records of a compacted log of which there are newer ones, if it is worth it.
+/// Removes superseded records from a partition of a compacted log, if enough of it is dirty.
 async fn compact(shard: &Shard, owned: &Owned, partition: &Partition, pace: &Pace) {
     let (config, settings) = (owned.config().compaction, shard.config.housekeeping);
     if !config.is_on {
@@ -149,7 +151,7 @@ async fn compact(shard: &Shard, owned: &Owned, partition: &Partition, pace: &Pac
     }
 }
 
-/// Removes the segments that are beyond the retention of the log.
+/// Removes the segments that exceed the log's retention limits.
 async fn retain(owned: &Owned, partition: &Partition, now: Timestamp) {
     if let Some(reign) = &*owned.reign()
         && let Some(low) = partition.overdue(now)
@@ -157,7 +159,7 @@ async fn retain(owned: &Owned, partition: &Partition, now: Timestamp) {
         reign.leading().remove_before(low);
     }
     match partition.retain(now).await {
-        // Or it is closing: with the server, or because the log is deleted.
+        // `Unsynced` means that the partition is closing, because the server is stopping or the log was deleted.
         Ok(0) | Err(TruncateError::Unsynced(_)) => {}
         Ok(records) => {
             let low = partition.watermarks().low;

@@ -1,6 +1,6 @@
-//! Replicas that this node shall not have any more. The others may still need one of them: to find out what is final, until the
-//! replicas that are left have all of that. So it goes when the epoch that counts does not name this node, and until then every
-//! start opens it.
+//! Removal of replicas that are no longer assigned to this node. The other nodes may still need such a replica to
+//! determine the commit point, until the remaining replicas have all committed records. It is therefore deleted only
+//! when the current epoch does not include this node. Until then, every start opens it.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use crate::config::DataConfig;
 use crate::shard::{Phase, Shard};
 
 impl Shard {
-    /// The partitions of which this node has files and should have none.
+    /// Returns the partitions that have files on this node but are no longer assigned to it.
     pub(super) async fn left_over(&self, logs: &[LogEntry]) -> BTreeSet<(LogId, PartitionId)> {
         let mut found = BTreeSet::new();
         let (Some(directory), DataConfig::Dir(data)) = (&self.directory, &self.config.data) else {
@@ -24,7 +24,7 @@ impl Shard {
         };
         let is_start = self.phase() == Phase::Booting;
         for entry in logs.iter().filter(|entry| is_start && directory.is_replicated(entry.id)) {
-            // Err: there is none.
+            // An error means that the log has no directory here.
             let files = file::list_dir(&log_folder(data, entry.id)).await.unwrap_or_default();
             let partitions = files.into_iter().filter_map(|entry| entry.name.parse().ok());
             let partitions = partitions.map(|number: u32| (entry.id, PartitionId::new(number)));
@@ -33,7 +33,8 @@ impl Shard {
         found
     }
 
-    /// Removes the files of those replicas that no other one needs any more. To be called when members or leaders have changed.
+    /// Removes the files of the given replicas that have moved away and that no other replica needs. Call this after
+    /// members or leaders have changed.
     pub(crate) fn leave_what_moved(self: &Rc<Self>, replicas: impl IntoIterator<Item = Rc<Owned>>) {
         let replicas = replicas.into_iter();
         replicas.filter(|owned| self.has_moved_away(owned)).for_each(|owned| self.leave(owned));
@@ -56,22 +57,22 @@ impl Shard {
             let _turn = owned.opening.take().await;
             let is_there =
                 shard.partitions.get(log, number).is_some_and(|it| Rc::ptr_eq(&it, &owned));
-            // Err: it could not be opened. A start tries that again.
+            // An error means that the partition could not be opened. The next start retries.
             let Ok(partition) = owned.partition() else { return };
             if !is_there || !shard.has_moved_away(&owned) {
                 return;
             }
             if let Err(error) = partition.delete().await {
-                tracing::warn!(%log, partition = %number, %error, "files of a replica that moved away are left over");
+                tracing::warn!(%log, partition = %number, %error, "cannot remove the files of a replica that moved to another node");
             }
-            tracing::info!(%log, partition = %number, "this node has no replica of the partition any more");
+            tracing::info!(%log, partition = %number, "this node no longer has a replica of the partition");
             shard.partitions.remove(log, number);
             let entry = shard.catalog.borrow().get(log).cloned();
             if let Some(entry) = entry {
-                // It may have got one again meanwhile.
+                // The replica may have been assigned to this node again in the meantime.
                 shard.open_logs(&[entry]).await;
             }
         };
-        spawn_into(Class::Background, removing).detach(); // ends with the files gone
+        spawn_into(Class::Background, removing).detach(); // Ends when the files are removed.
     }
 }

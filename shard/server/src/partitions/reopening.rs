@@ -1,7 +1,7 @@
-//! Opening replicas again by themselves. A partition may not open because the disk has no space or gives an error, or its file may
-//! fail later. Without other replicas an operator has to look after it. With others nobody may notice, and the next failure of a
-//! node would stop the partition. So it is opened again when another node has it follow or seal, and gets from its leader what
-//! it lacks.
+//! Automatic reopening of failed replicas. A partition can fail to open because of a full disk or an I/O error, or its
+//! file can fail later. An unreplicated partition then needs an operator. A replicated one could stay failed unnoticed,
+//! until the next node failure makes it unavailable. So a replica is reopened when another node asks it to follow or
+//! seal, and it then receives the missing records from its leader.
 
 use std::ptr;
 use std::rc::Rc;
@@ -16,14 +16,15 @@ use super::{Owned, State};
 use crate::service::busy;
 use crate::shard::{Phase, Shard};
 
-/// Pause before a partition is opened again that could not be: a recovery may read much, and space returns by hand.
+/// The backoff between attempts to reopen a partition. Recovery may read a lot of data, and disk space must be freed
+/// manually.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 impl Shard {
-    /// The partition of a replica. One that has to be opened again is soon.
+    /// Returns the open partition of a replica. If the replica has failed, starts reopening it in the background.
     ///
     /// # Errors
-    /// `Busy` until it is.
+    /// Returns `Busy` until the replica is open.
     pub(crate) fn replica(self: &Rc<Self>, owned: &Owned) -> Result<Partition, ErrorReply> {
         if let State::Open(partition) = &*owned.state.borrow()
             && !partition.has_failed()
@@ -35,7 +36,7 @@ impl Shard {
             && let Some(turn) = owned.opening.try_take()
         {
             owned.reopen_after.set(time::now() + TRY_AGAIN);
-            spawn_into(Class::Background, Rc::clone(self).reopen(owned, turn)).detach(); // ends with the partition open, or not
+            spawn_into(Class::Background, Rc::clone(self).reopen(owned, turn)).detach(); // Ends when the attempt does.
         }
         Err(busy("the replica is being opened"))
     }
@@ -49,14 +50,14 @@ impl Shard {
         let Some(entry) = entry else { return };
         let tail_bytes = self.tail_bytes(self.partitions.len());
         let (state, _) = self.open_files(&entry, owned.partition, tail_bytes).await;
-        // Err: it is the state of the partition now, or its log was deleted.
+        // An error is either stored as the partition's state, or means that its log was deleted.
         self.go_on_with(&owned, state).await.ok();
     }
 
-    /// A replica goes on with another partition once it has cut records.
+    /// Installs the new partition handle of a replica that has truncated its log.
     ///
     /// # Errors
-    /// If its log was deleted meanwhile.
+    /// Fails if the log was deleted in the meantime.
     pub(crate) async fn replace(
         &self,
         owned: &Owned,
@@ -75,19 +76,19 @@ impl Shard {
         if let State::Open(partition) = &state
             && let Err(error) = partition.delete().await
         {
-            tracing::warn!(log = owned.name, %error, "files of a deleted log are left over");
+            tracing::warn!(log = owned.name, %error, "cannot remove the files of a deleted log");
         }
         Err(ErrorCode::UnknownLog.into())
     }
 }
 
 impl Owned {
-    /// The right to have the replica closed and opened again, unless another task does.
+    /// Acquires the exclusive right to close and reopen the replica. Returns `Busy` if another task holds it.
     pub(crate) fn begin_opening(&self) -> Result<Turn, ErrorReply> {
         self.opening.try_take().ok_or_else(|| busy("the replica is being opened"))
     }
 
-    /// Notes why the partition could not be opened again, if so.
+    /// Records `cause` as the reason why the partition could not be reopened, if the partition has failed.
     pub(crate) fn note_failure(&self, cause: &str) {
         let mut state = self.state.borrow_mut();
         if matches!(&*state, State::Open(partition) if partition.has_failed()) {

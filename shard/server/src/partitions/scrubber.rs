@@ -1,8 +1,8 @@
-//! Reads the closed segments of a core again and again, slowly, and heals what is damaged if other nodes have replicas: two tasks per
-//! core, which go through the partitions one after the other.
+//! Scrubbing: slowly and repeatedly reads the closed segments of a core, and repairs corrupt records from replicas on
+//! other nodes. Each core runs a scrub task and a repair task, which process one partition at a time.
 //!
-//! Reading has a pace of its own: a pass over all that a core has takes hours or days, and retention and compaction do not wait for
-//! that. Where it is, is where the task is; after a restart it begins again.
+//! Scrubbing has its own rate limit, because a pass over a core's data takes hours or days and must not delay retention
+//! and compaction. Its progress is not stored, so it starts over after a restart.
 
 mod comparing;
 
@@ -20,15 +20,17 @@ use crate::partitions::Owned;
 use crate::request::replicas;
 use crate::shard::{Phase, Shard};
 
-/// How often damage is looked for that a start has found: seldom enough to cost nothing, and nobody waits for it.
+/// The interval between checks for corruption found at startup. The checks cost almost nothing at this rate, and are
+/// not urgent.
 const HEAL_EVERY: Duration = Duration::from_secs(10);
-/// Pause before another replica is asked again that had nothing better.
+/// The backoff before retrying a repair for which the other replicas had no intact copy.
 const HEAL_AGAIN: Duration = Duration::from_mins(1);
 
-/// Starts the tasks, the first unless it is switched off. They end when the core is quiet.
+/// Starts the repair task on a cluster member, and the scrub task unless scrubbing is disabled. Both end when the core
+/// is quiesced.
 pub(crate) fn start(shard: &Rc<Shard>) {
     if shard.links.is_some() {
-        spawn_into(Class::Background, heal_all(Rc::clone(shard))).detach(); // ends when the core is quiet
+        spawn_into(Class::Background, heal_all(Rc::clone(shard))).detach(); // Ends when the core is quiesced.
     }
     let settings = shard.config.housekeeping;
     if settings.scrub_bytes_per_second == 0 {
@@ -38,20 +40,20 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     spawn_into(Class::Background, async move {
         while shard.phase() < Phase::Quiet {
             let quiet = shard.reached(Phase::Quiet);
-            time::timeout(settings.interval, quiet).await.ok(); // Err: the next pass is due
+            time::timeout(settings.interval, quiet).await.ok(); // On timeout, the next pass is due.
             pass(&shard, &pace).await;
         }
     })
-    .detach(); // ends when the core is quiet
+    .detach(); // Ends when the core is quiesced.
 }
 
-/// Every partition once.
+/// Scrubs every partition once.
 async fn pass(shard: &Rc<Shard>, pace: &Pace) {
     for owned in shard.partitions.all() {
         if shard.phase() >= Phase::Quiet {
             return;
         }
-        // Err: it could not be opened, or it is closing; its requests are told.
+        // An error means that the partition could not be opened or is closing. Its requests report that.
         if let Ok(partition) = owned.partition()
             && let Ok(scrubbed) = partition.scrub(pace).await
         {
@@ -62,12 +64,12 @@ async fn pass(shard: &Rc<Shard>, pace: &Pace) {
     }
 }
 
-/// Heals what starts and readers have found.
+/// Repairs the corruption that was found at startup or by readers.
 async fn heal_all(shard: Rc<Shard>) {
     while shard.phase() < Phase::Quiet {
         let woken = select(shard.partitions.damaged.listen(), shard.phase_changed());
         let interval = HEAL_EVERY.min(shard.config.housekeeping.interval);
-        time::timeout(interval, woken).await.ok(); // Err: it is time to look
+        time::timeout(interval, woken).await.ok(); // On timeout, the next check is due.
         for owned in shard.partitions.all() {
             if shard.phase() < Phase::Quiet && time::now() >= owned.heal_after.get() {
                 heal(&shard, &owned, &[]).await;
@@ -76,7 +78,7 @@ async fn heal_all(shard: Rc<Shard>) {
     }
 }
 
-/// Compares a partition that was scrubbed with other replicas, and has them give what is damaged in this one.
+/// Compares a scrubbed partition with its other replicas, and repairs its corrupt records from them.
 pub(crate) async fn compare_and_heal(
     shard: &Rc<Shard>,
     owned: &Owned,
@@ -91,7 +93,8 @@ pub(crate) async fn compare_and_heal(
     heal(shard, owned, &[]).await;
 }
 
-/// Has another replica give the records that are damaged in this one: those that the partition knows of, and `found`.
+/// Repairs corrupt records from another replica. Covers the ranges that the partition has recorded, and those in
+/// `found`.
 async fn heal(shard: &Rc<Shard>, owned: &Owned, found: &[Damage]) {
     let has_replicas = shard.directory.as_ref().is_some_and(|it| it.is_replicated(owned.log()));
     let Ok(partition) = owned.partition() else { return };
@@ -104,17 +107,17 @@ async fn heal(shard: &Rc<Shard>, owned: &Owned, found: &[Damage]) {
         Ok(records) => {
             shard.metrics.add(Counter::HealedRecords, records);
             if partition.damaged_ranges().is_empty() {
-                owned.heal_after.take(); // What is found next need not wait.
+                owned.heal_after.take(); // New corruption needs no backoff.
             }
         }
         Err(error) => {
             let (log, number) = (owned.name(), owned.number().get());
-            tracing::warn!(log, partition = number, %error, "damaged records are not healed yet");
+            tracing::warn!(log, partition = number, %error, "corrupt records could not be repaired yet");
         }
     }
 }
 
-/// Counts what a pass over a partition has read and found.
+/// Adds the results of scrubbing a partition to the metrics.
 pub(crate) fn count(shard: &Shard, scrubbed: &Scrubbed) {
     shard.metrics.add(Counter::ScrubbedBytes, scrubbed.bytes);
     shard.metrics.add(Counter::ScrubDamagedRecords, scrubbed.new_records);

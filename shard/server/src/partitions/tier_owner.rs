@@ -1,12 +1,13 @@
-//! Whether the objects in the object store belong to this data directory, or to one that it was copied from.
+//! Detects whether the objects in the object store belong to this data directory, or to one that it was copied from.
 //!
-//! A copy is the same node of the same cluster, so its manifests name the same objects, and what one of the two truncates or
-//! sweeps the other has lost. So the folder `tier` of the data directory holds a file that says when the folder was made. No tool
-//! can set that time, so in a copy the two differ, and a server with an object store refuses to start on it until somebody
-//! says that the original will not run again. A snapshot of the whole file system is not told from what it was taken of.
+//! A copy has the same node and cluster identity, so its manifests name the same objects. When either directory
+//! truncates or sweeps an object, the other loses it too. A file in the `tier` subdirectory therefore records that
+//! subdirectory's creation time. No tool can set a creation time, so in a copy the recorded and the actual time differ.
+//! A server with an object store refuses to start on a copy until the operator confirms that the original will not run
+//! again. A snapshot of the whole file system cannot be distinguished from its original.
 //!
-//! Rejected: an object in the store that names its owner. Without a lease that is renewed all the time, a copy that starts
-//! beside the original finds the same name there as the original did.
+//! An object in the store that names its owner would not work. Without a continuously renewed lease, a copy that starts
+//! next to the original would find the same owner there as the original did.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -16,24 +17,25 @@ use pyralog_runtime::file::blocking;
 use crate::data_dir::{DataDirError, failed};
 use crate::limits::TIER_HOME_BYTES;
 
-/// Folder of what is remembered of the object store, within a data directory.
+/// The subdirectory of the data directory that holds local state about the object store.
 pub(crate) const TIER_FOLDER: &str = "tier";
 
 const HOME_FILE: &str = "home";
 const HOME_FILE_NEW: &str = "home.new";
 
-/// Makes sure that the data directory at `data`, which this process holds, is no copy; or, if somebody vouches for it, makes it the
-/// one that the objects belong to from now on. One that has no such file yet becomes it, too.
+/// Verifies that the data directory `data`, which this process has locked, is not a copy. The directory becomes the
+/// owner of the objects if the operator has accepted the copy (`is_vouched_for`), or if it has no ownership file yet.
 ///
 /// # Errors
-/// [`DataDirError::Copied`]; nothing has changed then.
+/// Returns [`DataDirError::Copied`] for a copy that was not accepted. Nothing is changed in that case.
 pub(crate) fn enter(data: &Path, is_vouched_for: bool) -> Result<(), DataDirError> {
     let folder = data.join(TIER_FOLDER);
     blocking::create_dir_all(&folder).map_err(|source| failed(&folder, source))?;
     let made = blocking::created_ns(&folder).map_err(|source| failed(&folder, source))?;
     let Some(made) = made.filter(|made| *made != 0) else {
         tracing::debug!(
-            "the file system does not tell copies of a data directory from the original"
+            "the file system reports no creation times, so a copied data directory cannot be \
+             detected"
         );
         return Ok(());
     };
@@ -46,12 +48,13 @@ pub(crate) fn enter(data: &Path, is_vouched_for: bool) -> Result<(), DataDirErro
     match known {
         Some(known) if known == made => return Ok(()),
         Some(_) if !is_vouched_for => return Err(DataDirError::Copied { path: data.into() }),
-        // None: new, written before there was such a file, or damaged, which a copy is not the more likely for.
+        // `None` means that the directory is new or predates the file, or that the file is corrupt. None of these
+        // indicates a copy.
         _ => {}
     }
     match blocking::write_atomic(&path, HOME_FILE_NEW, &encode(made)) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-            // A full disk must not keep a node from serving what it has; the next start writes it.
+            // A full disk must not stop a node from serving its data. The next start writes the file.
             Ok(())
         }
         written => written.map_err(|source| failed(&path, source)),
@@ -85,7 +88,7 @@ mod tests {
         enter(&data, false).unwrap();
         enter(&data, false).unwrap();
         if blocking::created_ns(&data).unwrap().is_none_or(|made| made == 0) {
-            return; // The file system of the tests does not keep it.
+            return; // This file system has no creation times.
         }
         fs::create_dir_all(copy.join(TIER_FOLDER)).unwrap();
         let home = |data: &Path| data.join(TIER_FOLDER).join(HOME_FILE);
@@ -103,7 +106,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         enter(data.path(), false).unwrap();
         let home = data.path().join(TIER_FOLDER).join(HOME_FILE);
-        let Ok(sound) = fs::read(&home) else { return }; // The file system of the tests does not keep it.
+        let Ok(sound) = fs::read(&home) else { return }; // This file system has no creation times.
         for length in 0..sound.len() {
             fs::write(&home, &sound[..length]).unwrap();
             enter(data.path(), false).unwrap();

@@ -1,7 +1,7 @@
-//! Keeps the tiered logs of a core in the object store: one task per core, a partition after the other.
+//! Uploads the tiered logs of a core to the object store. One task per core processes one partition at a time.
 //!
-//! A task of its own, because a store that does not answer holds up whoever asks it, and retention and compaction do not
-//! wait for that. Reading and sending share the pace of the background.
+//! Tiering has its own task because an unresponsive store stalls its caller, and must not delay retention and
+//! compaction. Its reads and uploads count against the shared background rate limit.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,10 +17,11 @@ use crate::partitions::Owned;
 use crate::shard::message::Question;
 use crate::shard::{Phase, Shard};
 
-/// How long to wait for replicas that have agreed on an object until this core hears of it: a few signs of life of the group's leader.
+/// The time to wait until this core learns that the replicas have agreed on an object: a few heartbeats of the Raft
+/// leader.
 const AGREED_WITHIN: Duration = Duration::from_millis(500);
 
-/// Starts the task, if the server has an object store. It ends when the core is quiet.
+/// Starts the tiering task, if the server has an object store. The task ends when the core is quiesced.
 pub(crate) fn start(shard: &Rc<Shard>) {
     if shard.tier.is_none() {
         return;
@@ -30,14 +31,14 @@ pub(crate) fn start(shard: &Rc<Shard>) {
         while shard.phase() < Phase::Quiet {
             if !round(&shard).await {
                 let quiet = shard.reached(Phase::Quiet);
-                time::timeout(interval, quiet).await.ok(); // Err: the next round is due
+                time::timeout(interval, quiet).await.ok(); // On timeout, the next round is due.
             }
         }
     })
-    .detach(); // ends when the core is quiet
+    .detach(); // Ends when the core is quiesced.
 }
 
-/// Some steps for each partition. Whether there is more to do at once.
+/// Runs a bounded number of tiering steps for each partition. Returns whether more work is ready immediately.
 async fn round(shard: &Rc<Shard>) -> bool {
     let is_ready = || shard.tier.as_ref().is_some_and(Tier::is_ready);
     let mut has_more = false;
@@ -60,23 +61,24 @@ async fn round(shard: &Rc<Shard>) -> bool {
 async fn step(shard: &Shard, owned: &Owned) -> bool {
     let Ok(partition) = owned.partition() else { return false };
     match partition.tier(&shard.pace).await {
-        // What was uploaded is named once the replicas have agreed on it, and then comes the next.
+        // An uploaded object enters the manifest once the replicas have agreed on it. Only then does the next upload
+        // start.
         Ok(has_more) => has_more || agree(shard, owned).await,
         Err(error) => {
-            tracing::warn!(log = owned.name(), partition = %owned.number(), %error, "not tiered");
+            tracing::warn!(log = owned.name(), partition = %owned.number(), %error, "tiering failed");
             false
         }
     }
 }
 
-/// Has the replicas of a partition agree on what is in the object store, if this node leads it and there is something new. Says whether
-/// they have.
+/// Proposes a partition's new objects to its replicas, if this node leads it and there are any. Returns whether the
+/// replicas agreed.
 async fn agree(shard: &Shard, owned: &Owned) -> bool {
     let Ok(partition) = owned.partition() else { return false };
     let Some(wanted) = partition.objects_to_agree() else { return false };
     let (deadline, key) = (time::now() + AGREED_WITHIN, cluster::key_of(owned));
     let question = Question::AgreeOnObjects(key, wanted.clone());
-    // None: it takes longer, or has to be asked again.
+    // `None` means that the proposal is still in progress, or must be repeated.
     drop(shard.ask(CATALOG_SHARD, question).await);
     loop {
         let stepped = partition.stepped();
@@ -89,7 +91,8 @@ async fn agree(shard: &Shard, owned: &Owned) -> bool {
     }
 }
 
-/// Has the replicas of a log that was tiered before it had any learn of its objects. They do not follow before.
+/// Announces the objects of a log that was tiered before it was replicated. Its replicas do not follow until they know
+/// them.
 pub(crate) async fn introduce_objects(shard: Rc<Shard>, key: PartitionKey) {
     let mut pause = AGREED_WITHIN;
     while shard.phase() < Phase::Quiet

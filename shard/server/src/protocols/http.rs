@@ -1,4 +1,5 @@
-//! What the HTTP listener says about the node: snapshots of all cores, asked for with messages and a deadline.
+//! The node information that the HTTP listener serves. It comes from snapshots of all cores, requested by message with
+//! a timeout.
 
 mod lag;
 
@@ -25,7 +26,7 @@ use crate::metrics::{
 use crate::service::threads::ThreadService;
 use crate::shard::message::{Message, SnapshotReply};
 
-/// The HTTP listener's view of the node; lives on its thread.
+/// The HTTP listener's view of the node. It lives on the listener's thread.
 #[derive(Debug)]
 pub(crate) struct Admin {
     outside: Outside<Message>,
@@ -37,7 +38,7 @@ pub(crate) struct Admin {
     started: Monotonic,
     service: Arc<ThreadService>,
     certificates: Certificates,
-    /// Scrapes that overlap take turns.
+    /// The committed offsets of consumer groups. The mutex serializes overlapping scrapes.
     positions: Mutex<lag::Positions>,
 }
 
@@ -69,18 +70,18 @@ impl Admin {
         }
     }
 
-    /// Asks all cores at once, and waits for each.
+    /// Requests a snapshot from all cores concurrently, and waits for every one.
     async fn snapshot(&self) -> Result<NodeSnapshot, Unavailable> {
         let asked = (0..self.outside.shards()).map(|shard| {
             let (sender, receiver) = oneshot::channel();
-            // Err: full or ended; the receiver then sees the sender dropped.
+            // Posting fails if the core's queue is full or the core has ended. The sender is then dropped.
             let posted = self.outside.post(shard, Message::Snapshot(SnapshotReply(sender)));
             (shard, posted.is_ok(), receiver)
         });
         let asked: Vec<_> = asked.collect();
         let mut shards = Vec::with_capacity(asked.len());
         for (shard, posted, receiver) in asked {
-            let silent = || Unavailable(format!("shard {shard} does not answer"));
+            let silent = || Unavailable(format!("shard {shard} does not respond"));
             if !posted {
                 return Err(silent());
             }
@@ -98,14 +99,14 @@ impl Admin {
         })
     }
 
-    /// How far groups are behind; nothing if the log of positions does not answer in time.
+    /// Returns the lag of each consumer group, or an empty list if the offsets log does not respond in time.
     async fn lags(&self, snapshot: &NodeSnapshot) -> Vec<GroupLag> {
         let mut positions = self.positions.lock().await;
         let service: &dyn Service = &*self.service;
         match tokio::time::timeout(SNAPSHOT_WAIT, positions.follow(service)).await {
             Ok(Ok(())) => positions.lags(&snapshot.partitions()),
             Ok(Err(refused)) => {
-                tracing::debug!(%refused, "cannot read the positions of groups");
+                tracing::debug!(%refused, "cannot read the committed offsets of consumer groups");
                 *positions = lag::Positions::default();
                 Vec::new()
             }
@@ -136,7 +137,7 @@ impl AdminSource for Admin {
     }
 }
 
-/// `/status`: field names are part of the interface.
+/// The body of `/status`. Its field names are part of the public interface.
 #[derive(Debug, Serialize)]
 struct Status<'s> {
     version: &'static str,
@@ -149,7 +150,7 @@ struct Status<'s> {
     uptime_seconds: u64,
     ready: bool,
     problems: Vec<String>,
-    /// Problems of other nodes of the cluster.
+    /// Problems on other nodes of the cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
     logs: u64,
@@ -171,7 +172,7 @@ struct ShardStatus<'s> {
     ids: IdsStatus<'s>,
 }
 
-/// What the shard deals ids from. `pyralog obelisk stat` reads this.
+/// The state of the shard's id generator. `pyralog obelisk stat` reads it.
 #[derive(Debug, Serialize)]
 struct IdsStatus<'s> {
     slots: u64,
@@ -193,18 +194,18 @@ struct PartitionStatus<'s> {
     end: u64,
     bytes: u64,
     segments: u64,
-    /// In the object store, and those of them that are only there.
+    /// The number of segments in the object store. `store_only_segments` counts those that have no local copy.
     store_segments: u64,
     store_only_segments: u64,
     store_bytes: u64,
-    /// Closed segments that are not there yet.
+    /// The bytes of closed segments that have not been uploaded yet.
     store_lag_bytes: u64,
     tree: Option<TreeStatusText>,
     failed: Option<&'s str>,
     damaged: &'s [(u64, u64)],
 }
 
-/// The Merkle tree of a partition of a log with proofs.
+/// The Merkle tree status of a partition whose log supports proofs.
 #[derive(Debug, Serialize)]
 struct TreeStatusText {
     batches: u64,
@@ -215,7 +216,7 @@ struct TreeStatusText {
     fault: Option<String>,
 }
 
-/// The newest checkpoint.
+/// The latest checkpoint of a Merkle tree.
 #[derive(Debug, Serialize)]
 struct CheckpointStatus {
     tree_size: u64,

@@ -1,7 +1,7 @@
-//! Connections of Kafka's clients, each on the core that accepted it.
+//! Kafka client connections. Each runs on the core that accepted it.
 //!
-//! One task receives requests and begins them, in order; the other waits for their answers and sends them, in the same order, as
-//! Kafka's clients expect.
+//! One task receives requests and starts them in order. Another awaits the responses and sends them in the same order,
+//! as Kafka clients expect.
 
 pub(crate) mod bodies;
 mod brokers;
@@ -47,36 +47,38 @@ use crate::metrics::Counter;
 use crate::service::asking::ask_for;
 use crate::shard::{Phase, Shard};
 
-/// What is received at once of small requests.
+/// The size in bytes of one socket read for small requests.
 const RECEIVE_BYTES: usize = 16 << 10;
-/// A connection that is silent for so long gives back the memory of its large requests.
+/// The idle time after which a connection frees the buffers of its large requests.
 const SPARE_TIME: Duration = Duration::from_secs(1);
-/// For so long an answer is sent from the buffers of logs. Java's client does not read while its program works.
+/// The longest time that a response is sent directly from log buffers. The Java client stops reading while its
+/// application is busy.
 const LENDING_TIME: Duration = Duration::from_millis(250);
-/// Between the requests of a client that asks faster than it is answered. Nothing else would wait, and other connections would be
-/// looked at every 10 ms only. Yielding does not help, because the two halves of a connection wake each other.
+/// The delay between requests of a client that sends faster than it is served. Without it the connection would never
+/// wait, and other connections would be polled only every 10 ms. Yielding does not help, because the two halves of a
+/// connection wake each other.
 const FLOOD_PAUSE: Duration = Duration::from_millis(1);
-/// What a request with records begins with.
+/// The API key with which a Produce request starts.
 const PRODUCE: [u8; 2] = [0, 0];
-/// The length in front of each request.
+/// The size of the length prefix of each request.
 const LENGTH_BYTES: usize = 4;
 
-/// The [`FEATURE_LEVEL`] from which on nodes know bound producer ids and stored group membership.
+/// The first [`FEATURE_LEVEL`] that supports bound producer ids and stored group membership.
 const LEVEL_OF_STORED_GROUPS: u32 = 6;
 
-/// Whether all nodes know bound producer ids and stored group membership.
+/// Returns whether all nodes support bound producer ids and stored group membership.
 fn is_upgraded(shard: &Shard) -> bool {
     shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level())
         >= LEVEL_OF_STORED_GROUPS
 }
 
-/// This core, for the client of a connection or for the server itself.
+/// Gives the Kafka broker access to this core, on behalf of a client connection or of the server itself.
 struct Here {
     shard: Rc<Shard>,
     visitor: Option<Rc<Visitor>>,
     /// The brokers as the client sees them. The server's own requests are always forwarded.
     view: Option<BrokerView>,
-    /// For a coordinator: it uses the log of positions only during this term.
+    /// For a coordinator, the term outside which it must not use the offsets log.
     term: Option<Term>,
 }
 
@@ -85,7 +87,7 @@ impl Here {
         Self { shard: Rc::clone(shard), visitor: None, view: None, term: None }
     }
 
-    /// Returns a broker for requests of the server itself.
+    /// Returns a broker for the server's own requests.
     fn into_broker(self) -> Broker {
         let settings = settings(&self.shard, -1, "the server");
         Broker::new(Rc::new(self), settings)
@@ -93,7 +95,7 @@ impl Here {
 }
 
 impl Core for Here {
-    #[expect(clippy::async_yields_async, reason = "the answer comes after the request was taken")]
+    #[expect(clippy::async_yields_async, reason = "the outer future submits the request, and the inner one awaits the response")]
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
         let (shard, visitor, term) = (Rc::clone(&self.shard), self.visitor.clone(), self.term);
         Box::pin(async move {
@@ -160,12 +162,12 @@ impl Core for Here {
 
     fn complain(&self, client: &str, problem: &str) {
         if self.shard.coordinator.complaints.is_due(client, time::now()) {
-            tracing::info!(client, "a client of Kafka sends what cannot be taken: {problem}");
+            tracing::info!(client, "rejected a request from a Kafka client: {problem}");
         }
     }
 }
 
-/// Counts a connection for as long as it lives.
+/// A guard that counts a Kafka connection as open until it is dropped.
 struct Counted(Rc<Shard>);
 
 impl Counted {
@@ -184,14 +186,14 @@ impl Drop for Counted {
     }
 }
 
-/// Serves one connection to its end.
+/// Serves one connection until it closes.
 pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let _counted = Counted::new(&shard);
     let Some(stream) = crate::connection::tls::accept(&shard, stream, Port::Kafka).await else {
         return;
     };
     let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |peer| peer.to_string());
-    let Ok(reached) = stream.local_addr() else { return }; // it has gone
+    let Ok(reached) = stream.local_addr() else { return }; // The client has disconnected.
     let visitor = Visitor::new("kafka", stream.peer_addr().ok());
     crate::connection::tls::identify(&stream, &visitor);
     let view = BrokerView::new(&shard, reached);
@@ -203,7 +205,8 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let (sender, receiver) = bounded(REQUESTS_AT_ONCE_MAX);
     let reading = Box::pin(receive(&shard, &visitor, &broker, Requests::new(read), sender));
     let late = Box::pin(until_late_for_login(&shard, &visitor));
-    // Requests in flight would wait for a quorum until the client times out.
+    // Close the connection if the node becomes isolated. Requests in flight would otherwise wait for a quorum until the
+    // client times out.
     let isolated = shard.coordinator.isolated.listen().map(|()| Ok(End::Left));
     let late = select(late, isolated).map(|first| first.factor_first().0);
     let reading = select(reading, late).map(|first| first.factor_first().0);
@@ -214,7 +217,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
         Either::Left((Err(problem), _)) => {
             shard.metrics.add(Counter::ConnectionsFailed, 1);
             if shard.coordinator.complaints.is_due(&peer, time::now()) {
-                tracing::info!(peer, "closed a connection to the port for Kafka: {problem}");
+                tracing::info!(peer, "closed a Kafka connection: {problem}");
             }
         }
     }
@@ -234,15 +237,16 @@ fn settings(shard: &Shard, broker: i32, peer: &str) -> Settings {
     }
 }
 
-/// Why no more requests are received.
+/// The reason why a connection stopped receiving requests.
 enum End {
-    /// The core stops. What is under way is answered.
+    /// The core is stopping. Requests in flight still get their responses.
     Quiet,
-    /// The client has gone, or has to move to another node.
+    /// The client has disconnected, or must move to another node.
     Left,
 }
 
-/// Ends a connection that has not logged in in time, or whose login has ended, also if it sends or reads nothing.
+/// Fails when the client has not logged in within the timeout, or its login has ended. This also closes connections
+/// that neither send nor read.
 async fn until_late_for_login(shard: &Shard, visitor: &Visitor) -> Result<End, String> {
     loop {
         time::sleep(shard.config.limits.handshake_timeout).await;
@@ -250,8 +254,8 @@ async fn until_late_for_login(shard: &Shard, visitor: &Visitor) -> Result<End, S
     }
 }
 
-/// Holds a request back while its user is over a rate of the quota. Kafka's clients expect to be slowed down, and take most error codes
-/// for failures. Heartbeats do not wait for bytes, so a member keeps its partitions.
+/// Delays a request while its user exceeds a rate quota. Kafka clients expect throttling, and treat most error codes as
+/// failures. Heartbeats are exempt from the byte rate, so a throttled group member keeps its partitions.
 async fn throttle(shard: &Shard, visitor: &Visitor, request: &[u8]) -> Result<(), String> {
     // Produce, Fetch, ShareFetch
     let cost = if matches!(request, [0, 0 | 1 | 78, ..]) { Cost::Records } else { Cost::Request };
@@ -261,7 +265,7 @@ async fn throttle(shard: &Shard, visitor: &Visitor, request: &[u8]) -> Result<()
     {
         if left.is_zero() {
             return Err(format!(
-                "its user has been over the rate of its quota for {THROTTLE_MAX:?}"
+                "the user has exceeded a rate quota for {THROTTLE_MAX:?}"
             ));
         }
         unless(shard.phase_changed(), time::sleep(debt.min(left))).await;
@@ -270,7 +274,7 @@ async fn throttle(shard: &Shard, visitor: &Visitor, request: &[u8]) -> Result<()
     Ok(())
 }
 
-/// Receives requests until the core is quiet. An error ends the connection at once.
+/// Receives requests until the core is quiesced. An error closes the connection immediately.
 async fn receive(
     shard: &Rc<Shard>,
     visitor: &Visitor,
@@ -278,7 +282,7 @@ async fn receive(
     mut requests: Requests,
     answers: Sender<Pending>,
 ) -> Result<End, String> {
-    // Requests without records that had the next one waiting behind them.
+    // The number of consecutive requests without records that had another request pipelined after them.
     let mut in_a_row = 0;
     loop {
         let changed = shard.phase_changed();
@@ -289,7 +293,7 @@ async fn receive(
         let Some(next) = unless(changed, requests.next(is_stranger)).await else { continue };
         let Some(request) = next? else { return Ok(End::Left) };
         throttle(shard, visitor, &request).await?;
-        // So that requests under way have room.
+        // Wait for the in-flight budget, so that requests in progress have enough memory.
         let held = loop {
             let take = || shard.in_flight.try_take(request.len() as u64);
             match shard.wait_for(APPEND_WAIT, take).await {
@@ -303,7 +307,7 @@ async fn receive(
         drop(held);
         shard.relieve();
         if answers.send(answer).await.is_err() {
-            return Ok(End::Left); // the socket takes nothing
+            return Ok(End::Left); // The sending half has ended.
         }
         in_a_row = if requests.filled > 0 && !has_records { in_a_row + 1 } else { 0 };
         if in_a_row > REQUESTS_AT_ONCE_MAX {
@@ -312,7 +316,7 @@ async fn receive(
     }
 }
 
-/// Sends answers in the order of their requests, until there will be none.
+/// Sends responses in request order, until the channel closes.
 async fn send(mut socket: WriteHalf, mut answers: Receiver<Pending>) {
     while let Some(answer) = answers.recv().await {
         match answer.await {
@@ -327,7 +331,8 @@ async fn send(mut socket: WriteHalf, mut answers: Receiver<Pending>) {
     }
 }
 
-/// Sends an answer. Its records lie in buffers that other readers need: a slow client gets a copy of the rest.
+/// Sends a response. Its records are in buffers that other readers need, so the remainder is copied if the client reads
+/// slowly.
 async fn write(socket: &mut WriteHalf, mut pieces: VecDeque<Bytes>) -> Result<(), IoError> {
     let deadline = time::now() + LENDING_TIME;
     while !pieces.is_empty() {
@@ -347,15 +352,15 @@ async fn write(socket: &mut WriteHalf, mut pieces: VecDeque<Bytes>) -> Result<()
     Ok(())
 }
 
-/// What a client sends, cut into requests. `buffer[..filled]` was received.
+/// Splits the bytes from a client into requests. `buffer[..filled]` holds the received bytes.
 ///
-/// A large request has memory of its own, which is used again once its records are appended: to take fresh pages from the kernel and to
-/// fill them with zeros takes a sixth of the processor time of large records.
+/// A large request gets its own buffer, which is reused once its records are appended. Allocating and zeroing fresh
+/// pages would cost a sixth of the CPU time for large records.
 struct Requests {
     socket: ReadHalf,
     buffer: BytesMut,
     filled: usize,
-    /// Large requests: those under way, and those whose memory is free.
+    /// The buffers of large requests, both those in use and those free for reuse.
     large: Vec<Bytes>,
 }
 
@@ -364,7 +369,8 @@ impl Requests {
         Self { socket, buffer: BytesMut::new(), filled: 0, large: Vec::new() }
     }
 
-    /// The next request, without its length; `None` if the client has gone. Dropping it midway loses nothing.
+    /// Returns the next request without its length prefix, or `None` if the client has disconnected. The future is
+    /// cancel-safe.
     async fn next(&mut self, is_stranger: impl Fn() -> bool) -> Result<Option<Bytes>, String> {
         loop {
             let mut needed = LENGTH_BYTES;
@@ -372,12 +378,12 @@ impl Requests {
                 let len = usize::try_from(i32::from_be_bytes(*len)).unwrap_or(usize::MAX);
                 if len > REQUEST_BYTES_MAX {
                     return Err(format!(
-                        "it sends no request of Kafka's protocol, or one of more than {REQUEST_BYTES_MAX} bytes"
+                        "the client sent data that is not a Kafka request, or a request of more than {REQUEST_BYTES_MAX} bytes"
                     ));
                 }
                 if len > STRANGER_REQUEST_BYTES_MAX && is_stranger() {
                     return Err(format!(
-                        "it sends a request of {len} bytes, and has not logged in"
+                        "the client sent a request of {len} bytes, which is too large before login"
                     ));
                 }
                 needed += len;
@@ -385,14 +391,14 @@ impl Requests {
                     return Ok(Some(self.cut(needed)));
                 }
             }
-            // Nothing behind a large request is received with it.
+            // A read never goes past the end of a large request.
             let room = needed.max(RECEIVE_BYTES);
             self.lengthen(room);
             let patience = if self.large.is_empty() { IDLE_MAX } else { SPARE_TIME };
             let receiving = self.socket.read(&mut self.buffer[self.filled..room]);
             match time::timeout(patience, receiving).await {
                 Err(_elapsed) if !self.large.is_empty() => self.large.clear(),
-                Err(_elapsed) => return Err(format!("nothing came for {IDLE_MAX:?}")),
+                Err(_elapsed) => return Err(format!("the client sent nothing for {IDLE_MAX:?}")),
                 Ok(Err(error)) if error.kind() == IoErrorKind::ConnectionReset => return Ok(None),
                 Ok(Err(error)) => return Err(error.to_string()),
                 Ok(Ok(0)) => return Ok(None),
@@ -401,7 +407,7 @@ impl Requests {
         }
     }
 
-    /// Takes the first request, which is whole and has `len` bytes with its length.
+    /// Removes the first request from the buffer. It must be complete, and `len` includes its length prefix.
     fn cut(&mut self, len: usize) -> Bytes {
         self.filled -= len;
         if len <= RECEIVE_BYTES {
@@ -412,7 +418,7 @@ impl Requests {
         memory.slice(LENGTH_BYTES..len)
     }
 
-    /// Makes the buffer at least `len` bytes long.
+    /// Grows the buffer to at least `len` bytes.
     fn lengthen(&mut self, len: usize) {
         if self.buffer.len() >= len {
             return;
@@ -423,7 +429,7 @@ impl Requests {
         let free = self.large.iter().position(Bytes::is_unique);
         let free = free.and_then(|free| self.large.swap_remove(free).try_into_mut().ok());
         let free = free.filter(|free| free.len() >= len);
-        // With room for the next request, which may be a little longer.
+        // Allocate some extra space, because the next request may be slightly longer.
         let mut memory = free.unwrap_or_else(|| BytesMut::zeroed(len + len / 8));
         memory[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
         self.buffer = memory;

@@ -1,4 +1,5 @@
-//! Connections of Redis' clients, each one task on the core that accepted it: receive, have the [`Session`] answer, send.
+//! Redis client connections. Each is one task on the core that accepted it, which receives commands, passes them to the
+//! [`Session`] and sends the replies.
 
 mod topology;
 
@@ -27,15 +28,15 @@ use crate::service::Payload;
 use crate::service::asking::ask_for;
 use crate::shard::{Phase, Shard};
 
-/// What is received at once, at least; and what a connection keeps of its buffers.
+/// The minimum size in bytes of the receive buffer, and the capacity to which a connection shrinks its buffers.
 const RECEIVE_BYTES: usize = 16 << 10;
 
-/// This core, for the client of a connection.
+/// Gives a Redis session access to this core, on behalf of its client.
 struct Here {
     shard: Rc<Shard>,
     visitor: Rc<Visitor>,
     reached: SocketAddr,
-    /// The last space that was asked for, as of this version of the catalog.
+    /// A cache of the last key-value space that was looked up, with the catalog version for which it is valid.
     known: RefCell<Option<(u64, String, Rc<SpaceInfo>)>>,
 }
 
@@ -96,7 +97,8 @@ impl Core for Here {
         known.as_ref().map(|(.., space)| Rc::clone(space))
     }
 
-    /// With one partition, so that any keys may meet in a command, unless the clients are those of a cluster.
+    /// Creates the key-value space for a Redis database. Unless clients use cluster mode, it has one partition, so that
+    /// a command can combine any keys.
     fn create(&self, name: &str, database: u16) -> Answered {
         let mut config = SpaceConfig { database: Some(database), ..SpaceConfig::default() };
         if let DataConfig::MemoryOnly { max_memory } = self.shard.config.data {
@@ -133,9 +135,9 @@ impl Drop for Here {
     }
 }
 
-/// Serves one connection to its end.
+/// Serves one connection until it closes.
 pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
-    let Ok(reached) = stream.local_addr() else { return }; // it has gone
+    let Ok(reached) = stream.local_addr() else { return }; // The client has disconnected.
     let visitor = Visitor::new("redis", stream.peer_addr().ok());
     shard.spaces.connections.update(|open| open + 1);
     shard.metrics.add(Counter::Connections, 1);
@@ -150,8 +152,8 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
         return;
     };
     crate::connection::tls::identify(&stream, &visitor);
-    // Also one that sends nothing has to log in, and ends with its login.
-    // In a task of its own, because a timer is set anew each time that its task runs.
+    // Even an idle connection must log in, and is closed when its login ends. The check has its own task, because a
+    // timer is rearmed each time its task is polled.
     let watching = Rc::clone(&shard);
     let late = spawn(async move {
         while {
@@ -165,7 +167,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     Box::pin(session.leave()).await;
 }
 
-/// What was received and not taken yet: `buffer[start..end]`.
+/// The receiving half of a connection. `buffer[start..end]` holds the bytes that have not been processed yet.
 struct Input {
     socket: ReadHalf,
     buffer: Vec<u8>,
@@ -175,7 +177,8 @@ struct Input {
 }
 
 impl Input {
-    /// Receives more; never, once it has as much as it may or the client sends no more. Dropping it loses nothing.
+    /// Receives more bytes. Never resolves if the backlog limit is reached or the client has stopped sending. The
+    /// future is cancel-safe.
     async fn receive(&mut self) {
         if self.is_closed || self.end - self.start >= BACKLOG_BYTES_MAX {
             return std::future::pending().await;
@@ -191,8 +194,8 @@ impl Input {
     }
 }
 
-/// Serves commands until the connection ends, the node stops or `logged_out` resolves. Neither of the last two interrupts a command: its
-/// reply may hold the only copy of a popped value.
+/// Serves commands until the connection ends, the node stops or `logged_out` resolves. The last two never interrupt a
+/// command, because its reply may hold the only copy of a popped value.
 async fn talk(
     shard: &Shard,
     session: &mut Session,
@@ -203,7 +206,7 @@ async fn talk(
     loop {
         let (taken, mut needed) = session.take(&input.buffer[input.start..input.end]).await;
         input.start += taken;
-        // Libraries send a whole pipeline before they read.
+        // Keep receiving while sending, because client libraries send a whole pipeline before they read.
         let (output, mut sent) = (session.output(), 0);
         while sent < output.len() {
             let rest = [IoSlice::new(&output[sent..])];
@@ -228,7 +231,7 @@ async fn talk(
             let is_blocked = session.is_blocked();
             let ended = async {
                 if is_blocked {
-                    // The same events cancel the command, which then gets its reply.
+                    // A stop or logout also cancels the blocked command, so wait for its reply instead.
                     std::future::pending::<()>().await;
                 }
                 select(quiet.as_mut(), logged_out.as_mut()).await;
@@ -238,7 +241,8 @@ async fn talk(
                 Either::Right((Either::Left(_), _)) => needed = 0,
                 Either::Right(_) => {}
             }
-            // Clients reconnect after a closed connection, but pass an error on to the program.
+            // Close instead of sending the error. Clients reconnect after a closed connection, but pass an error on to
+            // the application.
             if shard.phase() >= Phase::Quiet && session.output().starts_with(b"-") {
                 return;
             }

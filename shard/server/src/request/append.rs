@@ -1,9 +1,9 @@
-//! Appends: from the bytes of a frame into the partition's group buffer, at once.
+//! The append path, which synchronously copies batches from a frame into the partition's write group buffer.
 //!
-//! Sketch for a frame of `n` bytes on the owning core: the kernel copies `n` bytes into the receive buffer (one system
-//! call per buffer full), the log copies the payload once into the group buffer while it verifies it, and the answer is
-//! some 90 bytes in a vector that all answers of the group commit share. No message, no task, no allocation per request
-//! or record. On another core than the owner's: one more copy of the payload and two messages.
+//! The cost for a frame of `n` bytes on the owning core: the kernel copies `n` bytes into the receive buffer, with one
+//! system call per full buffer. The log copies the payload once into the write group buffer while verifying it. The
+//! response takes about 90 bytes in a vector that all responses of the group commit share. There is no message, task or
+//! allocation per request or record. On any other core, an append costs one more copy of the payload and two messages.
 
 use std::rc::Rc;
 
@@ -20,28 +20,29 @@ use crate::service::PendingRequest;
 use crate::shard::Shard;
 use crate::shard::in_flight::PendingOperation;
 
-/// There is no room for an append at the moment; nothing was done.
+/// An append that cannot be accepted at the moment. It has had no effect, and can be retried.
 pub(crate) struct NoRoom {
     pub(crate) pending: PendingRequest,
     pub(crate) reason: &'static str,
 }
 
-/// Ends the process if a partition panics in the middle of an append: its state is unknown then, and what was
-/// acknowledged is safe on disk.
+/// A guard that aborts the process if a partition panics during an append. The partition's state is then unknown, while
+/// acknowledged records are safe on disk.
 struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             tracing::error!(
-                "a partition panicked during an append: the process ends to keep what is on disk true"
+                "a partition panicked during an append: aborting the process to protect the data on disk"
             );
             std::process::abort();
         }
     }
 }
 
-/// Takes the batches of `payload`. The answer comes by itself, when they are as safe as `append` asks for.
+/// Submits the batches in `payload` to the partition. The response is sent asynchronously, once they reach the
+/// durability that `append` requests.
 pub(crate) fn take(
     pending: PendingRequest,
     owned: &Owned,
@@ -96,7 +97,7 @@ pub(crate) fn take(
                         pending.refuse(error);
                         return Ok(());
                     }
-                    Some(Wanting::Soon) => "the ids of records are being reserved",
+                    Some(Wanting::Soon) => "record ids are being reserved",
                     None => "the partition's buffers are full",
                 };
                 return Err(NoRoom { pending, reason });
@@ -107,7 +108,7 @@ pub(crate) fn take(
     Ok(())
 }
 
-/// Refuses a batch that an older node of the cluster would not take as a replica.
+/// Returns an error if a batch is too large for an older node of the cluster to replicate.
 fn too_long(shard: &Shard, payload: &[u8]) -> Option<ErrorReply> {
     let most = shard.directory.as_ref()?.members().limits().batch_bytes as usize;
     if payload.len() <= most {
@@ -116,7 +117,8 @@ fn too_long(shard: &Shard, payload: &[u8]) -> Option<ErrorReply> {
     let batches = Items::new(payload).batches().flatten();
     let longest = batches.map(|batch| batch.bytes().len()).max().filter(|len| *len > most)?;
     let text = format!(
-        "a batch of {longest} bytes, and an older node of the cluster takes at most {most}: send smaller ones, or upgrade it"
+        "the batch has {longest} bytes, but an older node of the cluster accepts at most {most}: \
+         send smaller batches, or upgrade that node"
     );
     Some(ErrorReply::new(ErrorCode::BatchTooLarge, text))
 }

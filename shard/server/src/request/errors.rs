@@ -1,4 +1,4 @@
-//! What the log says, in the words of the protocol.
+//! Converts log and catalog errors to protocol errors.
 
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::partition::{AppendError, ReadError};
@@ -7,7 +7,7 @@ use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply};
 use crate::catalog::{LogEntry, Refusal};
 use crate::service::busy;
 
-/// Why an append was refused or failed.
+/// Returns the protocol error for an append that was rejected or failed.
 pub(crate) fn append_error(error: &AppendError) -> ErrorReply {
     let reply = |code| ErrorReply::new(code, error.to_string());
     match error {
@@ -31,24 +31,25 @@ pub(crate) fn append_error(error: &AppendError) -> ErrorReply {
         AppendError::NoSpace(_) => reply(ErrorCode::NoSpace),
         AppendError::Poisoned(_) => reply(ErrorCode::StorageFailed),
         AppendError::Closed => ErrorCode::ShuttingDown.into(),
-        // It may have been taken.
+        // The append may have taken effect.
         AppendError::NotLeader => reply(ErrorCode::DeadlineExceeded),
         _ => reply(ErrorCode::Internal),
     }
 }
 
-/// Why records could not be read.
+/// Returns the protocol error for a failed read.
 pub(crate) fn read_error(error: &ReadError) -> ErrorReply {
     match error {
         ReadError::OutOfRange { low, high } => ErrorReply::new(
             ErrorCode::OffsetOutOfRange,
-            format!("the partition has the offsets {low} to {high} (the next to come)"),
+            format!("the offset is out of range: the partition starts at {low}, and its next offset \
+                 is {high}"),
         )
         .with_detail(ErrorDetail::OffsetOutOfRange { low: *low, high: *high }),
         ReadError::Damaged { offsets } => ErrorReply::new(
             ErrorCode::DataDamaged,
             format!(
-                "the records {} to {} are damaged on disk: fetch from {} on, or restore a copy",
+                "the records {} to {} are corrupt on disk: fetch from offset {}, or restore a copy",
                 offsets.start, offsets.end, offsets.end
             ),
         )
@@ -59,7 +60,7 @@ pub(crate) fn read_error(error: &ReadError) -> ErrorReply {
     }
 }
 
-/// Why a change of the catalog was refused.
+/// Returns the protocol error for a rejected catalog change.
 pub(crate) fn refusal(refusal: &Refusal) -> ErrorReply {
     let code = match refusal {
         Refusal::Name(_) => ErrorCode::InvalidName,
@@ -79,14 +80,14 @@ pub(crate) fn refusal(refusal: &Refusal) -> ErrorReply {
     ErrorReply::new(code, refusal.to_string())
 }
 
-/// The log has fewer partitions.
+/// Returns the error for a partition number that the log does not have.
 pub(crate) fn unknown_partition(log: &LogEntry, partition: PartitionId) -> ErrorReply {
     let (name, last) = (&log.name, log.config.partitions - 1);
     let text = format!("log {name} has the partitions 0 to {last}, not {partition}");
     ErrorReply::new(ErrorCode::UnknownPartition, text)
 }
 
-/// No log has this name.
+/// Returns the error for an unknown log name.
 pub(crate) fn unknown_log(name: &str) -> ErrorReply {
     ErrorReply::new(
         ErrorCode::UnknownLog,
@@ -94,7 +95,7 @@ pub(crate) fn unknown_log(name: &str) -> ErrorReply {
     )
 }
 
-/// No log has this id.
+/// Returns the error for an unknown log id.
 pub(crate) fn unknown_id(log: LogId) -> ErrorReply {
     let text = format!("no log has id {log}: it was deleted, or never created");
     ErrorReply::new(ErrorCode::UnknownLog, text)

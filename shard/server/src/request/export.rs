@@ -13,10 +13,11 @@ use crate::cluster::restored::{self, ReplicaCount};
 use crate::sequencers::counters::config_of;
 use crate::shard::Shard;
 
-/// Entries per page. The largest account, or a log with 1,024 unavailable partitions, fits a response this many times.
+/// The number of entries per page. A response can hold this many of the largest accounts, or of logs with 1,024
+/// unavailable partitions.
 const PAGE_ENTRIES: u32 = 16;
 
-/// Returns the page of a section that starts after a name.
+/// Returns the page of a catalog section that starts after the given name.
 pub(super) async fn page(
     shard: &Rc<Shard>,
     export: &ExportCatalog,

@@ -1,7 +1,8 @@
-//! Fetches: wait for records, take room for them, read them, and hand over where they lie.
+//! The fetch path: waits for records, reserves memory budget for them, reads them, and returns references to their
+//! buffers.
 //!
-//! A fetch at the tail waits without holding anything: room is taken when there is something to read. The records go to the
-//! socket from the log's buffers; only small ones are copied.
+//! A fetch that waits at the tail holds no budget, and reserves it only when there are records to read. Records are
+//! sent to the socket directly from the log's buffers. Only small payloads are copied.
 
 use std::path;
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::request::newness;
 use crate::request::replicas;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 
-/// Reads the records from a position on.
+/// Reads records, starting at the requested position.
 pub(super) async fn read(pending: &PendingRequest, owned: &Owned, fetch: Fetch) -> Outcome {
     let shard = pending.shard();
     let position = match fetch.from {
@@ -42,7 +43,7 @@ pub(super) async fn read(pending: &PendingRequest, owned: &Owned, fetch: Fetch) 
         let leading = owned.reign().as_ref().map(|reign| reign.leading().changed());
         let beyond = async {
             match leading {
-                // Another node may lead now, and the reader would wait here for nothing.
+                // Stop waiting if leadership changes, because new records would then arrive on another node.
                 Some(changed) => unless(changed, beyond).await.unwrap_or_default(),
                 None => beyond.await,
             }
@@ -53,17 +54,19 @@ pub(super) async fn read(pending: &PendingRequest, owned: &Owned, fetch: Fetch) 
     let mut hold = pending.room(fetch.bytes_max).await?;
     let bytes_max = usize::try_from(hold.bytes()).unwrap_or(usize::MAX);
     let read = partition.fetch(from, bytes_max).await;
-    // First of all: a former leader may lack what the reader has seen, and would say that it was lost.
+    // Check leadership before the read result. A former leader may lack records that the reader has seen, and would
+    // report them as lost.
     newness::check(pending, owned, fetch.level)?;
     let read = match read {
         Ok(read) => read,
-        // The previous leader may have synced a transaction marker that this one has not, and so have shown more.
+        // The previous leader may have synced a transaction marker that this leader has not, and therefore exposed more
+        // records.
         Err(ReadError::OutOfRange { high, .. })
             if owned.reign().is_some() && high < from && from <= partition.committed() =>
         {
             return Err(busy("an earlier transaction has not ended on this node yet"));
         }
-        // Another replica may have what is damaged here.
+        // Another replica may have an intact copy of records that are corrupt here.
         Err(error) => return replicas::fetch_elsewhere(shard, owned, from, hold, &error).await,
     };
     let Read { slices, first_offset, next_offset, watermarks, is_ahead, .. } = read;
@@ -77,13 +80,14 @@ pub(super) async fn read(pending: &PendingRequest, owned: &Owned, fetch: Fetch) 
     Ok(CoreReply { response, payload, held: Some(hold) })
 }
 
-/// The same for a backup, which keeps them as they are stored.
+/// Reads records for a backup, which keeps them in their stored form, without decryption.
 pub(super) async fn read_encrypted(
     pending: &PendingRequest,
     owned: &Owned,
     fetch: FetchEncrypted,
 ) -> Outcome {
-    // The request has no read level. A replica that cannot reach a leader serves it, so that the last node can be backed up.
+    // This request has no read level. A replica that cannot reach a leader serves it, so that the last surviving node
+    // can be backed up.
     let is_cut_off = pending.shard().is_cut_off_from(fetch.log, fetch.partition);
     let level = if is_cut_off { ReadLevel::Eventual } else { ReadLevel::Committed };
     let mut reply = Box::pin(read(pending, owned, Fetch { level, ..fetch.into() })).await?;
@@ -128,7 +132,7 @@ pub(super) async fn find_offset(
     Ok(Response::FindOffset(OffsetFound { offset, low, high }))
 }
 
-/// The file that has a record, for a program on this machine.
+/// Locates the segment file that contains a record, for a client on the same host.
 pub(super) async fn find_file(owned: &Owned, find: FindFile) -> Result<Response, ErrorReply> {
     let place =
         owned.partition()?.file_of(find.offset).await.map_err(|error| read_error(&error))?;
@@ -149,7 +153,7 @@ pub(super) async fn find_file(owned: &Owned, find: FindFile) -> Result<Response,
     Ok(Response::FindFile(found.unwrap_or_else(none)))
 }
 
-/// The offset of a position, as things are now.
+/// Resolves a position to an offset, using the partition's current state.
 async fn resolve(partition: &Partition, from: FetchFrom) -> Result<Offset, ErrorReply> {
     match from {
         FetchFrom::Offset(offset) => Ok(offset),

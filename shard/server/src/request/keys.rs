@@ -1,4 +1,4 @@
-//! The newest record with a key: looked up in the partition's index of keys, sent as the batch that holds it.
+//! Key lookups: finds the latest record for a key in the partition's key index, and returns the batch that contains it.
 
 use pyralog_log::ids::Offset;
 use pyralog_log::limits::BATCH_BYTES_MAX;
@@ -12,14 +12,15 @@ use crate::request::errors::read_error;
 use crate::request::newness;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest};
 
-/// Looks a key up. Room is taken for the largest batch at first, and for what it is once it is known.
+/// Looks up a key. Reserves budget for the largest possible batch first, and shrinks the reservation once the size is
+/// known.
 pub(super) async fn look_up(pending: &PendingRequest, owned: &Owned, fetch: FetchKey) -> Outcome {
     newness::reach(pending, owned, fetch.level, Offset::ZERO).await?;
     let partition = owned.partition()?;
-    let largest = u32::try_from(BATCH_BYTES_MAX).expect("a batch has a length of 32 bits");
+    let largest = u32::try_from(BATCH_BYTES_MAX).expect("the maximum batch size fits in 32 bits");
     let mut hold = pending.room(largest).await?;
     let started = time::now();
-    // What is looked up may be newer than this, never older.
+    // Read the watermarks first, so that the lookup result is at least as new as they are.
     let watermarks = partition.watermarks();
     let latest = partition.latest_by_key(&fetch.key).await.map_err(|error| read_error(&error))?;
     let (offset, slices) = match latest {

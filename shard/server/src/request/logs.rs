@@ -1,5 +1,5 @@
-//! Questions about logs, answered from this core's replica of the catalog; the state of partitions comes from their
-//! owners.
+//! Metadata requests for logs. They are served from this core's copy of the catalog, and partition state comes from the
+//! owning cores.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use crate::service::busy;
 use crate::shard::message::{Answer, Question};
 use crate::shard::{Shard, shard_number};
 
-/// Where the partitions of logs live.
+/// Returns the shard that serves each partition of the requested logs.
 pub(super) fn metadata(shard: &Shard, metadata: &Metadata) -> Response {
     let (mut logs, mut unknown) = (Vec::new(), Vec::new());
     let catalog = shard.catalog.borrow();
@@ -39,7 +39,7 @@ pub(super) fn metadata(shard: &Shard, metadata: &Metadata) -> Response {
     Response::Metadata(Routes { version: catalog.version(), shards, logs, unknown })
 }
 
-/// From where a partition can be read if any replica will do.
+/// Returns the shards that hold a replica of a partition, for reads that any replica may serve.
 pub(super) fn find_replicas(shard: &Shard, find: FindReplicas) -> Response {
     let FindReplicas { log, partition } = find;
     let shards = match &shard.directory {
@@ -61,14 +61,14 @@ fn route(entry: &LogEntry, shards: usize) -> LogRoute {
     }
 }
 
-/// The wrapped key of a log.
+/// Returns the wrapped encryption key of a log.
 pub(super) fn describe_key(shard: &Shard, name: &str) -> Result<Response, ErrorReply> {
     let catalog = shard.catalog.borrow();
     let log = catalog.by_name(name).ok_or_else(|| unknown_log(name))?.id;
     Ok(Response::DescribeKey(KeyDescription { log, key: catalog.key(log).cloned() }))
 }
 
-/// A page of the logs.
+/// Returns one page of the list of logs.
 pub(super) fn list(shard: &Shard, list: &ListLogs) -> Response {
     let catalog = shard.catalog.borrow();
     let (page, more) = catalog.page(&list.prefix, &list.after, list.limit);
@@ -76,7 +76,7 @@ pub(super) fn list(shard: &Shard, list: &ListLogs) -> Response {
     Response::ListLogs(LogPage { logs, more })
 }
 
-/// What a log is and how its partitions are.
+/// Returns a log's configuration and the state of its partitions.
 pub(super) async fn describe(
     shard: &Rc<Shard>,
     name: &str,
@@ -87,11 +87,11 @@ pub(super) async fn describe(
     full_description(shard, &entry, is_from_node).await.map(Response::DescribeLog)
 }
 
-/// The description of a log with the state of all its partitions, also of those that could not be opened.
+/// Describes a log with the state of all its partitions, including those that could not be opened.
 ///
 /// # Errors
-/// [`ErrorCode::DeadlineExceeded`] if a core does not reply, or if some of the partitions are not made yet or gone already. In a
-/// cluster, `Busy` if a partition has no leader that responds.
+/// Returns [`ErrorCode::DeadlineExceeded`] if a core does not reply, or if some partitions are not created yet or
+/// already deleted. In a cluster, returns `Busy` if a partition has no leader that responds.
 async fn full_description(
     shard: &Rc<Shard>,
     entry: &LogEntry,
@@ -107,15 +107,16 @@ async fn full_description(
             "a partition of log {name} has no leader that responds (see `pyralog partition list {name}`)"
         )));
     }
-    // Cores make and remove the partitions of a log one after the other.
-    let text = format!("log {name} is just being made or deleted: try again");
+    // The cores do not all create or remove a log's partitions at the same time.
+    let text = format!("log {name} is being created or deleted: try again");
     Err(ErrorReply::new(ErrorCode::DeadlineExceeded, text))
 }
 
-/// Describes a log with the partitions that are available. In a cluster it waits for an election before it leaves one out.
+/// Describes a log with its available partitions. In a cluster, waits for a leader election before it omits a
+/// partition.
 ///
 /// # Errors
-/// [`ErrorCode::DeadlineExceeded`] if a core does not reply.
+/// Returns [`ErrorCode::DeadlineExceeded`] if a core does not reply.
 pub(crate) async fn available_description(
     shard: &Rc<Shard>,
     entry: &LogEntry,
@@ -133,7 +134,7 @@ pub(crate) async fn available_description(
     }
 }
 
-/// The state of the partitions of a log, as far as they answer now.
+/// Collects the state of those partitions of a log whose owners currently respond.
 async fn gather(
     shard: &Rc<Shard>,
     entry: &LogEntry,
@@ -146,7 +147,7 @@ async fn gather(
     let mut partitions = partitions.await?.concat();
     if !is_from_node {
         let describe = DescribeLog { name: entry.name.clone() };
-        // Err: a leader has just died, and another takes over.
+        // An error means that a leader has just failed, and another node is taking over.
         let others = shard.ask_leaders(std::slice::from_ref(entry), describe.into()).await;
         for answer in others.into_iter().flatten() {
             if let Response::DescribeLog(theirs) = answer {
@@ -157,7 +158,8 @@ async fn gather(
     Ok(partitions)
 }
 
-/// Orders the reports by partition, and keeps one for each. A leader that does not know of its successor yet reports too.
+/// Sorts the reports by partition, and keeps the newest for each. Duplicates come from a leader that does not yet know
+/// that it was replaced.
 fn newest_of_each(mut reports: Vec<PartitionInfo>) -> Vec<PartitionInfo> {
     reports.sort_by_key(|it| (it.partition, Reverse(it.high)));
     reports.dedup_by_key(|it| it.partition);
@@ -174,14 +176,14 @@ fn description(entry: &LogEntry, partitions: Vec<PartitionInfo>) -> LogDescripti
     }
 }
 
-/// The state of the partitions of a log that this core owns.
+/// Returns the state of a log's partitions on this core.
 pub(crate) fn describe_local(shard: &Shard, log: LogId) -> Vec<PartitionInfo> {
     let owned = shard.partitions.of_log(log).into_iter().filter(|owned| shard.serves(owned));
     let number = shard.number();
     owned.map(|owned| PartitionInfo { shard: number, ..owned.info(shard.index) }).collect()
 }
 
-/// How much the first of the logs hold and how fast they grow: of as many as fit an answer.
+/// Returns the size and growth rate of the named logs, for as many leading names as fit in one response.
 pub(super) async fn measure(
     shard: &Rc<Shard>,
     all: &[String],
@@ -200,7 +202,7 @@ pub(super) async fn measure(
         asked.filter_map(|log| catalog.get(*log).cloned()).collect()
     };
     let measure = MeasureLogs { names: measured };
-    // Err: the partitions of that leader are unavailable, and are omitted.
+    // After an error, that leader's partitions are unavailable and are omitted.
     for answer in shard.ask_leaders(&entries, measure.into()).await.into_iter().flatten() {
         if let Response::MeasureLogs(theirs) = answer {
             partitions.extend(theirs.partitions);
@@ -211,7 +213,7 @@ pub(super) async fn measure(
     Ok(Response::MeasureLogs(LogsMeasured { names, partitions }))
 }
 
-/// How many of the names can be answered at once, and the logs among them that exist.
+/// Returns how many leading names fit in one response, and the ids of the existing logs among them.
 fn first_logs(shard: &Shard, names: &[String]) -> (u32, BTreeSet<LogId>) {
     let catalog = shard.catalog.borrow();
     let (mut logs, mut partitions) = (BTreeSet::new(), 0);
@@ -226,7 +228,7 @@ fn first_logs(shard: &Shard, names: &[String]) -> (u32, BTreeSet<LogId>) {
     (u32::try_from(names.len()).unwrap_or(u32::MAX), logs)
 }
 
-/// How much the partitions of these logs hold that this core owns.
+/// Returns the usage of this core's partitions of the given logs.
 pub(crate) async fn measure_local(shard: &Shard, logs: &BTreeSet<LogId>) -> Vec<PartitionUsage> {
     let mut usages = Vec::new();
     for owned in shard.partitions.all() {

@@ -1,4 +1,4 @@
-//! How new the answer to a read has to be, and how the replica that answers makes sure that it is.
+//! Read levels: how fresh a read must be, and how the serving replica guarantees that.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::cluster::Reign;
 use crate::partitions::Owned;
 use crate::service::{PendingRequest, busy};
 
-/// How long a replica waits for records that it lacks before it sends the reader to the leader. Ten times as long as a follower may
-/// take to hear that a record is final.
+/// The time that a replica waits for missing records before it redirects the reader to the leader. It is ten times the
+/// longest delay until a follower learns that a record is committed.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(500);
 
-/// Resolves when this replica may answer a read at `level`. `position` is the offset where it begins, if it names one.
+/// Resolves when this replica may serve a read at `level`. `position` is the read's start offset, if it specifies one.
 ///
 /// # Errors
-/// If this replica cannot: the leader can, or another one that is to come.
+/// Fails if this replica cannot serve the read. The current leader or the next one can.
 pub(super) async fn reach(
     pending: &PendingRequest,
     owned: &Owned,
@@ -28,9 +28,9 @@ pub(super) async fn reach(
 ) -> Result<(), ErrorReply> {
     let is_provable = owned.config().integrity != Integrity::None;
     match level {
-        // Who verifies what is read takes an old answer for a log that was rolled back.
+        // A verifying consumer would interpret a stale response as a rollback of the log.
         ReadLevel::Committed if is_provable => confirm(pending, owned).await,
-        // A stale committed offset would make a group process records twice, whichever protocol reads it.
+        // A stale committed offset would make a consumer group process records twice, whichever protocol reads it.
         ReadLevel::Committed if owned.name() == POSITIONS_LOG => confirm(pending, owned).await,
         ReadLevel::Committed => Ok(()),
         ReadLevel::Linearizable => confirm(pending, owned).await,
@@ -39,11 +39,11 @@ pub(super) async fn reach(
     }
 }
 
-/// Makes sure that an answer counts that has taken a while. Meanwhile this node may have begun to follow another one, and a follower
-/// removes old records before readers may hear that they are gone.
+/// Checks that this node may still return the result of a slow read. It may have become a follower in the meantime, and
+/// a follower removes old records before their removal may be visible to readers.
 ///
 /// # Errors
-/// If another node may know better.
+/// Fails if another node may have newer state.
 pub(super) fn check(
     pending: &PendingRequest,
     owned: &Owned,
@@ -52,10 +52,10 @@ pub(super) fn check(
     if level.is_for_replicas() || pending.shard().serves(owned) {
         return Ok(());
     }
-    Err(busy("the partition gets another leader"))
+    Err(busy("the partition is changing its leader"))
 }
 
-/// Makes sure that this node leads the partition.
+/// Confirms that this node leads the partition.
 pub(crate) async fn confirm(pending: &PendingRequest, owned: &Owned) -> Result<(), ErrorReply> {
     let directory = pending.shard().directory.as_ref();
     if !directory.is_some_and(|directory| directory.is_replicated(owned.log())) {
@@ -64,12 +64,12 @@ pub(crate) async fn confirm(pending: &PendingRequest, owned: &Owned) -> Result<(
     let leading = owned.reign().as_ref().map(Reign::leading);
     match leading {
         Some(leading) if leading.confirm().await => Ok(()),
-        _ => Err(busy("the node is not sure that it leads the partition")),
+        _ => Err(busy("the node cannot confirm that it leads the partition")),
     }
 }
 
-/// Waits for the records below `after`, which the reader has seen, and on a follower also for those below its position: another
-/// replica was ahead.
+/// Waits for the records below `after`, which the reader has already seen. A follower also waits for those below
+/// `position`, which the reader may have reached on a replica that was further ahead.
 async fn catch_up(
     pending: &PendingRequest,
     owned: &Owned,
@@ -88,9 +88,9 @@ async fn catch_up(
     }
     match () {
         () if partition.committed() >= wanted => Ok(()),
-        () if leads => Err(busy("not all records of the session are final yet")),
+        () if leads => Err(busy("some records that this session has seen are not committed yet")),
         () => {
-            let text = "this replica lacks records that the reader has seen: ask the leader";
+            let text = "this replica lacks records that the reader has seen: read from the leader";
             Err(ErrorReply::new(ErrorCode::NotOwner, text))
         }
     }

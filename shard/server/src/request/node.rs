@@ -1,4 +1,4 @@
-//! The node's numbers and its problems, for clients: the same as on the admin listener.
+//! Node statistics and health for native clients. The admin listener serves the same information.
 
 use std::rc::Rc;
 
@@ -13,7 +13,7 @@ use crate::metrics::{Counter, NodeSnapshot, ShardSnapshot};
 use crate::shard::message::{Answer, Question};
 use crate::shard::{Shard, shard_number};
 
-/// The counters of all cores.
+/// Returns the statistics of all cores.
 pub(super) async fn stats(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     let shards = shard.ask_all(Question::Stats, |answer| match answer {
         Answer::Stats(stats) => Some(stats),
@@ -32,7 +32,7 @@ pub(super) async fn stats(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     }))
 }
 
-/// The counters of this core.
+/// Returns the statistics of this core.
 pub(crate) fn stats_local(shard: &Shard) -> ShardStats {
     let metrics = &shard.metrics;
     let latency = metrics.histograms().write_latency_all();
@@ -62,7 +62,7 @@ pub(crate) fn stats_local(shard: &Shard) -> ShardStats {
     }
 }
 
-/// What keeps the node from doing all that it should.
+/// Returns the node's problems, warnings and gauges.
 pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     let shards = shard.ask_all(Question::Snapshot, |answer| match answer {
         Answer::Snapshot(snapshot) => Some(*snapshot),
@@ -76,7 +76,7 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
         shards: shards.await?,
         ..NodeSnapshot::default()
     };
-    // Not among the problems of the snapshot: those make the node unready.
+    // This warning is not among the snapshot's problems, because those make the node fail its readiness check.
     let has_accounts = !shard.catalog.borrow().accounts().are_open();
     let exposure = shard.config.exposure(has_accounts, shard.certificates.current().is_some());
     let mut problems = [
@@ -89,15 +89,15 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     let untold = problems.len().saturating_sub(PROBLEMS_TOLD_MAX);
     if untold > 0 {
         problems.truncate(PROBLEMS_TOLD_MAX);
-        problems.push(format!("and {untold} more: see /status of the admin port"));
+        problems.push(format!("and {untold} more: see /status on the admin port"));
     }
     Ok(Response::Health(NodeHealth { problems, gauges: gauges(&snapshot.shards) }))
 }
 
-/// The gauge that no id of the node has reached, in milliseconds since 1970.
+/// The name of the gauge for the id high-water mark: a Unix time in milliseconds that no id of the node has reached.
 pub(crate) const IDS_MARK: &str = "ids_high_water_unix_ms";
 
-/// Numbers about the node that `NodeStats` has no place for. A name, once released, keeps its meaning.
+/// Returns node metrics for which `NodeStats` has no field. A released gauge name must keep its meaning.
 fn gauges(shards: &[ShardSnapshot]) -> Vec<Gauge> {
     let sum = |name: &str, of: fn(&ShardSnapshot) -> u64| Gauge {
         name: name.to_owned(),

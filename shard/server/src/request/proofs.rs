@@ -1,4 +1,5 @@
-//! Checkpoints, proofs and nodes of trees: answered by the core that owns the partition, from the published tree.
+//! Requests for signed checkpoints, proofs and Merkle tree nodes. The partition's owning core serves them from the
+//! published tree.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,22 +24,22 @@ use crate::partitions::Owned;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 use crate::shard::Shard;
 
-/// How often it is looked whether a tree is open: it takes a read or two, after a start only.
+/// The polling interval while a Merkle tree is opening. Opening takes one or two reads, and happens only after a start.
 const OPENING_POLL: Duration = Duration::from_millis(1);
-/// How long an answer waits for that; then it may be asked again.
+/// The time that a request waits for the tree to open. After that, the client may retry.
 const OPENING_WAIT: Duration = Duration::from_secs(5);
 
-/// A checkpoint that is asked for is at most so old, or another one is made: so who reads a log that does not grow can tell that from one
-/// whose end is withheld. Costs two syncs and a signature, this often at most.
+/// The maximum age of a returned checkpoint. An older one is replaced, so that a reader can distinguish an idle log
+/// from one whose end is withheld. This costs two syncs and a signature, at most once per interval.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(30);
-/// How long an answer waits for that one; then it tells the one that there is.
+/// The time that a request waits for a refreshed checkpoint. After that, it returns the existing one.
 const RESTATING_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a leader waits for an answer while its checkpoint is not kept: then it asks again.
+/// The time that a leader's request waits for the replica to store a checkpoint. After that, the leader retries.
 const KEEPING_WAIT: Duration = Duration::from_millis(250);
 
-/// Waits until the tree is open, and a new leader has gone on with it. Until then "there is none" would be a lie, and an alarm for who
-/// knows better.
+/// Waits until the Merkle tree is open and a new leader has resumed it. Reporting "no checkpoint" earlier would be
+/// false, and would raise an alarm in a client that has already seen one.
 async fn opened(owned: &Owned) -> Result<Partition, ErrorReply> {
     let deadline = time::now() + OPENING_WAIT;
     loop {
@@ -55,7 +56,8 @@ async fn opened(owned: &Owned) -> Result<Partition, ErrorReply> {
     }
 }
 
-/// The proof, if there is one. Before it is said that there is none, this node makes sure that it still leads.
+/// Returns the proof, or its error. Before reporting that the tree does not cover the request, confirms that this node
+/// still leads.
 async fn proven<T>(
     pending: &PendingRequest,
     owned: &Owned,
@@ -67,15 +69,15 @@ async fn proven<T>(
     proof.map_err(|error| refused(&error))
 }
 
-/// The newest checkpoint.
+/// Returns the latest checkpoint of a partition's Merkle tree.
 pub(super) async fn checkpoint(
     pending: &PendingRequest,
     owned: &Owned,
 ) -> Result<Response, ErrorReply> {
     let partition = opened(owned).await?;
-    // Clients take an old checkpoint for a log that was rolled back.
+    // Clients would interpret a stale checkpoint as a rollback of the log.
     confirm(pending, owned).await?;
-    // Err: it takes too long. Whoever needs a newer one says so.
+    // On timeout, return the existing checkpoint. A client that needs a newer one reports that itself.
     time::timeout(RESTATING_WAIT, partition.restate(CHECKPOINT_AGE_MAX)).await.ok();
     let status = partition.tree_status().ok_or_else(|| refused(&TreeError::NoTree))?;
     let stated = status.published.map(|published| published.stated());
@@ -88,7 +90,7 @@ pub(super) async fn checkpoint(
     }))
 }
 
-/// That a batch is in the tree.
+/// Returns an inclusion proof for the batch that contains a record.
 pub(super) async fn prove_record(
     pending: &PendingRequest,
     owned: &Owned,
@@ -100,7 +102,7 @@ pub(super) async fn prove_record(
     Ok(Response::ProveRecord(Proven { proof }))
 }
 
-/// That one tree is the beginning of another.
+/// Returns a consistency proof, which shows that one tree is a prefix of another.
 pub(super) async fn prove_consistency(
     pending: &PendingRequest,
     owned: &Owned,
@@ -112,7 +114,7 @@ pub(super) async fn prove_consistency(
     Ok(Response::ProveConsistency(Proven { proof }))
 }
 
-/// Nodes of the tree.
+/// Returns a range of Merkle tree nodes.
 pub(super) async fn read_tree(pending: &PendingRequest, owned: &Owned, read: ReadTree) -> Outcome {
     confirm(pending, owned).await?;
     let (partition, hold) = (owned.partition()?, room(pending, read.count).await?);
@@ -123,7 +125,7 @@ pub(super) async fn read_tree(pending: &PendingRequest, owned: &Owned, read: Rea
     Ok(with_nodes(Response::ReadTree(TreeRead { tree_size }), &nodes, hold))
 }
 
-/// Nodes of the tree, for another replica.
+/// Returns a range of Merkle tree nodes for another replica to copy.
 pub(super) async fn copy_tree(pending: &PendingRequest, owned: &Owned, copy: CopyTree) -> Outcome {
     let (partition, hold) = (owned.partition()?, room(pending, copy.count).await?);
     let copied = partition.nodes_to_copy(copy.from_node, copy.count as usize).await;
@@ -132,7 +134,7 @@ pub(super) async fn copy_tree(pending: &PendingRequest, owned: &Owned, copy: Cop
     Ok(with_nodes(Response::CopyTree(TreeCopied { checkpoint }), &nodes, hold))
 }
 
-/// Room for so many nodes.
+/// Reserves response budget for the given number of tree nodes.
 async fn room(pending: &PendingRequest, nodes: u32) -> Result<Hold, ErrorReply> {
     let node_bytes = u32::try_from(NODE_BYTES).expect("40");
     pending.room(nodes.saturating_mul(node_bytes)).await
@@ -144,7 +146,8 @@ fn with_nodes(response: Response, nodes: &[Node], mut hold: Hold) -> CoreReply {
     CoreReply { response, payload: Payload::Bytes(vec![bytes.into()]), held: Some(hold) }
 }
 
-/// Keeps a checkpoint of the leader, or tells it the newest that this replica keeps.
+/// Stores a checkpoint from the leader. If the request has none, returns the latest checkpoint that this replica
+/// stores.
 pub(super) async fn keep_checkpoint(
     shard: &Rc<Shard>,
     owned: &Owned,
@@ -164,7 +167,7 @@ pub(super) async fn keep_checkpoint(
         let key = PartitionKey { log: owned.log(), partition: owned.number() };
         begin_to_copy(shard, &partition, key);
     }
-    let kept = kept.map_err(|_elapsed| busy("the replica has not hashed all of it yet"))?;
+    let kept = kept.map_err(|_elapsed| busy("the replica has not yet hashed all records of the checkpoint"))?;
     let checkpoint = encode(kept.map_err(|error| refused(&error))?.as_ref());
     Ok(Response::KeepCheckpoint(CheckpointKept { checkpoint }))
 }
@@ -173,19 +176,20 @@ fn encode(stated: Option<&Stated>) -> Vec<u8> {
     stated.map(Stated::encode).unwrap_or_default()
 }
 
-/// The key that this node signs with, for one that has just joined. Only nodes may ask, over encrypted connections.
+/// Returns this node's signing key to a node that has just joined. Only nodes may request it, over encrypted
+/// connections.
 pub(super) fn hand_over_key(shard: &Shard) -> Response {
     Response::HandOverKey(KeyHandedOver { file: shard.key().encode() })
 }
 
-/// Why there is no proof.
+/// Converts a Merkle tree error to a protocol error.
 fn refused(error: &TreeError) -> ErrorReply {
     let reply = |code| ErrorReply::new(code, error.to_string());
     match error {
         TreeError::NoTree => reply(ErrorCode::NotProvable),
         TreeError::Size { .. } | TreeError::Beyond { .. } => reply(ErrorCode::NotInTree),
-        TreeError::Opening => busy("the tree of the partition is being opened"),
-        TreeError::Rebuilding => busy("the tree of the partition is being made again"),
+        TreeError::Opening => busy("the partition's Merkle tree is being opened"),
+        TreeError::Rebuilding => busy("the partition's Merkle tree is being rebuilt"),
         TreeError::Stopped(_) | TreeError::OtherKey { .. } => busy(&error.to_string()),
         TreeError::Replica(error) => replica_error(error),
         TreeError::Damaged => reply(ErrorCode::DataDamaged),

@@ -1,4 +1,5 @@
-//! What this core's replicas do for the leaders of their epochs, and how a leader here reaches the replicas of other nodes.
+//! Replication requests: the handlers with which this core's replicas serve their leaders, and the calls with which a
+//! local leader reaches replicas on other nodes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -36,10 +37,10 @@ use crate::request::errors::read_error;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 use crate::shard::Shard;
 
-/// Bytes that are read of another replica at a time to heal this one: as many as of a file.
+/// The bytes to read from another replica per request during a repair. It equals the size of a file read.
 const HEALING_READ_BYTES: u32 = 1 << 20;
 
-/// Has replicas of this core seal epochs, some at a time. In order.
+/// Seals epochs on this core's replicas, a few at a time. Returns the results in request order.
 pub(crate) async fn seal(
     shard: &Rc<Shard>,
     partitions: Vec<PartitionEpoch>,
@@ -58,7 +59,7 @@ pub(crate) async fn seal(
     sealing.buffered(OPENING_AT_ONCE).collect().await
 }
 
-/// As many of the answers as fit a message.
+/// Builds a response from as many leading results as fit in one message.
 pub(super) fn sealed(answers: Vec<Result<SealedReplica, ErrorReply>>) -> Response {
     let mut room = BODY_BYTES_MAX as usize / 2;
     let size = |answer: &Result<SealedReplica, ErrorReply>| match answer {
@@ -76,7 +77,7 @@ pub(super) fn sealed(answers: Vec<Result<SealedReplica, ErrorReply>>) -> Respons
     Response::SealPartitions(PartitionsSealed { partitions: partitions.collect() })
 }
 
-/// Has a replica follow the leader that sent this.
+/// Makes a replica follow the leader that sent the request.
 pub(super) async fn follow(
     shard: &Rc<Shard>,
     owned: &Owned,
@@ -84,7 +85,7 @@ pub(super) async fn follow(
 ) -> Result<Response, ErrorReply> {
     let FollowLeader { epoch, epochs, low, end, stored, .. } = leader;
     if epochs.last().is_none_or(|newest| newest.epoch != epoch) {
-        return Err(busy("who leads an epoch has no later one, and this one in its history"));
+        return Err(busy("the leader's epoch must be the last entry of its epoch history"));
     }
     let epochs = epochs.into_iter().map(|it| EpochStart { epoch: it.epoch, start: it.start });
     let leader = History { epochs: epochs.collect(), low, end, stored };
@@ -101,8 +102,8 @@ pub(super) async fn follow(
     Ok(Response::FollowLeader(position_of(position)))
 }
 
-/// Gets the sessions from the leader whose records were removed before this replica began: their producers may go on, or repeat
-/// what they have sent last.
+/// Fetches from the leader the producer sessions whose records were removed before this replica's start offset. Those
+/// producers may continue, or retry their last batch.
 async fn get_sessions(
     shard: &Shard,
     owned: &Owned,
@@ -111,15 +112,16 @@ async fn get_sessions(
 ) -> Result<(), ErrorReply> {
     let key = PartitionKey { log: owned.log(), partition: owned.number() };
     let leadership = shard.directory().leadership(key).filter(|it| it.epoch == epoch);
-    let leader = leadership.ok_or_else(|| busy("the node has yet to hear of the epoch"))?.leader;
+    let leader = leadership.ok_or_else(|| busy("the node does not know this epoch yet"))?.leader;
     let end = partition.watermarks().end;
     let request = request_of(key, ReplicaPart::Sessions, end..end, 0);
     let read = read_of(shard, leader, request).await;
-    let (_, sessions) = read.ok_or_else(|| busy("the leader does not answer"))?;
+    let (_, sessions) = read.ok_or_else(|| busy("the leader does not respond"))?;
     partition.adopt_sessions(&sessions).await.map_err(|error| replica_error(&error))
 }
 
-/// The other nodes with a replica of a partition, the next one first: so each is asked by another.
+/// Returns the other nodes that have a replica of a partition, starting with the next node after this one. Each node
+/// thus queries a different peer first.
 pub(crate) fn others(shard: &Shard, key: PartitionKey) -> Vec<NodeId> {
     let Some(directory) = &shard.directory else { return Vec::new() };
     let members = directory.members();
@@ -131,7 +133,7 @@ pub(crate) fn others(shard: &Shard, key: PartitionKey) -> Vec<NodeId> {
     nodes
 }
 
-/// Asks for a part of a replica, with at most so many bytes of batches.
+/// Builds a request for part of a replica, limited to `bytes_max` bytes of batches.
 pub(crate) const fn request_of(
     PartitionKey { log, partition }: PartitionKey,
     part: ReplicaPart,
@@ -141,14 +143,15 @@ pub(crate) const fn request_of(
     ReadReplica { log, partition, part, from, until, bytes_max }
 }
 
-/// Reads what another replica has that is final, and up to which offset that is. `None` if it does not give it now.
+/// Reads committed data from another replica. Returns the offset after the data, and the data, or `None` if it is
+/// unavailable now.
 pub(crate) async fn read_of(
     shard: &Shard,
     node: NodeId,
     request: ReadReplica,
 ) -> Option<(Offset, Bytes)> {
     let links = shard.links.as_ref()?;
-    // Err: another one may have it, or this one later.
+    // Errors are ignored, because another replica may have the data, or this one may have it later.
     let LinkReply { response, payload } =
         links.call(node, request.into(), Vec::new()).await.ok()?;
     match response {
@@ -157,7 +160,8 @@ pub(crate) async fn read_of(
     }
 }
 
-/// Reads final records of any other replica: the batches from the one on that contains an offset, and the offset after them.
+/// Reads committed records from any other replica. Returns the next offset, and the batches starting with the one that
+/// contains `from`.
 async fn read_elsewhere(
     shard: &Shard,
     key: PartitionKey,
@@ -174,7 +178,7 @@ async fn read_elsewhere(
     None
 }
 
-/// What the partition reads from other replicas when records of its own are damaged.
+/// Returns the callback with which a partition reads from other replicas when its own records are corrupt.
 pub(crate) fn elsewhere(shard: &Rc<Shard>, owned: &Owned) -> Box<ReadElsewhere> {
     let key = PartitionKey { log: owned.log(), partition: owned.number() };
     let shard = Rc::clone(shard);
@@ -187,7 +191,7 @@ pub(crate) fn elsewhere(shard: &Rc<Shard>, owned: &Owned) -> Box<ReadElsewhere> 
     })
 }
 
-/// Answers a fetch of records that are damaged here with those of another replica.
+/// Serves a fetch from another replica when the local records are corrupt.
 pub(super) async fn fetch_elsewhere(
     shard: &Shard,
     owned: &Owned,
@@ -212,7 +216,7 @@ pub(super) async fn fetch_elsewhere(
     Ok(CoreReply { response, payload: Payload::Bytes(vec![batches]), held: Some(hold) })
 }
 
-/// Answers another node what this replica has that is final.
+/// Serves another node's read of this replica's committed data.
 pub(super) async fn read(pending: &PendingRequest, owned: &Owned, read: ReadReplica) -> Outcome {
     let ReadReplica { part, from, until, bytes_max, .. } = read;
     let partition = owned.partition()?;
@@ -239,7 +243,8 @@ pub(super) async fn read(pending: &PendingRequest, owned: &Owned, read: ReadRepl
     Ok(CoreReply { response: Response::ReadReplica(ReplicaRead { next }), payload, held })
 }
 
-/// Has a replica take the batches in `payload`. The answer comes when they have reached the level.
+/// Appends the leader's batches in `payload` to a replica. The response is sent when they reach the requested
+/// durability.
 pub(crate) fn replicate(
     pending: PendingRequest,
     owned: &Owned,
@@ -260,10 +265,10 @@ pub(crate) fn replicate(
             follower::reach(&partition, end, level).await.map_err(|error| follow_error(&error));
         pending.answer(reached.map(|it| Response::Replicate(position_of(it)).into()));
     };
-    spawn_into(Class::Replication, reaching).detach(); // holds its request
+    spawn_into(Class::Replication, reaching).detach(); // The task owns the request.
 }
 
-/// Tells a replica what is final.
+/// Passes the leader's commit point to a replica.
 pub(super) async fn commit(owned: &Owned, commit: CommitRecords) -> Result<Response, ErrorReply> {
     let CommitRecords { epoch, committed, low, .. } = commit;
     let told = follower::commit(&owned.partition()?, epoch, committed, low).await;
@@ -271,10 +276,10 @@ pub(super) async fn commit(owned: &Owned, commit: CommitRecords) -> Result<Respo
     Ok(Response::CommitRecords(RecordsCommitted {}))
 }
 
-/// Leads an epoch that was given to this node.
+/// Starts leading an epoch that was assigned to this node.
 ///
 /// # Errors
-/// If the partition could not be opened.
+/// Fails if the partition could not be opened.
 pub(crate) fn lead(
     shard: &Shard,
     links: &Links,
@@ -294,7 +299,7 @@ pub(crate) fn lead(
         epoch: leadership.epoch,
         node: me,
         quorums: leadership.quorums.clone(),
-        // The objects before it may be gone.
+        // Objects below this offset may already be deleted.
         low: leadership.low.max(shard.directory().objects(key).map_or(Offset::ZERO, |it| it.low)),
         silence: shard.config.cluster.silence,
     };
@@ -380,7 +385,7 @@ const fn position_of(position: Position) -> ReplicaPosition {
     ReplicaPosition { end: position.end, reached: position.reached }
 }
 
-/// What another node said, in the words of the leader's task.
+/// Converts another node's error reply to the error type of the leader task.
 fn refused(error: &ErrorReply) -> FollowError {
     match error.detail {
         ErrorDetail::WrongEpoch { current } => FollowError::WrongEpoch { current },

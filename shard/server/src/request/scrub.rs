@@ -1,4 +1,4 @@
-//! Reading the closed segments of a partition again, because somebody asks for it.
+//! On-demand scrubbing of a partition's closed segments.
 
 use std::rc::Rc;
 
@@ -11,8 +11,8 @@ use crate::partitions::Owned;
 use crate::partitions::scrubber;
 use crate::shard::Shard;
 
-/// Reads all of them, at the pace of the background, compares them with other replicas, and has these give what is damaged. Names as
-/// many damaged ranges as an answer may.
+/// Reads all closed segments at the background rate limit, compares them with other replicas, and repairs corrupt
+/// records from those. The response lists as many corrupt ranges as fit.
 pub(super) async fn scrub(shard: &Rc<Shard>, owned: &Owned) -> Result<Response, ErrorReply> {
     let partition = owned.partition()?;
     let found = partition.scrub(&shard.pace).await.map_err(|error| read_error(&error))?;

@@ -1,4 +1,4 @@
-//! Numbers of counters, and the pages of their names.
+//! Counter requests: taking numbers and listing counters.
 
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -10,27 +10,27 @@ use pyralog_wire::{ErrorReply, Response};
 use crate::shard::Shard;
 use crate::shard::message::{Answer, Question};
 
-/// Takes numbers from the reserve of an open counter, if it has one.
+/// Takes numbers from an open counter's reservation without waiting. Returns `None` if that is not possible.
 pub(super) fn take_now(shard: &Shard, take: &TakeNumbers) -> Option<Response> {
     shard.take_now(&take.name, count_of(take)).map(taken)
 }
 
-/// Takes numbers; waits for the disk if it has to.
+/// Takes numbers from a counter, and waits for the disk if necessary.
 pub(super) async fn take(shard: &Rc<Shard>, take: TakeNumbers) -> Result<Response, ErrorReply> {
     shard.take_numbers(&take.name, count_of(&take)).await.map(taken)
 }
 
 fn count_of(take: &TakeNumbers) -> NonZeroU64 {
-    NonZeroU64::new(take.count.into()).expect("the request was checked")
+    NonZeroU64::new(take.count.into()).expect("request validation rejects a count of zero")
 }
 
-/// Counters count from one for people; an obelisk deals from zero.
+/// Builds the response for a range of numbers. Users see counters start at one, while an obelisk starts at zero.
 fn taken(dealt: Range<u64>) -> Response {
-    let count = u32::try_from(dealt.end - dealt.start).expect("as many as were asked for");
+    let count = u32::try_from(dealt.end - dealt.start).expect("the range has the requested length, which fits in 32 bits");
     Response::TakeNumbers(NumbersTaken { first: dealt.start + 1, count })
 }
 
-/// A page of the counters of all cores.
+/// Returns one page of the counters of all cores.
 pub(super) async fn page(shard: &Rc<Shard>, list: ListCounters) -> Result<Response, ErrorReply> {
     let limit = list.limit as usize;
     let counters = shard.ask_all(Question::Counters(list), |answer| match answer {

@@ -1,4 +1,4 @@
-//! Removing the oldest records of a partition, because somebody asks for it.
+//! On-demand removal of a partition's oldest records.
 
 use pyralog_log::ids::Offset;
 use pyralog_log::partition::{ReadError, TruncateError};
@@ -11,8 +11,8 @@ use crate::partitions::Owned;
 use crate::service::busy;
 use crate::shard::Shard;
 
-/// Removes the records before an offset. If there are other replicas, so many have removed them as well that no later leader shows them
-/// again.
+/// Removes the records before an offset. A replicated partition responds once enough replicas have removed them that no
+/// later leader can expose them again.
 pub(super) async fn truncate(
     shard: &Shard,
     owned: &Owned,
@@ -27,10 +27,10 @@ pub(super) async fn truncate(
         partition.permit_truncation(before).await.map_err(|error| truncate_error(&error))?;
         leading.remove_before(before);
         if !leading.has_removed(before).await {
-            return Err(busy("the partition gets another leader"));
+            return Err(busy("the partition is changing its leader"));
         }
     } else if is_replicated {
-        return Err(busy("the partition gets another leader"));
+        return Err(busy("the partition is changing its leader"));
     } else {
         partition.truncate_before(before).await.map_err(|error| truncate_error(&error))?;
     }
@@ -41,7 +41,7 @@ pub(super) async fn truncate(
     Ok(Response::TruncateLog(Truncated { low }))
 }
 
-/// Why a partition begins where it began.
+/// Returns the protocol error for a failed truncation.
 fn truncate_error(error: &TruncateError) -> ErrorReply {
     match error {
         TruncateError::OutOfRange { low, high } => {

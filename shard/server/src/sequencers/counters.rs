@@ -1,16 +1,16 @@
-//! The counters that a core owns: named obelisks, opened when first asked for.
+//! The counters that a core owns. Each is a named obelisk that is opened on first use.
 //!
-//! A counter belongs to the core that the ring gives its name to, in a folder of its own below `<data>/obelisk`, so a restart
-//! with another number of cores moves counters between cores and nothing else. A start reads the names and opens nothing;
-//! a counter costs an open file and a task only while it is in use, and the one that was not asked for the longest gives way
-//! to the next. To close one is what a stop does to all of them: it gives back the rest of a reservation. What it had
-//! issued is remembered for as long as the process lives, for the modes whose files do not say it.
+//! The Ankh ring assigns each counter to a core by its name. Each counter has its own directory under `<data>/obelisk`,
+//! so a restart with a different number of cores only changes ownership. Startup reads the names but opens nothing. A
+//! counter costs an open file and a task only while it is in use, and the least recently used one is closed to make
+//! room. Closing a counter returns the rest of its reservation, as a shutdown does. Its last issued value stays in
+//! memory until the process ends, for the modes that do not store it on disk.
 //!
-//! A request to an open counter with numbers in reserve is answered in its own turn ([`Shard::take_now`]); everything else gets
-//! a task.
+//! A request to an open counter that has reserved numbers is served synchronously ([`Shard::take_now`]). Any other
+//! request gets a task.
 //!
-//! In a cluster the node that leads group 0 issues all numbers, and reservations are what the nodes agree on instead of files:
-//! [`agreed`].
+//! In a cluster, the leader of the global Raft group issues all numbers, and reservations are committed through Raft
+//! instead of being written to files. See [`agreed`].
 
 mod agreed;
 
@@ -46,17 +46,17 @@ pub(crate) use agreed::{ask_issuer, superseded};
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     known: RefCell<BTreeMap<String, Rc<Known>>>,
-    /// How many are open or being opened.
+    /// The number of counters that are open or being opened.
     open: Cell<usize>,
-    /// Requests so far: says which counter was not asked for the longest.
+    /// The number of requests so far, used as a clock to find the least recently used counter.
     asked: Cell<u64>,
-    /// Numbers dealt since the start.
+    /// The count of numbers issued since startup.
     dealt: Cell<u64>,
-    /// A counter was opened, or could not be.
+    /// Fires when a counter has finished opening or closing, or has failed to open.
     settled: Event,
-    /// In a cluster: which node issues the numbers.
+    /// In a cluster, the node that issues the numbers.
     issuer: Cell<Issuer>,
-    /// To find out whether that is this node.
+    /// The lock that is held while checking whether this node is the issuer.
     asking: Turns,
 }
 
@@ -65,30 +65,31 @@ pub(crate) struct Counters {
 struct Known {
     name: String,
     state: RefCell<State>,
-    /// [`Counters::asked`] when it was last asked for.
+    /// The value of [`Counters::asked`] at the counter's last use.
     used: Cell<u64>,
-    /// What it had dealt when it was last closed: not every mode has that on disk.
+    /// The count of numbers that the counter had issued when it was last closed. Not every mode stores this on disk.
     dealt: Cell<u64>,
 }
 
 #[derive(Debug, Clone)]
 enum State {
-    /// Not in use.
+    /// The counter is not in use.
     Closed,
-    /// On its way to or from being open: wait for [`Counters::settled`].
+    /// The counter is opening or closing. Wait for [`Counters::settled`].
     Moving,
-    /// In use.
+    /// The counter is in use.
     Open(Rc<Counter>),
 }
 
-/// How a counter is opened.
+/// The way in which a counter is opened.
 #[derive(Debug, Clone, Copy)]
 enum Opening {
-    /// It is made in this mode if it is not there.
+    /// Creates the counter in this mode if it does not exist.
     Create(Mode),
     /// It must be there.
     Existing,
-    /// Whatever is found, to go on above this value: an operator answers for it.
+    /// Opens the counter in whatever state it is, and continues above this value. The operator guarantees that the
+    /// value is safe.
     Raise(u64),
 }
 
@@ -107,15 +108,15 @@ impl Counters {
         let known = Known { name: name_of, state, used: Cell::new(0), dealt: Cell::new(0) };
         let known = Rc::new(known);
         let before = self.known.borrow_mut().insert(name.into(), Rc::clone(&known));
-        assert!(before.is_none(), "counter {name} is known once");
+        assert!(before.is_none(), "counter {name} is registered only once");
         known
     }
 
-    /// The open counter that was not asked for the longest.
+    /// Returns the least recently used open counter.
     fn idlest(&self) -> Option<Rc<Known>> {
         let known = self.known.borrow();
         let open = known.values().filter(|known| {
-            // Whoever holds it besides us is waiting for numbers.
+            // Any other reference belongs to a request that is waiting for numbers.
             matches!(&*known.state.borrow(), State::Open(counter) if Rc::strong_count(counter) == 1)
         });
         open.min_by_key(|known| known.used.get()).cloned()
@@ -123,7 +124,7 @@ impl Counters {
 }
 
 impl Shard {
-    /// Answers from the reserve of an open counter, if it has one. The name is one that this core owns.
+    /// Takes numbers from an open counter's reservation without waiting, if possible. This core must own `name`.
     pub(crate) fn take_now(&self, name: &str, count: NonZeroU64) -> Option<Range<u64>> {
         if !self.issues_numbers() {
             return None;
@@ -139,7 +140,7 @@ impl Shard {
         Some(dealt)
     }
 
-    /// The numbers of this core's counters.
+    /// Returns the metrics of this core's counters.
     pub(crate) fn counters_snapshot(&self) -> CountersSnapshot {
         let counters = &self.counters;
         let known = counters.known.borrow();
@@ -162,10 +163,11 @@ impl Shard {
         }
     }
 
-    /// Learns which counters this core owns. In a cluster the node that issues the numbers learns it when it needs to.
+    /// Loads the names of the counters that this core owns. In a cluster, the issuing node loads them on demand
+    /// instead.
     ///
     /// # Errors
-    /// One sentence, if the folder cannot be read.
+    /// Returns a one-sentence message if the directory cannot be read.
     pub(crate) async fn list_counters(&self) -> Result<(), String> {
         let folder = self.obelisk_folder().filter(|_| self.directory.is_none());
         let Some(folder) = folder else { return Ok(()) };
@@ -181,7 +183,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Creates a counter. One that is there in the same mode is as good as new.
+    /// Creates a counter. Also succeeds if the counter already exists with the same mode.
     pub(crate) async fn create_counter(
         self: &Rc<Self>,
         create: &CreateCounter,
@@ -193,7 +195,7 @@ impl Shard {
             None => self.new_counter(&create.name, mode)?,
         };
         self.counters.note_use(&known);
-        // What a creation has begun that is cut short here is taken up by the next one.
+        // If this creation is interrupted, the next attempt completes it.
         let counter = self.open_counter(&known, Opening::Create(mode)).await?;
         if counter.stat().mode != mode {
             return Err(ErrorCode::CounterExists.into());
@@ -201,10 +203,10 @@ impl Shard {
         Ok(self.info(&create.name, &counter))
     }
 
-    /// Knows a counter that is about to be made.
+    /// Registers a counter that is about to be created.
     fn new_counter(&self, name: &str, mode: Mode) -> Result<Rc<Known>, ErrorReply> {
         if self.obelisk_folder().is_none() && mode != Mode::Memory {
-            let text = "a server in memory keeps counters of the mode `memory` only";
+            let text = "an in-memory server supports only counters of the mode `memory`";
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
         if self.counters.known.borrow().len() >= COUNTERS_PER_SHARD_MAX {
@@ -213,7 +215,7 @@ impl Shard {
         Ok(self.counters.insert(name, State::Closed))
     }
 
-    /// Takes numbers; waits for the disk if it has to.
+    /// Takes numbers from a counter, and waits for the disk if necessary.
     pub(crate) async fn take_numbers(
         self: &Rc<Self>,
         name: &str,
@@ -225,7 +227,7 @@ impl Shard {
         Ok(dealt)
     }
 
-    /// Makes a counter go on above `value`, also one that cannot be opened otherwise.
+    /// Makes a counter continue above `value`. This also works for a counter that otherwise cannot be opened.
     pub(crate) async fn raise_counter(
         self: &Rc<Self>,
         name: &str,
@@ -242,7 +244,7 @@ impl Shard {
         Ok(self.info(name, &counter))
     }
 
-    /// How a counter stands. One that cannot be opened has its problem there.
+    /// Returns the state of a counter. If it cannot be opened, the result's `problem` field gives the reason.
     pub(crate) async fn describe_counter(
         self: &Rc<Self>,
         name: &str,
@@ -255,7 +257,7 @@ impl Shard {
         }
     }
 
-    /// What is said of a counter that cannot be opened.
+    /// Returns the description of a counter that cannot be opened.
     fn unopened(&self, name: &str, error: ErrorReply) -> CounterInfo {
         CounterInfo {
             name: name.into(),
@@ -270,10 +272,11 @@ impl Shard {
         }
     }
 
-    /// The counters of this core on a page, by name; one more than fit if there are more.
+    /// Returns one page of this core's counters, sorted by name. An extra entry beyond the limit indicates that more
+    /// exist.
     ///
     /// # Errors
-    /// If another node of the cluster issues their numbers.
+    /// Fails if another node of the cluster issues the numbers.
     pub(crate) async fn counters_page(
         self: &Rc<Self>,
         list: &ListCounters,
@@ -292,7 +295,8 @@ impl Shard {
             ours.take(*limit as usize + 1).cloned().collect()
         };
         let infos = stream::iter(&names).map(|name| async move {
-            // One whose creation was cut short is none, but its name would be missed where a page ends.
+            // A counter whose creation was interrupted does not exist, but it is listed because omitting it would break
+            // pagination.
             self.describe_counter(name).await.unwrap_or_else(|error| self.unopened(name, error))
         });
         Ok(infos.buffered(OPENING_AT_ONCE).collect().await)
@@ -303,12 +307,12 @@ impl Shard {
         let open: Vec<Rc<Known>> = self.counters.known.borrow().values().cloned().collect();
         let closing =
             stream::iter(open).map(|known| async move { self.close_counter(&known).await });
-        // Other nodes are asked all at once: if they do not answer, it is waited for them once.
+        // In a cluster, close all counters concurrently, so that unresponsive nodes cost only one timeout.
         let at_once = if self.directory.is_some() { COUNTERS_OPEN_MAX } else { OPENING_AT_ONCE };
         closing.buffer_unordered(at_once).collect::<Vec<()>>().await;
     }
 
-    /// The open counter of that name.
+    /// Returns the named counter, and opens it if necessary.
     async fn counter(self: &Rc<Self>, name: &str) -> Result<Rc<Counter>, ErrorReply> {
         self.require_issuer().await?;
         let known = self.counters.get(name).ok_or_else(|| unknown(name))?;
@@ -316,7 +320,7 @@ impl Shard {
         self.open_counter(&known, Opening::Existing).await
     }
 
-    /// The counter, opened if it is not open.
+    /// Returns the counter, and opens it first if it is closed.
     async fn open_counter(
         self: &Rc<Self>,
         known: &Rc<Known>,
@@ -372,7 +376,7 @@ impl Shard {
         })
     }
 
-    /// Closes counters until one more may be opened. If all are in use, one more than there should be is.
+    /// Closes idle counters until another may be opened. If all are busy, the new counter is opened beyond the limit.
     async fn make_room(&self) {
         while self.counters.open.get() >= COUNTERS_OPEN_MAX {
             let Some(idlest) = self.counters.idlest() else { return };
@@ -384,7 +388,7 @@ impl Shard {
         let State::Open(counter) = known.state.borrow().clone() else { return };
         known.state.replace(State::Moving);
         if let Err(error) = counter.close().await {
-            tracing::warn!(counter = known.name, %error, "a counter was not closed in order");
+            tracing::warn!(counter = known.name, %error, "a counter was not closed cleanly");
         }
         known.dealt.set(counter.stat().next);
         self.counters.open.set(self.counters.open.get() - 1);
@@ -409,8 +413,8 @@ impl Shard {
     }
 }
 
-/// Has a counter that was just opened go on at `dealt`, where it was when this process last closed it, if its file knows less:
-/// only the end of the process lets numbers come again, in whichever mode.
+/// Advances a newly opened counter to `dealt`, its value when this process last closed it, if its file has a lower
+/// value. In every mode, numbers can therefore repeat only after the process has ended.
 async fn resume(name: &str, counter: Counter, dealt: u64) -> Result<Counter, ErrorReply> {
     if counter.stat().next < dealt {
         counter.raise(dealt).await.map_err(|error| counter_error(name, &error))?;
@@ -418,7 +422,7 @@ async fn resume(name: &str, counter: Counter, dealt: u64) -> Result<Counter, Err
     Ok(counter)
 }
 
-/// The mode of an obelisk that works so.
+/// Converts a counter configuration to an obelisk mode.
 pub(crate) fn mode_of(config: &CounterConfig) -> Mode {
     match config.mode {
         CounterMode::Reserve => Mode::reserve(config.block),
@@ -452,7 +456,7 @@ fn unknown(name: &str) -> ErrorReply {
 
 fn counter_error(name: &str, error: &CounterError) -> ErrorReply {
     match error {
-        CounterError::Busy => busy("too many requests wait for the counter"),
+        CounterError::Busy => busy("too many requests are waiting for the counter"),
         CounterError::Failed(error) => obelisk_error(name, error),
         CounterError::Closed => ErrorCode::ShuttingDown.into(),
         error => ErrorReply::new(ErrorCode::InvalidRequest, format!("counter {name}: {error}")),
@@ -476,10 +480,10 @@ fn obelisk_error(name: &str, error: &ObeliskError) -> ErrorReply {
     };
     let way_out = match code {
         ErrorCode::CounterBehind => format!(
-            ". Raise it above every number that was ever dealt (`pyralog obelisk raise {name} VALUE`), or restore the \
-             newer file"
+            ". Raise it above every number that was ever issued (`pyralog obelisk raise {name} \
+             VALUE`), or restore the newer file"
         ),
-        ErrorCode::StorageFailed => "; it deals nothing until the server restarts".to_owned(),
+        ErrorCode::StorageFailed => "; it issues no numbers until the server restarts".to_owned(),
         _ => String::new(),
     };
     ErrorReply::new(code, format!("counter {name}: {error}{way_out}"))

@@ -1,11 +1,12 @@
-//! The ids that a core deals: to the records it takes, and to clients of the id service.
+//! The id generator of a core, which issues ids for appended records and for clients of the id service.
 //!
-//! Each core has a mint of its own over its part of the node's slots, so no id costs a message. Records get theirs inside
-//! the append, in the caller's turn; if there are none for a moment, the append is as busy as with full buffers, and the
-//! connection that brought it waits the same way.
+//! Each core has its own `Mint` for its share of the node's slots, so issuing an id needs no message. Records get their
+//! ids synchronously during the append. If no ids are available for a moment, the append and its connection wait as
+//! they do when buffers are full.
 //!
-//! A node whose mint cannot be opened (its mark cannot be trusted, its clock was never set) serves its readers and says so
-//! to everybody else. It is tried again, at most once a second, when somebody asks for ids.
+//! If the mint cannot be opened, because its high-water mark cannot be trusted or the clock was never set, the node
+//! still serves reads and reports the problem to all other clients. A request for ids retries the open, at most once
+//! per second.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -32,40 +33,40 @@ use crate::metrics::IdsSnapshot;
 use crate::service::busy;
 use crate::shard::Shard;
 
-const _: () = assert!(READY_COUNT_MAX >= APPEND_RECORDS_MAX, "each record of an append has an id");
+const _: () = assert!(READY_COUNT_MAX >= APPEND_RECORDS_MAX, "the mint can supply an id for every record of the largest append");
 
-/// The mint of a core.
+/// The id generator of a core.
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
     mint: RefCell<Option<Rc<Mint>>>,
-    /// Why there is none.
+    /// The reason why the mint could not be opened.
     problem: RefCell<String>,
-    /// That stays so until an operator mends it: clients need not wait.
+    /// Whether the problem persists until an operator fixes it, so that clients should not retry.
     is_lasting: Cell<bool>,
-    /// When it was last tried to open it, while there is none.
+    /// The time of the last attempt to open the mint, while it is not open.
     tried: Cell<Monotonic>,
-    /// Somebody waits for the mark, or for the slots to be less far ahead.
+    /// Whether a task is waiting for the high-water mark to be synced, or for the clock to catch up with the slots.
     is_watched: Cell<bool>,
 }
 
-/// The ids of the records of one append.
+/// The source of ids for the records of one append.
 pub(crate) struct Run<'a> {
     shard: &'a Rc<Shard>,
     mint: Rc<Mint>,
-    /// Why there were no ids, if the append was refused for want of them.
+    /// The reason why no ids were available, if the append was rejected for that.
     refusal: Option<MintError>,
 }
 
-/// What becomes of an append for which there were no ids.
+/// The outcome of an append for which no ids were available.
 pub(crate) enum Wanting {
-    /// There will be some in a moment.
+    /// Ids will be available shortly.
     Soon,
-    /// There are none before something was mended.
+    /// No ids will be available until a problem is fixed.
     Refused(ErrorReply),
 }
 
 impl Run<'_> {
-    /// Whether the append was refused for want of ids.
+    /// Returns the outcome if the append was rejected for lack of ids.
     pub(crate) fn wanting(&self) -> Option<Wanting> {
         Some(match self.refusal.as_ref()? {
             MintError::NotReady(_) => Wanting::Soon,
@@ -90,7 +91,7 @@ impl RecordIds for Run<'_> {
 }
 
 impl Ids {
-    /// Its numbers.
+    /// Returns the metrics of the id generator.
     pub(crate) fn snapshot(&self) -> IdsSnapshot {
         let mint = self.mint.borrow();
         let Some(mint) = &*mint else {
@@ -117,10 +118,10 @@ impl Ids {
 }
 
 impl Shard {
-    /// Opens the mint of this core, or notes why that is impossible.
+    /// Opens this core's mint, or records why that failed.
     pub(crate) async fn open_ids(&self) {
         let ids = &self.config.ids;
-        let slots = ids.slots.split(self.shards).expect("the settings were checked");
+        let slots = ids.slots.split(self.shards).expect("the slot settings were validated");
         let options = MintOptions {
             slots: slots[self.index],
             trust: if ids.accept_clock { Trust::Vouched } else { Trust::Bounded },
@@ -139,7 +140,7 @@ impl Shard {
             }
             Err(error) => {
                 let problem = format!("{error}{}", way_out(&error));
-                tracing::error!(shard = self.index, problem, "this core deals no ids");
+                tracing::error!(shard = self.index, problem, "this core cannot issue ids");
                 *self.ids.problem.borrow_mut() = problem;
                 let is_lasting = matches!(&error, OpenError::Mark(cause) if !cause.is_retryable());
                 self.ids.is_lasting.set(is_lasting);
@@ -153,19 +154,19 @@ impl Shard {
         if let Some(mint) = mint
             && let Err(error) = mint.close().await
         {
-            tracing::warn!(shard = self.index, %error, "the mark of ids was not closed in order");
+            tracing::warn!(shard = self.index, %error, "the id high-water mark was not closed cleanly");
         }
     }
 
-    /// Ids for the records of an append.
+    /// Returns the source of ids for the records of an append.
     ///
     /// # Errors
-    /// If this core can deal none before something was mended.
+    /// Fails if this core cannot issue ids until a problem is fixed.
     pub(crate) fn record_ids(self: &Rc<Self>) -> Result<Run<'_>, ErrorReply> {
         Ok(Run { shard: self, mint: self.mint()?, refusal: None })
     }
 
-    /// Ids for a client, if there are some or will be none; `None` if the disk has to be waited for.
+    /// Issues ids to a client, or fails, without waiting. Returns `None` if the request must wait for the disk.
     pub(crate) fn deal_ids_now(
         self: &Rc<Self>,
         deal: DealIds,
@@ -173,7 +174,7 @@ impl Shard {
         self.deal_ids(deal).now_or_never()
     }
 
-    /// Ids for a client; waits for the disk if it has to.
+    /// Issues ids to a client, and waits for the disk if necessary.
     pub(crate) async fn deal_ids(self: &Rc<Self>, deal: DealIds) -> Result<Response, ErrorReply> {
         let block = self.mint()?.deal(deal.count).await.map_err(|error| mint_error(&error))?;
         Ok(Response::DealIds(IdsDealt {
@@ -191,7 +192,7 @@ impl Shard {
         if now.since(self.ids.tried.get()) >= IDS_RETRY {
             self.ids.tried.set(now);
             let shard = Rc::clone(self);
-            spawn(async move { shard.open_ids().await }).detach(); // ends by itself
+            spawn(async move { shard.open_ids().await }).detach(); // Ends after one attempt.
         }
         let text = format!("this server issues no ids: {}", self.ids.problem.borrow());
         let mut refusal = ErrorReply::new(ErrorCode::StorageFailed, text);
@@ -201,13 +202,13 @@ impl Shard {
         Err(refusal)
     }
 
-    /// Has those look again who wait for room, once there are ids.
+    /// Wakes the appends that are waiting, once ids are available.
     fn relieve_when_ready(self: &Rc<Self>, mint: &Rc<Mint>, reason: NotReady) {
         if self.ids.is_watched.replace(true) {
             return;
         }
         let (shard, mint) = (Rc::clone(self), Rc::clone(mint));
-        // Ends by itself: with the mark's next move, or after a while.
+        // The task ends when the high-water mark next advances, or after a delay.
         spawn(async move {
             match reason {
                 NotReady::NotDurable => mint.settled().await,
@@ -221,11 +222,12 @@ impl Shard {
     }
 }
 
-/// What to do about a mint that cannot be opened, where its error does not say it: no command raises a mark.
+/// Returns the remedy for a mint that cannot be opened, if its error lacks one. No command can raise a high-water mark.
 fn way_out(error: &OpenError) -> &'static str {
     match error {
         OpenError::Mark(ObeliskError::CameBackShorter { .. } | ObeliskError::Unattested { .. }) => {
-            ". Stop the server, move that folder away, and start with ids.not_before at least 5 s after the last ids"
+            ". Stop the server, move that directory away, and restart with ids.not_before at \
+             least 5 s after the last issued id"
         }
         _ => "",
     }
@@ -240,7 +242,7 @@ fn mint_error(error: &MintError) -> ErrorReply {
         MintError::NotReady(NotReady::Ahead { wait_ms }) => {
             later(ErrorCode::Busy, Duration::from_millis(*wait_ms))
         }
-        MintError::NotReady(NotReady::NotDurable) => busy("the ids are being reserved"),
+        MintError::NotReady(NotReady::NotDurable) => busy("ids are being reserved"),
         MintError::Mark(cause) if cause.is_retryable() => later(ErrorCode::NoSpace, BUSY_RETRY),
         MintError::Closed => ErrorCode::ShuttingDown.into(),
         _ => ErrorReply::new(ErrorCode::StorageFailed, error.to_string()),

@@ -1,4 +1,4 @@
-//! Tasks of this core that ask the door themselves, and wait for the answer.
+//! Lets tasks on this core submit requests to the Service and await the responses.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -24,27 +24,27 @@ struct Asking {
     visitor: Option<Rc<Visitor>>,
 }
 
-/// The answer to come. Dropping it gives the request up.
+/// A future for the response to a request. Dropping it cancels the request.
 #[derive(Debug)]
 pub(crate) struct Asked {
     receiver: OnceReceiver<Outcome>,
     asking: Rc<Asking>,
 }
 
-/// Hands a request of the server itself over, after the checks that one over a connection meets. Resolves when it was taken: appends
-/// to a partition are carried out in the order of these calls.
+/// Submits a request of the server itself, with the same validation as a request from a connection. Resolves when the
+/// request is accepted. Appends to a partition are executed in call order.
 pub(crate) async fn ask(shard: &Rc<Shard>, request: Request, payload: Vec<u8>) -> Asked {
     ask_for(shard, None, request, payload).await
 }
 
-/// As [`ask`], and judged by the account of the visitor if there is one.
+/// Submits a request like [`ask`], and authorizes it against the account of `visitor`, if given.
 pub(crate) async fn ask_for(
     shard: &Rc<Shard>,
     visitor: Option<Rc<Visitor>>,
     mut request: Request,
     payload: impl AsRef<[u8]>,
 ) -> Asked {
-    // A node that stops must still cancel its blocking commands on other nodes.
+    // A stopping node must still be able to cancel its blocking commands on other nodes.
     let may_cancel =
         visitor.is_none() && matches!(request, Request::AskSpace(it) if it.client != 0);
     let (sender, receiver) = oneshot();
@@ -63,7 +63,8 @@ pub(crate) async fn ask_for(
     Asked { receiver, asking }
 }
 
-/// Appends to a partition of this core, and to no other leader of it. `None` if it has no room now.
+/// Appends to a partition of this core, and never forwards to another leader. Returns `None` if there is no buffer
+/// space now.
 pub(crate) fn append_here(
     shard: &Rc<Shard>,
     owned: &Owned,
@@ -97,7 +98,8 @@ impl Future for Asked {
 
 impl Drop for Asked {
     fn drop(&mut self) {
-        // What waits for it looks after this, and finds the receiver gone.
+        // Tasks that wait on this request wake only after the drop has completed, and then see that the receiver is
+        // closed.
         self.asking.gave_up.notify_all();
     }
 }
@@ -105,7 +107,7 @@ impl Drop for Asked {
 impl Caller for Asking {
     fn answer(&self, _shard: &Shard, _number: u64, outcome: Outcome) {
         if let Some(sender) = self.sender.take() {
-            // Err: the task has given up.
+            // An error means that the task has cancelled the request.
             sender.send(outcome).ok();
         }
     }

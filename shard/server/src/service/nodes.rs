@@ -11,7 +11,7 @@ const CUT_OFF: &str = "the node is cut off from the quorum of its cluster";
 const ON_STANDBY: &str = "the node is on standby (see `pyralog status`)";
 
 impl Shard {
-    /// Returns which other node leads a partition, or that none does just now.
+    /// Returns the routing decision if another node leads a partition, or if it currently has no leader.
     pub(super) fn elsewhere(&self, log: LogId, partition: PartitionId) -> Option<Location> {
         let directory = self.directory.as_ref()?;
         match directory.home(log, partition) {
@@ -19,11 +19,11 @@ impl Shard {
                 Some(Location::Later("the node that leads the partition does not respond"))
             }
             Home::Node(node) => Some(Location::Node(node)),
-            Home::Nobody => Some(Location::Later("the partition gets another leader")),
+            Home::Nobody => Some(Location::Later("the partition is changing its leader")),
             Home::Unknown => Some(directory.view().proxy.map_or_else(
                 || {
                     let reason = if directory.is_standby() { ON_STANDBY } else { CUT_OFF };
-                    let text = format!("{reason}: ask another node");
+                    let text = format!("{reason}: try another node");
                     Location::Nowhere(ErrorReply::new(ErrorCode::NotOwner, text))
                 },
                 Location::Proxy,
@@ -36,8 +36,8 @@ impl Shard {
         }
     }
 
-    /// Returns what becomes of a client's request that depends on leaders, if this node cannot know them. It refuses at once, so that
-    /// the client has time left for another node.
+    /// Routes a client request that depends on leaders, if this node cannot know them. Without a proxy the request is
+    /// rejected immediately, so that the client has time to try another node.
     pub(super) fn instead_of_this_node(&self, request: &Request) -> Option<Location> {
         let directory = self.directory.as_ref()?;
         let (is_standby, view) = (directory.is_standby(), directory.view());
@@ -48,7 +48,7 @@ impl Shard {
             || is_about_counters(request)
             || self.may_be_behind(request)
             || matches!(request, Request::MoveLeader(_));
-        // Without a proxy these report what this node knows.
+        // Without a proxy, these requests return this node's local view.
         let is_report = matches!(
             request,
             Request::DescribeLog(_)
@@ -66,11 +66,12 @@ impl Shard {
         }
     }
 
-    /// Returns which other node executes a change that concerns the whole cluster. This is shard 0.
+    /// Returns the routing decision if another node must execute a cluster-wide change. Must be called on shard 0.
     pub(super) fn node_for(&self, request: &Request, is_from_node: bool) -> Option<Location> {
         let directory = self.directory.as_ref()?;
         let is_agreed = match request {
-            // The leader takes it for the word of a member, which needs no proof. That of a stranger without one is refused here.
+            // The leader trusts a forwarded join as coming from a member, which needs no token. So a join from a
+            // non-member without the token must be rejected here.
             Request::JoinCluster(join) => is_from_node || join.knows(directory.members().token()),
             Request::ExportCatalog(_) => !self.cluster()?.is_isolated(),
             _ => is_change(request) || self.may_be_behind(request),
@@ -79,13 +80,14 @@ impl Shard {
             return match self.cluster()?.leader() {
                 Some(leader) if leader == directory.me => None,
                 Some(leader) => Some(Location::Node(leader)),
-                None => Some(Location::Later("the cluster elects a leader")),
+                None => Some(Location::Later("the cluster is electing a leader")),
             };
         }
         None
     }
 
-    /// Whether a request is about logs that this node may not have heard of, because it is behind: the leader knows.
+    /// Returns whether a request concerns logs that this node may not know yet because it lags. The leader has the
+    /// current catalog.
     pub(super) fn may_be_behind(&self, request: &Request) -> bool {
         let catalog = self.catalog.borrow();
         let is_unknown = |name: &String| catalog.by_name(name).is_none();
@@ -101,7 +103,7 @@ impl Shard {
     }
 }
 
-/// Whether group 0 has to agree on a request.
+/// Returns whether a request must be committed by the global Raft group.
 fn is_change(request: &Request) -> bool {
     match request {
         Request::SetReplicas(_) | Request::ChangeMember(_) | Request::RenewToken(_) => true,

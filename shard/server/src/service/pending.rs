@@ -1,7 +1,7 @@
-//! A request that owes an answer, and the caller that takes it.
+//! A request that awaits its response, and the caller that receives the response.
 //!
-//! Whatever happens to a request, exactly one answer leaves: a value that is dropped without one (its task panicked)
-//! answers with an internal error by itself. The answer gives back the credit and the bytes that the request held.
+//! Every request gets exactly one response. If it is dropped without one, because its task panicked, it responds with
+//! an internal error. Responding releases the credit and the bytes that the request held.
 
 use std::cell::Cell;
 use std::fmt;
@@ -26,35 +26,37 @@ use crate::protocols::kafka::bodies;
 use crate::shard::message::Forward;
 use crate::shard::{Phase, Shard};
 
-/// Who asks, and takes the answers: a connection of this core, another core, a thread.
+/// The sender of requests and receiver of responses: a connection of this core, another core, or a thread.
 pub(crate) trait Caller: fmt::Debug {
-    /// Takes the answer to its request with this number.
+    /// Delivers the response to the caller's request with this number.
     fn answer(&self, shard: &Shard, number: u64, outcome: Outcome);
 
-    /// Keeps room for an answer with so many bytes of records.
+    /// Reserves the caller's capacity for a response with the given number of record bytes.
     fn keep_room(&self, _number: u64, _bytes: u32) -> Room {
         Room::Kept
     }
 
-    /// Whether it has made the batches that it appends, so that nothing can have garbled them.
+    /// Returns whether the caller built its batches in this process, so that they cannot have been corrupted in
+    /// transit.
     fn has_made_batches(&self) -> bool {
         false
     }
 
-    /// Whether it reads batches as they are stored, also those with a body of Kafka.
+    /// Returns whether the caller accepts batches in their stored form, including those in Kafka's format.
     fn reads_any_body(&self) -> bool {
         self.is_node()
     }
 
-    /// The client for whom it asks; `None` if it asks for the server itself, or forwards what was judged.
+    /// Returns the client on whose behalf the caller acts. Returns `None` for the server's own requests, and for
+    /// forwarded requests that are already authorized.
     fn visitor(&self) -> Option<&Rc<Visitor>>;
 
-    /// Whether it is another node of the cluster.
+    /// Returns whether the caller is another node of the cluster.
     fn is_node(&self) -> bool {
         false
     }
 
-    /// Whether it wants no answer any more, or one at once.
+    /// Returns whether the caller no longer wants a response, or wants it immediately.
     fn is_leaving(&self) -> bool {
         false
     }
@@ -65,26 +67,26 @@ pub(crate) trait Caller: fmt::Debug {
     }
 }
 
-/// Whether a caller has room for an answer.
+/// The result of reserving a caller's capacity for a response.
 pub(crate) enum Room {
-    /// It has, and keeps it.
+    /// The capacity is reserved.
     Kept,
-    /// Not before this resolves.
+    /// The caller has no capacity until this listener resolves.
     Full(Listener),
-    /// It takes no answer any more.
+    /// The caller no longer accepts responses.
     Gone,
 }
 
-/// What becomes of a request.
+/// The result of a request.
 pub(crate) type Outcome = Result<CoreReply, ErrorReply>;
 
-/// An answer on the core that gives it.
+/// A response on the core that produced it.
 #[derive(Debug)]
 pub(crate) struct CoreReply {
     pub(crate) response: Response,
-    /// The records of a fetch, the nodes of a tree; mostly empty.
+    /// The records of a fetch, or Merkle tree nodes. It is empty for most responses.
     pub(crate) payload: Payload,
-    /// What the payload holds of the core's budget, until the caller has taken it.
+    /// The payload's share of the core's budget, held until the caller has consumed the payload.
     pub(crate) held: Option<Hold>,
 }
 
@@ -94,12 +96,12 @@ impl From<Response> for CoreReply {
     }
 }
 
-/// The records of an answer.
+/// The records of a response.
 #[derive(Debug)]
 pub(crate) enum Payload {
-    /// Where the log of this core has them.
+    /// Slices of this core's log buffers.
     Slices(Vec<Slice>),
-    /// On their way between threads.
+    /// Buffers that can be sent between threads.
     Bytes(Vec<Bytes>),
 }
 
@@ -108,7 +110,7 @@ impl Payload {
         self.pieces().map(<[u8]>::len).sum()
     }
 
-    /// Its bytes in order. No piece ends within a batch.
+    /// Returns the payload's chunks in order. No chunk ends in the middle of a batch.
     pub(crate) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let (slices, pieces): (&[Slice], &[Bytes]) = match self {
             Self::Slices(slices) => (slices, &[]),
@@ -118,7 +120,7 @@ impl Payload {
     }
 }
 
-/// What lent records hold of their core's budget.
+/// The share of a core's budget that is held while its record buffers are lent to another thread.
 struct Lent {
     _held: Option<Hold>,
     relief: Event,
@@ -131,8 +133,8 @@ impl Drop for Lent {
 }
 
 impl CoreReply {
-    /// The answer in a form that may leave the core. A few records are copied; many stay where they are and are lent, so that
-    /// another thread reads them there.
+    /// Converts the response to a form that can be sent to another thread. A small payload is copied. A large one is
+    /// lent, so that the other thread reads it in place.
     pub(crate) fn leave(self, shard: &Shard) -> (Response, Vec<Bytes>) {
         let Self { response, payload, held } = self;
         let lent = Lent { _held: held, relief: shard.relief.clone() };
@@ -149,31 +151,31 @@ impl CoreReply {
     }
 }
 
-/// A request on its way. Dropping it unanswered answers with [`ErrorCode::Internal`].
+/// A request in progress. Dropping it without a response responds with [`ErrorCode::Internal`].
 #[derive(Debug)]
 pub(crate) struct PendingRequest {
     shard: Rc<Shard>,
     caller: Rc<dyn Caller>,
-    /// Names it to its caller.
+    /// The number by which the caller identifies the request.
     number: u64,
     kind: Kind,
     started: Monotonic,
-    /// Another core sent it here: that core counts it, and it is not forwarded again.
+    /// Whether another core forwarded the request. That core counts it in the metrics, and it is not forwarded again.
     was_forwarded: bool,
-    /// Another node sent it here: it is not sent on to a third.
+    /// Whether another node sent the request. Such a request is not forwarded to a third node.
     is_from_node: bool,
     is_answered: bool,
-    /// What the request holds of the core's budget until it is answered.
+    /// The request's share of the core's budget, held until the response is sent.
     hold: Option<Hold>,
-    /// Room for the records that another core will answer with.
+    /// The budget reserved for the records in another core's response.
     room: Option<Hold>,
-    /// Bytes of records for which it was given room.
+    /// The number of record bytes for which budget was granted.
     granted: Cell<u32>,
     pub(crate) afterwards: Afterwards,
 }
 
 impl PendingRequest {
-    /// A request of `caller`, which knows it by `number`.
+    /// Creates a request from `caller`, which identifies it by `number`.
     pub(crate) fn new(shard: &Rc<Shard>, caller: Rc<dyn Caller>, number: u64, kind: Kind) -> Self {
         Self {
             shard: Rc::clone(shard),
@@ -191,7 +193,7 @@ impl PendingRequest {
         }
     }
 
-    /// A request that the core `from` forwarded.
+    /// Creates a request that the core `from` forwarded.
     pub(crate) fn forwarded(shard: &Rc<Shard>, from: usize, forward: &Forward) -> Self {
         let caller = Rc::clone(&shard.cores[from]);
         let mut pending = Self::new(shard, caller, forward.number, forward.request.kind());
@@ -199,7 +201,7 @@ impl PendingRequest {
         pending
     }
 
-    /// The core that carries the request out.
+    /// Returns the core that executes the request.
     pub(crate) fn shard(&self) -> &Rc<Shard> {
         &self.shard
     }
@@ -212,12 +214,12 @@ impl PendingRequest {
         self.is_from_node
     }
 
-    /// The client that has asked, unless it is a node or the server itself.
+    /// Returns the client that sent the request, or `None` if it came from a node or from the server itself.
     pub(crate) fn visitor(&self) -> Option<&Rc<Visitor>> {
         self.caller.visitor().filter(|_| !self.is_from_node)
     }
 
-    /// Whether its caller wants no answer any more.
+    /// Returns whether the caller no longer wants a response.
     pub(crate) fn is_leaving(&self) -> bool {
         self.caller.is_leaving()
     }
@@ -226,12 +228,13 @@ impl PendingRequest {
         self.caller.has_made_batches()
     }
 
-    /// When the request arrived.
+    /// Returns the time at which the request arrived.
     pub(crate) fn started(&self) -> Monotonic {
         self.started
     }
 
-    /// Holds `bytes` of the core's budget for requests until the answer; false if there are not so many.
+    /// Holds `bytes` of the core's in-flight budget until the response is sent. Returns false if the budget is
+    /// insufficient.
     pub(crate) fn hold(&mut self, bytes: usize) -> bool {
         if self.hold.is_none() {
             self.hold = self.shard.in_flight.try_take(bytes as u64);
@@ -239,11 +242,12 @@ impl PendingRequest {
         self.hold.is_some()
     }
 
-    /// Takes room for an answer with at most `wanted` bytes of records: of the caller, so that one that takes no answers waits
-    /// for itself only, and of the core, of whose free budget a single answer gets a share.
+    /// Reserves capacity for a response with at most `wanted` bytes of records. It reserves at the caller first, so
+    /// that a caller that does not read its responses blocks only itself. It then reserves from the core, where one
+    /// response gets only a fraction of the free budget.
     ///
     /// # Errors
-    /// If the core has no room for too long, or the caller has gone.
+    /// Fails if the core's budget stays exhausted for too long, or the caller has disconnected.
     pub(crate) async fn room(&self, wanted: u32) -> Result<Hold, ErrorReply> {
         let shard = &self.shard;
         let deadline = time::now() + GRANT_WAIT;
@@ -257,7 +261,7 @@ impl PendingRequest {
                     relieved.await;
                     continue;
                 }
-                Room::Gone => return Err(ErrorCode::Internal.into()), // read by nobody
+                Room::Gone => return Err(ErrorCode::Internal.into()), // No caller reads this error.
             }
             if let Some(hold) = shard.fetched.try_take(u64::from(bytes)) {
                 self.granted.set(bytes);
@@ -268,16 +272,17 @@ impl PendingRequest {
             }
             if time::timeout_at(deadline, relief).await.is_err() {
                 return Err(busy(
-                    "the core holds as many fetched bytes as it may for slow readers",
+                    "the core has reached its limit of fetched bytes buffered for slow readers",
                 ));
             }
         }
     }
 
-    /// Takes room for what another core will answer with: the records will wait here for the caller. Returns how many bytes.
+    /// Reserves capacity for another core's response, whose records will be buffered here for the caller. Returns the
+    /// granted bytes.
     ///
     /// # Errors
-    /// As [`PendingRequest::room`].
+    /// Fails in the same cases as [`PendingRequest::room`].
     pub(crate) async fn make_room(&mut self, wanted: u32) -> Result<u32, ErrorReply> {
         let room = self.room(wanted).await?;
         let bytes = u32::try_from(room.bytes()).unwrap_or(wanted);
@@ -285,7 +290,7 @@ impl PendingRequest {
         Ok(bytes)
     }
 
-    /// Waits for `event` until `deadline`, or until the caller leaves or the core stops.
+    /// Waits for `event` until `deadline`, or until the caller disconnects or the core stops.
     pub(crate) async fn wait_for(&self, event: impl Future, deadline: Monotonic) {
         let mut event = pin!(time::timeout_at(deadline, event));
         loop {
@@ -300,7 +305,7 @@ impl PendingRequest {
         }
     }
 
-    /// Answers, with records that the caller can read.
+    /// Sends the response, after converting its records to a format that the caller can read.
     pub(crate) fn answer(mut self, outcome: Outcome) {
         let outcome = match (std::mem::take(&mut self.afterwards), self.caller.visitor()) {
             (Afterwards::Deliver(log), Some(visitor)) => {
@@ -314,7 +319,7 @@ impl PendingRequest {
                     change.record(&self.shard, outcome.as_ref().err()).await;
                     self.answer_once(outcome);
                 };
-                return spawn(recording).detach(); // holds its request
+                return spawn(recording).detach(); // The task owns the request.
             }
             _ => outcome,
         };
@@ -325,13 +330,13 @@ impl PendingRequest {
                     let reply = bodies::for_reader(reply, self.granted.get() as usize).await;
                     self.answer_once(Ok(reply));
                 };
-                spawn(converting).detach(); // holds its request
+                spawn(converting).detach(); // The task owns the request.
             }
             outcome => self.answer_once(outcome),
         }
     }
 
-    /// Answers with what another core says.
+    /// Passes another core's response on to the caller.
     pub(crate) fn relay(mut self, outcome: Result<(Response, Vec<Bytes>), ErrorReply>) {
         let held = self.room.take();
         self.answer(outcome.map(|(response, payload)| {
@@ -340,7 +345,7 @@ impl PendingRequest {
         }));
     }
 
-    /// Answers with an error.
+    /// Responds with an error.
     pub(crate) fn refuse(self, error: impl Into<ErrorReply>) {
         self.answer(Err(error.into()));
     }

@@ -1,7 +1,7 @@
-//! Passes on the requests of a node that cannot reach their target itself.
+//! Relays the requests of a node that cannot reach their target directly.
 //!
-//! If the link to the target breaks, the relay closes the connection. The sender then sees what it would see of a direct link: all
-//! calls under way fail together, and no later request overtakes a lost one.
+//! If the link to the target breaks, the relay closes the connection. The sender then sees the same behavior as with a
+//! direct link: all calls in flight fail together, and no later request overtakes a lost one.
 
 use std::rc::Rc;
 
@@ -14,13 +14,13 @@ use super::{PendingRequest, busy, make_room, slices};
 use crate::connection::{Connection, Port};
 use crate::links::{LinkError, Links};
 
-/// Whether a request starts a relay, or is to be relayed to a third node.
+/// Returns whether a request starts a relay, or must be relayed to a third node.
 pub(crate) fn concerns(connection: &Connection, request: &Request) -> bool {
     let is_relayed = connection.relay.get().is_some_and(|relay| relay.to.is_some());
     is_relayed || connection.port() == Port::Nodes && matches!(request, Request::Relay(_))
 }
 
-/// Takes a request that [`concerns`] the relay.
+/// Handles a request for which [`concerns`] returned true.
 pub(crate) fn take(
     connection: &Rc<Connection>,
     mut pending: PendingRequest,
@@ -56,7 +56,7 @@ pub(crate) fn take(
         let outcome = outcome.map(|reply| (reply.response, vec![reply.payload]));
         pending.relay(outcome.map_err(ErrorReply::from));
     };
-    spawn(task).detach(); // holds its request
+    spawn(task).detach(); // The task owns the request.
 }
 
 /// Checks that the target responds to this node.
@@ -68,7 +68,8 @@ async fn start(links: &Links, relay: Relay) -> Result<Relaying, ErrorReply> {
     Ok(Relaying { shards: shards.map_err(|_| busy("the node has too many cores"))? })
 }
 
-/// A request passes one relay at most, so that it cannot circle.
+/// Fails unless this node has a direct link to `to`. A request passes through at most one relay, so that it cannot
+/// loop.
 fn require_direct(links: &Links, to: NodeId) -> Result<(), LinkError> {
     match links.relay_of(to) {
         None => Ok(()),

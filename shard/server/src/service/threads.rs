@@ -1,8 +1,9 @@
-//! The door for threads that are not cores: requests go to the core that owns what they are about, answers come back through
-//! a channel for one value.
+//! The Service for threads that are not cores. Each request goes to the core that owns its target, and the response
+//! returns through a oneshot channel.
 //!
-//! A thread cannot be told to wait by a core, nor wake one of its tasks. So what all of them have under way is counted in two
-//! numbers, beyond which the answer is `Busy`; and one that gives up sends a message that ends its wait.
+//! A core cannot apply backpressure to a thread, and a thread cannot wake a core's task. So two shared counters limit
+//! the requests and the append bytes that all threads have in flight, and further requests fail with `Busy`. A thread
+//! that cancels a request sends a message, which ends the wait on the core.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -26,16 +27,16 @@ use crate::shard::{Phase, Shard};
 
 type ThreadOutcome = Result<ServiceReply, ErrorReply>;
 
-/// The way in for threads.
+/// The entry point for requests from threads.
 #[derive(Debug)]
 pub(crate) struct ThreadService {
     cores: Outside<Message>,
     under_way: Arc<UnderWay>,
-    /// For whom it asks, if not for the server itself.
+    /// The client on whose behalf requests are sent, or `None` for the server itself.
     guest: Option<Arc<Guest>>,
 }
 
-/// What all threads have under way.
+/// The requests and append bytes that all threads have in flight.
 #[derive(Debug, Default)]
 struct UnderWay {
     /// The number of the next request.
@@ -44,17 +45,17 @@ struct UnderWay {
     append_bytes: AtomicUsize,
 }
 
-/// The part of one request, given back when it is dropped.
+/// One request's share of the in-flight limits, which is released on drop.
 #[derive(Debug)]
 struct Share {
     under_way: Arc<UnderWay>,
     append_bytes: usize,
 }
 
-/// A request of a thread, on its way to a core.
+/// A request that a thread sends to a core.
 #[derive(Debug)]
 pub(crate) struct ThreadRequest {
-    /// Names it to [`Message::GaveUp`].
+    /// The number that identifies the request in [`Message::GaveUp`].
     number: u64,
     request: Request,
     payload: Vec<u8>,
@@ -63,7 +64,7 @@ pub(crate) struct ThreadRequest {
     guest: Option<Arc<Guest>>,
 }
 
-/// A thread that waits for the answer to one request.
+/// The caller that represents a thread waiting for the response to one request.
 #[derive(Debug)]
 pub(crate) struct Thread {
     sender: RefCell<Option<oneshot::Sender<ThreadOutcome>>>,
@@ -94,12 +95,12 @@ impl ThreadService {
         Self { cores, under_way: Arc::default(), guest: None }
     }
 
-    /// Sends a request to its core, after the checks that one over a connection meets.
+    /// Sends a request to its core, with the same validation as a request from a connection.
     fn send(&self, mut request: Request, payload: Vec<u8>) -> Result<Sent, ErrorReply> {
         request.admit(payload.len(), &ProtocolConfig::default().limits)?;
         let share = self.under_way.enter(payload.len());
-        let share = share.ok_or_else(|| busy("other programs have as much under way as may be"))?;
-        // Shard 0 is the first to know of a new log.
+        let share = share.ok_or_else(|| busy("the server has reached its limit of in-flight requests from other clients"))?;
+        // Shard 0 is the default, because it is the first to learn of a new log.
         let owner = Subject::of(&request).owner(self.cores.shards()).unwrap_or(CATALOG_SHARD);
         let number = self.under_way.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
@@ -107,7 +108,7 @@ impl ThreadService {
         let message = ThreadRequest { number, request, payload, sender, share, guest };
         match self.cores.post(owner, Message::Thread(Box::new(message))) {
             Ok(()) => Ok(Sent { cores: self.cores.clone(), owner, number, receiver }),
-            Err(Refused::Full(_)) => Err(busy("the core that owns it is behind")),
+            Err(Refused::Full(_)) => Err(busy("the core that handles the request is overloaded")),
             Err(Refused::Closed(_)) => Err(ErrorCode::ShuttingDown.into()),
         }
     }
@@ -117,7 +118,7 @@ impl Service for ThreadService {
     fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply {
         let sent = self.send(request, payload);
         Box::pin(async move {
-            // Err: the core has ended.
+            // An error means that the core has ended.
             (&mut sent?.receiver).await.unwrap_or_else(|_ended| Err(ErrorCode::ShuttingDown.into()))
         })
     }
@@ -128,7 +129,7 @@ impl Service for ThreadService {
     }
 }
 
-/// A request that a core has. Dropping it unanswered gives it up.
+/// A request that was sent to a core. Dropping it before the response arrives cancels it.
 struct Sent {
     cores: Outside<Message>,
     owner: usize,
@@ -140,13 +141,14 @@ impl Drop for Sent {
     fn drop(&mut self) {
         if !self.receiver.is_terminated() {
             self.receiver.close();
-            // Err: the core has ended, or is behind; then its watchdog sees it.
+            // Posting fails if the core has ended or its queue is full. In the second case, its watchdog detects the
+            // cancellation.
             self.cores.post(self.owner, Message::GaveUp(self.number)).ok();
         }
     }
 }
 
-/// Takes a request of a thread.
+/// Starts a request that a thread has sent to this core.
 pub(crate) fn take(shard: &Rc<Shard>, request: ThreadRequest) {
     let ThreadRequest { number, request, payload, sender, share, guest } = request;
     let visitor = guest.as_ref().map(|guest| Visitor::new(guest.protocol, guest.peer));
@@ -154,7 +156,7 @@ pub(crate) fn take(shard: &Rc<Shard>, request: ThreadRequest) {
     let thread = Rc::new(Thread { sender, gave_up: Event::new(), visitor, _share: share });
     shard.threads.borrow_mut().insert(number, Rc::clone(&thread));
     let pending = PendingRequest::new(shard, thread, number, request.kind());
-    // Metrics are served to the end, and they take a permission.
+    // Metrics are served until shutdown completes, and their permission check needs `WhoAmI`.
     if shard.phase() >= Phase::Quiet && !matches!(request, Request::WhoAmI(_)) {
         return pending.refuse(ErrorCode::ShuttingDown);
     }
@@ -168,18 +170,18 @@ pub(crate) fn take(shard: &Rc<Shard>, request: ThreadRequest) {
             Err(error) => pending.refuse(error),
         }
     };
-    spawn(entering).detach(); // holds its request
+    spawn(entering).detach(); // The task owns the request.
 }
 
-/// A thread has given a request up.
+/// Handles a thread's cancellation of a request.
 pub(crate) fn give_up(shard: &Shard, number: u64) {
-    // None: it was answered meanwhile.
+    // A request that is missing has already been answered.
     if let Some(thread) = shard.threads.borrow().get(&number) {
         thread.gave_up.notify_all();
     }
 }
 
-/// Ends the waiting of threads that have gone without a word.
+/// Wakes the requests that threads have dropped without a cancellation message.
 pub(crate) fn give_up_gone(shard: &Shard) {
     for thread in shard.threads.borrow().values().filter(|thread| thread.is_leaving()) {
         thread.gave_up.notify_all();
@@ -194,7 +196,7 @@ impl Caller for Thread {
             ServiceReply { response, payload }
         });
         if let Some(sender) = self.sender.take() {
-            // Err: the thread has given up.
+            // An error means that the thread has cancelled the request.
             sender.send(outcome).ok();
         }
     }

@@ -1,7 +1,7 @@
-//! Appends to a partition that has no leader just now.
+//! Queues for appends to partitions that currently have no leader.
 //!
-//! A node that ends leaves a thousand partitions without one, and a client has records for others, too. So they do not hold up their
-//! connection, but wait here, each partition's in the order in which they came.
+//! A node failure can leave a thousand partitions without a leader, while a client also has records for other
+//! partitions. So these appends wait here instead of blocking their connection, in arrival order for each partition.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -17,13 +17,14 @@ use crate::partitions::Owned;
 use crate::request::append::NoRoom;
 use crate::shard::{Phase, Shard};
 
-/// How often those that wait look again without being told: a node may have heard of a leader in another way.
+/// The number of rechecks without a notification within `LEADER_WAIT`. A node may have learned of a leader by another
+/// path.
 const LOOK_AGAIN: u32 = 10;
 
-/// The appends of a partition that wait for its leader.
+/// The queue of appends that wait for a partition's leader.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
-    /// `None` while no append waits.
+    /// The queued appends, or `None` while no append is waiting.
     appends: RefCell<Option<VecDeque<WaitingAppend>>>,
     led: Event,
 }
@@ -36,7 +37,7 @@ struct WaitingAppend {
 }
 
 impl Waiting {
-    /// Another node leads the partition, or this one has begun to serve it.
+    /// Wakes the queue, because another node now leads the partition or this node has started serving it.
     pub(crate) fn look(&self) {
         self.led.notify_all();
     }
@@ -46,7 +47,7 @@ impl Waiting {
     }
 }
 
-/// The partition for whose leader an append has to wait, if it does: there is none, or others came before it.
+/// Returns the partition on whose queue an append must wait, if it has no leader or earlier appends are still queued.
 pub(super) fn queue(shard: &Shard, append: &Append, location: &Location) -> Option<Rc<Owned>> {
     let owned = || shard.partitions.get(append.log, append.partition);
     match location {
@@ -57,7 +58,7 @@ pub(super) fn queue(shard: &Shard, append: &Append, location: &Location) -> Opti
     }
 }
 
-/// Has an append wait. Half of the core's room is for partitions that have a leader.
+/// Queues an append. Half of the core's in-flight budget stays reserved for partitions that have a leader.
 pub(super) fn wait(
     mut pending: PendingRequest,
     owned: &Rc<Owned>,
@@ -66,18 +67,18 @@ pub(super) fn wait(
 ) -> Result<(), NoRoom> {
     let shard = Rc::clone(pending.shard());
     if shard.in_flight.free() < shard.in_flight.most() / 2 || !pending.hold(payload.len()) {
-        return Err(NoRoom { pending, reason: "the partition gets another leader" });
+        return Err(NoRoom { pending, reason: "the partition is changing its leader" });
     }
     let mut appends = owned.waiting.appends.borrow_mut();
     if appends.is_none() {
-        spawn(serve(shard, Rc::clone(owned))).detach(); // ends when none is left, each after a while at most
+        spawn(serve(shard, Rc::clone(owned))).detach(); // Ends when the queue is empty. Each append has a deadline.
     }
     let payload = payload.to_vec();
     appends.get_or_insert_default().push_back(WaitingAppend { pending, append, payload });
     Ok(())
 }
 
-/// Carries out what waits, one after the other, once there is a leader.
+/// Executes the queued appends in order, once the partition has a leader.
 async fn serve(shard: Rc<Shard>, owned: Rc<Owned>) {
     let next = || {
         let mut appends = owned.waiting.appends.borrow_mut();
@@ -96,7 +97,7 @@ async fn serve(shard: Rc<Shard>, owned: Rc<Owned>) {
             if is_over || !matches!(location, Location::Later(_)) {
                 break location;
             }
-            time::timeout(LEADER_WAIT / LOOK_AGAIN, led).await.ok(); // Elapsed: it looks all the same
+            time::timeout(LEADER_WAIT / LOOK_AGAIN, led).await.ok(); // Recheck after a timeout too.
         };
         if let Err(refused) = carry_out(pending, location, append, &payload) {
             refused.pending.refuse(busy(refused.reason));

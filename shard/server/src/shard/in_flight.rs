@@ -1,7 +1,7 @@
-//! What is under way on a core and will end by itself: appends, and requests that another core carries out.
+//! The operations in flight on a core that complete asynchronously: appends, and requests forwarded to another core.
 //!
-//! The ticket of an append names its flight, so the log hands back a number and knows nothing of connections. Slots are
-//! reused: an append in steady state allocates nothing here.
+//! An append's ticket is the key of its entry, so the log returns only a number and knows nothing about connections.
+//! Slots are reused, so in steady state an append allocates nothing here.
 
 use std::rc::{Rc, Weak};
 
@@ -20,25 +20,25 @@ use crate::service::PendingRequest;
 use crate::shard::Shard;
 use crate::shard::message::Replied;
 
-/// Something under way.
+/// An operation in flight.
 #[derive(Debug)]
 pub(crate) enum PendingOperation {
-    /// An append of a client, in a group of its partition.
+    /// A client's append, which is part of a write group of its partition.
     Append { pending: PendingRequest, level: Durability, bytes: u64 },
-    /// An append of our own: a command of the catalog.
+    /// The server's own append of a catalog command.
     Internal(OnceSender<Result<Appended, AppendError>>),
-    /// A request that another core carries out.
+    /// A request that was forwarded to another core.
     Forwarded(PendingRequest),
 }
 
 impl PendingOperation {
-    /// The ticket of the flight with this key.
+    /// Returns the ticket for the operation with this key.
     pub(crate) fn ticket(key: u64) -> Ticket {
         Ticket(key, 0)
     }
 }
 
-/// Where the partitions of a core report what became of appends.
+/// The receiver of append completions from a core's partitions.
 #[derive(Debug)]
 pub(crate) struct Landing {
     shard: Weak<Shard>,
@@ -60,13 +60,13 @@ impl Completions for Landing {
     fn wrote(&self, sample: WriteSample) {
         if let Some(shard) = self.shard.upgrade() {
             shard.metrics.wrote_group(sample.bytes as u64, sample.duration, sample.synced);
-            // Appends that were answered from memory make room only now.
+            // Appends that were acknowledged with `memory` durability release their budget only now.
             shard.relieve();
         }
     }
 
     fn unwritten(&self) -> Budget {
-        // None: the core is ending, and the partition with it.
+        // If the shard is gone, the core is ending, and so is the partition.
         self.shard.upgrade().map_or_else(|| Budget::new(0), |shard| shard.unwritten.clone())
     }
 
@@ -81,9 +81,9 @@ impl Completions for Landing {
         }
     }
 
-    /// Each tail has a share of the core's budget, and never less than a group: of a thousand partitions that all write,
-    /// these are more than there is. What the core took at the start is the
-    /// measure, beside what waits to be written.
+    /// Returns whether the core's buffers exceed its budget. Each tail gets a share of the budget, but never less than
+    /// one write group, so a thousand active partitions together need more than the budget. The limit is the memory
+    /// allocated at startup plus the bytes that wait to be written.
     fn is_short(&self) -> bool {
         let shard = self.shard.upgrade();
         shard.is_some_and(|shard| {
@@ -94,7 +94,7 @@ impl Completions for Landing {
 }
 
 impl Shard {
-    /// An append has ended: its client hears of it, and there may be room for others.
+    /// Completes an append: responds to its client, and wakes the tasks that wait for buffer space.
     pub(crate) fn landed(&self, key: u64, outcome: Result<Appended, AppendError>) {
         let flight = self.flights.borrow_mut().remove(key);
         match flight {
@@ -118,18 +118,18 @@ impl Shard {
                 Err(error) => pending.refuse(append_error(&error)),
             },
             Some(PendingOperation::Internal(sender)) => {
-                // Err: the core is ending and nobody waits any more.
+                // An error means that the core is ending, and the caller has stopped waiting.
                 sender.send(outcome).ok();
             }
             Some(PendingOperation::Forwarded(_)) => {
-                unreachable!("{key} is the ticket of no append")
+                unreachable!("ticket {key} belongs to a forwarded request, not to an append")
             }
-            None => debug_assert!(false, "ticket {key} landed twice"),
+            None => debug_assert!(false, "ticket {key} completed twice"),
         }
         self.relieve();
     }
 
-    /// A forwarded request has been carried out.
+    /// Completes a forwarded request with the other core's response.
     pub(crate) fn replied(&self, replied: Replied) {
         let operation = self.flights.borrow_mut().remove(replied.number);
         if let Some(PendingOperation::Forwarded(pending)) = operation {

@@ -1,7 +1,7 @@
-//! The task that receives what other cores and threads say to this one.
+//! The task that receives messages from other cores and threads.
 //!
-//! It answers nothing itself that has to wait: such answers get a task of their own, so that the lanes always drain and
-//! two cores never wait for each other.
+//! The task never waits for a handler. A handler that must wait gets its own task, so that the lanes always drain and
+//! two cores cannot deadlock.
 
 use std::rc::Rc;
 
@@ -18,12 +18,12 @@ use crate::service::{self, threads};
 use crate::shard::message::{Answer, Message, Question};
 use crate::shard::{Phase, Shard};
 
-/// Receives until the core is closed.
+/// Receives messages until the core is closed.
 pub(crate) async fn run(shard: Rc<Shard>, mut inbox: Inbox<Message>) {
     let mut messages = Vec::new();
     while shard.phase() < Phase::Closed {
         let closed = shard.phase_changed();
-        // `None`: the phase changed, so the loop looks at it.
+        // `None` means that the phase changed, which the loop condition checks.
         crate::connection::unless(closed, inbox.recv_many(&mut messages)).await;
         for (origin, message) in messages.drain(..) {
             receive(&shard, origin, message);
@@ -32,7 +32,7 @@ pub(crate) async fn run(shard: Rc<Shard>, mut inbox: Inbox<Message>) {
     }
 }
 
-/// Takes one message.
+/// Handles one message.
 pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
     match (message, origin) {
         (Message::Forward(forward), Origin::Shard(from)) => {
@@ -45,26 +45,27 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
                 let answer = Box::new(answer(&shard, *question).await);
                 shard.post(from, Message::Answer { call, answer });
             });
-            // What another core tells takes effect in the order of the lane: an earlier leader must not replace a later one.
+            // Poll the handler once here, so that updates take effect in lane order. An earlier leader must not replace
+            // a later one.
             if (&mut answering).now_or_never().is_none() {
-                spawn(answering).detach(); // ends with its answer, or with the core
+                spawn(answering).detach(); // Ends with the response, or with the core.
             }
         }
         (Message::Answer { call, answer }, _) => shard.answered(call, *answer),
         (Message::Snapshot(reply), _) => {
-            // Err: whoever asked has given up.
+            // An error means that the requester has stopped waiting.
             reply.0.send(shard.snapshot()).ok();
         }
         (Message::Thread(request), _) => threads::take(shard, *request),
         (Message::GaveUp(number), _) => threads::give_up(shard, number),
         (Message::Used(used), Origin::Shard(from)) => shard.access.meters.heard(from, used),
         (Message::Forward(_) | Message::Ask { .. } | Message::Used(_), Origin::Outside) => {
-            debug_assert!(false, "threads have requests of their own");
+            debug_assert!(false, "only cores send this message; threads use `Message::Thread`");
         }
     }
 }
 
-/// Answers a question for this core.
+/// Handles a query to this core.
 pub(crate) async fn answer(shard: &Rc<Shard>, question: Question) -> Answer {
     match question {
         Question::Boot(order) => return Answer::Booted(boot::follow(shard, order).await),

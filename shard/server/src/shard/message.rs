@@ -1,8 +1,9 @@
-//! What cores say to each other: a closed list of owned messages over the lanes of the runtime's mesh.
+//! The messages between cores: a closed set of owned values that travel over the lanes of the runtime's mesh.
 //!
-//! Requests that landed on the wrong core travel as [`Message::Forward`] and come back as [`Message::Replied`]; all the
-//! rest is a [`Question`] that one core asks another and an [`Answer`] under the number of the question. A lane keeps
-//! order, so forwarded appends of a connection arrive in the order in which they were sent.
+//! A request that arrives on the wrong core travels as [`Message::Forward`], and its result returns as
+//! [`Message::Replied`]. All other calls are a [`Question`] from one core to another, and an [`Answer`] with the same
+//! call number. A lane preserves order, so the forwarded appends of a connection arrive in the order in which they were
+//! sent.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -32,213 +33,216 @@ use crate::links::NodeAddress;
 use crate::metrics::ShardSnapshot;
 use crate::service::threads::ThreadRequest;
 
-/// A message from one core, or from a thread outside, to a core.
+/// A message to a core, from another core or from an outside thread.
 #[derive(Debug)]
 pub(crate) enum Message {
-    /// Carry out a request of one of my connections.
+    /// A request from one of the sender's connections, for the receiver to execute.
     Forward(Forward),
-    /// The outcome of a request that you forwarded.
+    /// The result of a request that the receiver forwarded.
     Replied(Replied),
-    /// Answer this under this number.
+    /// A query that expects a response with the same call number.
     Ask {
-        /// The number.
+        /// The call number, which matches a response to its query.
         call: u64,
-        /// What is asked.
+        /// The query.
         question: Box<Question>,
     },
-    /// The answer to your question with this number.
+    /// The response to a query that the receiver sent.
     Answer {
-        /// The number.
+        /// The call number, which matches a response to its query.
         call: u64,
-        /// The answer.
+        /// The response.
         answer: Box<Answer>,
     },
-    /// From the admin listener: send your numbers.
+    /// The admin listener's request for the core's metrics.
     Snapshot(SnapshotReply),
-    /// Carry out a request of a thread.
+    /// A request from a thread, for the receiver to execute.
     Thread(Box<ThreadRequest>),
-    /// The thread wants no answer to its request with this number any more.
+    /// A thread's cancellation of its request with this number.
     GaveUp(u64),
-    /// These users, who have a quota, have used this on my core.
+    /// The usage on the sender's core of each user that has a quota.
     Used(Vec<(String, Usage)>),
 }
 
-/// Where a snapshot goes: to a thread that waits for it with a deadline.
+/// The channel that returns a snapshot to a thread, which waits for it with a timeout.
 #[derive(Debug)]
 pub(crate) struct SnapshotReply(pub(crate) tokio::sync::oneshot::Sender<ShardSnapshot>);
 
-/// A request on its way to the core that owns its partition. The payload is copied for it: connections to the owner's
-/// own port avoid that.
+/// A request that is forwarded to the core that owns its partition. Forwarding copies the payload, which clients avoid
+/// by connecting to the owner's own port.
 #[derive(Debug)]
 pub(crate) struct Forward {
-    /// Names it to the core that forwards.
+    /// The number by which the forwarding core identifies the request.
     pub(crate) number: u64,
-    /// What is asked for.
+    /// The request.
     pub(crate) request: Request,
-    /// What came with it: the batches of an append, for example.
+    /// The request's payload, such as the batches of an append.
     pub(crate) payload: Vec<u8>,
-    /// Whether another node sent it.
+    /// Whether another node sent the request.
     pub(crate) is_from_node: bool,
 }
 
 /// The outcome of a forwarded request.
 #[derive(Debug)]
 pub(crate) struct Replied {
-    /// As in [`Forward`].
+    /// The number of the request in [`Forward`].
     pub(crate) number: u64,
-    /// What to answer, and its payload: the batches of a fetch, otherwise empty.
+    /// The response and its payload, which holds the batches of a fetch and is otherwise empty.
     pub(crate) outcome: Result<(Response, Vec<Bytes>), ErrorReply>,
 }
 
-/// What one core asks another.
+/// A query or command from one core to another.
 #[derive(Debug, Clone)]
 pub(crate) enum Question {
-    /// Take this catalog, listen, and open what you own.
+    /// Tells the core to install this catalog, bind its listeners and open its partitions.
     Boot(Boot),
-    /// All cores are ready: accept connections.
+    /// Tells the core to accept connections, because all cores are ready.
     Serve(Listening),
-    /// Apply the next change of logs and members.
+    /// Applies the next change to logs and members.
     Apply(Vec<Part>),
-    /// These are the logs and members of the cluster now.
+    /// Replaces the core's catalog and member list with the cluster's current ones.
     Adopt(Catalog, Members),
-    /// These nodes lead partitions now.
+    /// Announces new partition leaders.
     Led(Led),
-    /// The replicas of a partition of yours have agreed on what it has in the object store.
+    /// Announces the objects in the object store that a partition's replicas have agreed on.
     Objects(PartitionKey, AgreedObjects),
-    /// For shard 0: have the replicas of a partition that this core leads agree on objects.
+    /// Asks shard 0 to propose objects to the replicas of a partition that the sender leads.
     AgreeOnObjects(PartitionKey, ObjectsWanted),
-    /// This is the health of the cluster now.
+    /// Announces the current health of the cluster.
     Health(HealthView),
-    /// These are the members of the cluster, and where they listen for nodes.
+    /// Announces the cluster's members and their inter-node addresses.
     Meet(Vec<NodeAddress>),
-    /// The client addresses and the health of the members.
+    /// Announces the members' client addresses and health.
     Endpoints(Endpoints),
-    /// Have your replicas seal epochs.
+    /// Tells the core's replicas to seal epochs.
     Seal(Vec<PartitionEpoch>),
-    /// For shard 0: an epoch that this core leads is established, or over.
+    /// Reports to shard 0 that an epoch led by the sender is established, or has ended.
     Report {
         /// The partition.
         key: PartitionKey,
         /// The epoch.
         epoch: Epoch,
-        /// Whether it is established.
+        /// Whether the epoch is established.
         is_led: bool,
     },
-    /// This node issues the numbers of counters now, if one does.
+    /// Announces which node, if any, now issues counter numbers.
     Issuer(Option<NodeId>),
-    /// For shard 0: does this node issue the numbers of counters?
+    /// Asks shard 0 whether this node issues counter numbers.
     Lead {
-        /// The last term in which it did, and whose counters the core knows.
+        /// The last term in which this node was the issuer, and whose counters the sender has loaded.
         known: u64,
     },
-    /// For shard 0: what have the nodes agreed on about this counter?
+    /// Asks shard 0 for the committed reservation of the named counter.
     Reserved(String),
-    /// For shard 0: have the nodes agree on this.
+    /// Asks shard 0 to commit a counter change through Raft.
     ChangeCounters(CounterChange),
-    /// For shard 0: this core's partitions refuse appends from now on, and why; or no more.
+    /// Reports to shard 0 that a core's partitions have started rejecting appends, with the cause, or have stopped
+    /// (`None`).
     Starved(usize, Option<Fault>),
-    /// The state of the partitions of a log that you own.
+    /// Requests the state of the receiver's partitions of a log.
     Describe(LogId),
-    /// How far the replicas are of the partitions of a log that you lead.
+    /// Requests the replication progress of a log's partitions that the receiver leads.
     Progress(LogId),
-    /// What you have of this partition.
+    /// Requests a description of the receiver's replica of a partition.
     Replica(PartitionKey),
-    /// How much the partitions of these logs hold that you own.
+    /// Requests the usage of the receiver's partitions of these logs.
     Measure(BTreeSet<LogId>),
-    /// Your numbers.
+    /// Requests the core's statistics.
     Stats,
-    /// All that you can say about yourself.
+    /// Requests a full snapshot of the core's metrics and state.
     Snapshot,
-    /// Your counters on this page, and one more if there are more.
+    /// Requests one page of the core's counters, with an extra entry if more exist.
     Counters(ListCounters),
-    /// Accept nothing more and read nothing more; forwarded requests are still carried out.
+    /// Tells the core to stop accepting connections and reading requests. It still executes forwarded requests.
     Quiesce,
-    /// Nothing more is forwarded to you: sync all partitions and answer everything.
+    /// Tells the core to sync all partitions and complete all requests. No more requests will be forwarded to it.
     Drain,
-    /// All answers are under way: let your clients take theirs, close and end.
+    /// Tells the core to let its clients read the remaining responses, and then close and end. All responses are
+    /// already queued.
     Close,
 }
 
-/// What shard 0 tells the others at the start.
+/// The startup information that shard 0 sends to the other shards.
 #[derive(Debug, Clone)]
 pub(crate) struct Boot {
-    /// The logs there are.
+    /// The catalog of logs.
     pub(crate) catalog: Catalog,
     /// The members of the cluster, if the node belongs to one.
     pub(crate) members: Option<Members>,
-    /// What the node signs with.
+    /// The node's signing key.
     pub(crate) key: Box<NodeKey>,
-    /// The shared address, with its real port.
+    /// The shared client address, with the port that was actually bound.
     pub(crate) listen: SocketAddr,
     /// The shared address for other nodes, if there is one.
     pub(crate) listen_for_nodes: Option<SocketAddr>,
-    /// The shared address for Kafka's clients, if there is one.
+    /// The shared address for Kafka clients, if there is one.
     pub(crate) listen_for_kafka: Option<SocketAddr>,
-    /// The shared address for Redis' clients, if there is one.
+    /// The shared address for Redis clients, if there is one.
     pub(crate) listen_for_redis: Option<SocketAddr>,
 }
 
-/// Where the cores of the node listen, as others are told.
+/// The advertised addresses of the node's cores.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Listening {
-    /// For clients, in order of index.
+    /// The addresses for clients, in core order.
     pub(crate) for_clients: Vec<ShardAddress>,
-    /// For other nodes, in order of index; none if the node belongs to no cluster.
+    /// The addresses for other nodes, in core order. Empty if the node does not belong to a cluster.
     pub(crate) for_nodes: Vec<ShardAddress>,
-    /// The ports for Kafka's clients, in order of index; none unless each core is a broker.
+    /// The ports for Kafka clients, in core order. Empty unless each core is a broker.
     pub(crate) for_kafka: Vec<u16>,
-    /// The same for Redis' clients.
+    /// The ports for Redis clients, in core order. Empty unless each core has its own Redis port.
     pub(crate) for_redis: Vec<u16>,
-    /// Host and port that other nodes connect to first; empty without a cluster.
+    /// The host and port that other nodes connect to first. Empty outside a cluster.
     pub(crate) node_address: String,
     /// The Kafka and Redis addresses that the node publishes to its cluster.
     pub(crate) endpoints: NodeEndpoints,
 }
 
-/// The answer to a [`Question`].
+/// The response to a [`Question`].
 #[derive(Debug)]
 pub(crate) enum Answer {
-    /// To [`Question::Boot`].
+    /// The response to [`Question::Boot`].
     Booted(Result<Booted, String>),
-    /// To [`Question::Apply`]: what did not go as it should, one sentence each.
+    /// The response to [`Question::Apply`], with one sentence for each problem.
     Applied(Vec<String>),
-    /// To [`Question::Seal`], in order.
+    /// The response to [`Question::Seal`], in request order.
     Sealed(Vec<Result<SealedReplica, ErrorReply>>),
-    /// To [`Question::Describe`].
+    /// The response to [`Question::Describe`].
     Described(Vec<PartitionInfo>),
-    /// To [`Question::Progress`].
+    /// The response to [`Question::Progress`].
     Progress(Vec<(PartitionId, Vec<ReplicaStatus>)>),
-    /// To [`Question::Replica`]; `None` from the cores that do not own it.
+    /// The response to [`Question::Replica`]. It is `None` from cores that do not own the partition.
     Replica(Option<ReplicaDescription>),
-    /// To [`Question::Measure`].
+    /// The response to [`Question::Measure`].
     Measured(Vec<PartitionUsage>),
-    /// To [`Question::Stats`].
+    /// The response to [`Question::Stats`].
     Stats(ShardStats),
-    /// To [`Question::Snapshot`].
+    /// The response to [`Question::Snapshot`].
     Snapshot(Box<ShardSnapshot>),
-    /// To [`Question::Counters`], by name.
+    /// The response to [`Question::Counters`], sorted by name.
     Counters(Result<Vec<CounterInfo>, ErrorReply>),
-    /// To [`Question::Lead`]: for how long, and all counters if the core does not know them.
+    /// The response to [`Question::Lead`]: the leader lease, and all counter names if the sender has not loaded them
+    /// for this term.
     Lead(Result<(Lead, Vec<String>), ErrorReply>),
-    /// To [`Question::Reserved`].
+    /// The response to [`Question::Reserved`].
     Reserved(Option<Reserved>),
-    /// To [`Question::ChangeCounters`].
+    /// The response to [`Question::ChangeCounters`].
     Agreed(Result<(), ErrorReply>),
-    /// To the rest.
+    /// The response to all other queries.
     Done,
 }
 
-/// A core that is ready to accept.
+/// The startup result of a core that is ready to accept connections.
 #[derive(Debug, Default)]
 pub(crate) struct Booted {
-    /// The address of its own port.
+    /// The core's own address for clients.
     pub(crate) address: Option<SocketAddr>,
-    /// The address of its own port for other nodes.
+    /// The core's own address for other nodes.
     pub(crate) address_for_nodes: Option<SocketAddr>,
-    /// Its own port for Kafka's clients.
+    /// The core's own port for Kafka clients.
     pub(crate) port_for_kafka: Option<u16>,
-    /// Its own port for Redis' clients.
+    /// The core's own port for Redis clients.
     pub(crate) port_for_redis: Option<u16>,
-    /// One line for each partition that needed more than a clean open.
+    /// One line for each partition that did not open cleanly.
     pub(crate) recovery: Vec<String>,
 }

@@ -1,9 +1,9 @@
-//! Numbered places that are used again: what is in flight on a core, and who waits for what.
+//! A generational slab, which holds a core's operations in flight and their waiters.
 //!
-//! A key is a place and the number of its use, so the key of something that has gone never names what came after it.
-//! Places are reused, so in steady state nothing is allocated.
+//! A key combines a slot index with the slot's use count, so the key of a removed value never refers to a later value.
+//! Slots are reused, so in steady state nothing is allocated.
 
-/// Bits of a key that name the place: four billion are more than a core can hold.
+/// The number of key bits for the slot index. Four billion slots are more than a core can hold.
 const PLACE_BITS: u32 = 32;
 
 #[derive(Debug)]
@@ -12,7 +12,7 @@ struct Slot<T> {
     value: Option<T>,
 }
 
-/// A growing set of values, each under a key of its own.
+/// A growable set of values, each with a unique key.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
     places: Vec<Slot<T>>,
@@ -26,20 +26,20 @@ impl<T> Default for Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// Puts a value in and returns its key.
+    /// Inserts a value and returns its key.
     pub(crate) fn insert(&mut self, value: T) -> u64 {
         let place = self.free.pop().unwrap_or_else(|| {
             self.places.push(Slot { uses: 0, value: None });
             self.places.len() - 1
         });
         let found = &mut self.places[place];
-        assert!(found.value.is_none(), "place {place} was free");
+        assert!(found.value.is_none(), "free slot {place} must not hold a value");
         found.uses = found.uses.wrapping_add(1);
         found.value = Some(value);
         u64::from(found.uses) << PLACE_BITS | place as u64
     }
 
-    /// Takes the value of a key out, if it is still there.
+    /// Removes and returns the value for a key, if it is still present.
     pub(crate) fn remove(&mut self, key: u64) -> Option<T> {
         let place = self.place(key)?;
         let value = self.places[place].value.take()?;
@@ -47,12 +47,12 @@ impl<T> Slab<T> {
         Some(value)
     }
 
-    /// How many values there are.
+    /// Returns the number of values.
     pub(crate) fn len(&self) -> usize {
         self.places.len() - self.free.len()
     }
 
-    /// All values, in no order that means anything.
+    /// Iterates over all values in unspecified order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.places.iter().filter_map(|place| place.value.as_ref())
     }

@@ -1,8 +1,9 @@
-//! Blocking commands, seen from the core of their client.
+//! The handling of blocking commands on the core that has the client's connection.
 //!
-//! The owner of a partition pops an element for a waiting command without knowing whether the client is still connected and logged in.
-//! This core knows, and cancels the wait as soon as that changes. If a pop wins the race, its reply is delivered, never dropped.
-//! A node that loses power or its network cannot cancel, so a wait on another node has a lease that this core renews.
+//! The partition's owner pops an element for a blocked command without knowing whether the client is still connected
+//! and logged in. This core knows, and cancels the wait as soon as that changes. If a pop wins the race, its reply is
+//! always delivered. A node that loses power or its network cannot cancel, so a wait on another node has a lease that
+//! this core renews.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -21,13 +22,13 @@ use crate::service::asking::ask;
 use crate::service::{CoreReply, PendingRequest, busy};
 use crate::shard::Phase;
 
-/// The interval at which a cancellation is repeated: it may overtake a command that waits for a leader.
+/// The interval at which a cancellation is repeated, because it may overtake a command that waits for a leader.
 const CANCEL_RETRY: Duration = Duration::from_millis(100);
 
 /// The time before the first renewal, which starts the lease. Most pops on a busy queue have ended by then.
 const FIRST_RENEWAL: Duration = Duration::from_millis(50);
 
-/// Executes an authorized command that may wait, for as long as its client may receive the reply.
+/// Executes an authorized blocking command, for as long as its client is connected and allowed to receive the reply.
 pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec<u8>) {
     let mut answer = ask(pending.shard(), asked.into(), command).await;
     let ended = match select(&mut answer, pin!(until_ended(&pending, asked))).await {
@@ -36,7 +37,7 @@ pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec
     };
     let reason = match ended {
         Ok(Ok(reply)) if reply.payload.pieces().next() == Some(LEASE_LAPSED) => {
-            return pending.refuse(busy("the leader did not hear from this node"));
+            return pending.refuse(busy("the command's lease expired because the leader received no renewal from this node"));
         }
         Ok(outcome) => return pending.answer(outcome),
         Err(reason) => reason,
@@ -55,7 +56,7 @@ pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec
     pending.answer(outcome);
 }
 
-/// Resolves when the client has left or lost its permission, or the node stops. Renews the lease meanwhile.
+/// Resolves when the client has disconnected or lost its permission, or the node stops. Renews the lease until then.
 async fn until_ended(pending: &PendingRequest, asked: AskSpace) -> ErrorReply {
     let shard = pending.shard();
     let mut renewal = time::now() + FIRST_RENEWAL;

@@ -1,4 +1,5 @@
-//! What keeps a table and its log the same: loading, appending, and the work that is due without a command.
+//! The task that keeps a key-value table consistent with its log. It loads the table, appends changes and runs periodic
+//! maintenance.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,25 +21,25 @@ use crate::service::CoreReply;
 use crate::service::asking::{append_here, ask};
 use crate::shard::{Phase, Shard};
 
-/// Between two steps of a table that has nothing to do.
+/// The interval between maintenance steps of an idle table.
 const IDLE: Duration = Duration::from_millis(50);
-/// Records that are read at a time.
+/// The bytes of records per fetch while a table loads.
 const LOAD_BYTES: u32 = 1 << 20;
-/// Before a table that could not be loaded is tried again.
+/// The backoff before retrying a table that failed to load.
 const LOAD_PAUSE: Duration = Duration::from_secs(1);
 
 type Kept<T = ()> = Result<T, ErrorReply>;
 
 pub(super) fn superseded() -> ErrorReply {
-    let text = "the space was deleted or has another leader";
+    let text = "the key-value space was deleted or has a new leader";
     ErrorReply::new(ErrorCode::DeadlineExceeded, text)
 }
 
 fn foreign(error: impl std::fmt::Display) -> ErrorReply {
-    ErrorReply::new(ErrorCode::StorageFailed, format!("the space cannot be loaded: {error}"))
+    ErrorReply::new(ErrorCode::StorageFailed, format!("the key-value space cannot be loaded: {error}"))
 }
 
-/// Runs until the table is dropped.
+/// Loads and maintains a table, and appends its changes, until the table is dropped.
 pub(super) async fn run(shard: Rc<Shard>, table: Rc<Table>) {
     let tidying = async {
         if let Err(error) = Box::pin(load(&shard, &table)).await {
@@ -61,7 +62,8 @@ fn check(shard: &Shard, table: &Table) -> Kept {
     }
 }
 
-/// Appends one batch at a time, so that none is in the log without those before it. What comes meanwhile is the next one.
+/// Appends changes one batch at a time, so that no batch is in the log without its predecessors. Changes made in the
+/// meantime form the next batch.
 async fn append(shard: &Rc<Shard>, table: &Table) -> Kept {
     loop {
         let news = table.changed.listen();
@@ -69,13 +71,13 @@ async fn append(shard: &Rc<Shard>, table: &Table) -> Kept {
         let changes = table.owner.borrow_mut().changes();
         let Some(changes) = changes else {
             news.await;
-            // Other connections have commands for the same batch.
+            // Let other connections add their commands to the same batch.
             yield_now().await;
             continue;
         };
         if let Err(error) = append_batch(shard, table, &changes).await? {
             tracing::warn!(space = table.owned.name(), %error, "changes were not appended");
-            // A table in memory alone is the only copy. Any other is loaded again.
+            // An in-memory table is the only copy of its data, so it is kept. A durable table is reloaded.
             if table.is_lasting() {
                 return Err(ErrorReply::new(ErrorCode::StorageFailed, error.message));
             }
@@ -103,15 +105,16 @@ async fn append_batch(shard: &Rc<Shard>, table: &Table, changes: &Changes) -> Ke
     }
 }
 
-/// Waits until everything that earlier tables have appended is readable or aborted. Returns the end of that.
+/// Waits until everything that earlier tables have appended is readable or aborted. Returns the end offset of those
+/// records.
 async fn recover(shard: &Rc<Shard>, table: &Table) -> Kept<Offset> {
     let stored = table.owned.partition()?;
     let end = stored.watermarks().end;
     while stored.watermarks().high < end {
         check(shard, table)?;
         if stored.committed() >= end {
-            // A transaction holds readers back. The log knows whether it is open once its batches are synced. If its commit marker is
-            // in the log already, the abort marker after it has no effect.
+            // A transaction is blocking readers. The log knows whether it is open once its batches are synced. If its
+            // commit marker is already in the log, the abort marker after it has no effect.
             stored.flush(Durability::Synced).await.map_err(foreign)?;
             for session in stored.open_transactions(Timestamp::MAX) {
                 let abort = Changes::marker(session, Outcome::Aborted, shard.wall());
@@ -130,7 +133,7 @@ async fn tidy(shard: &Rc<Shard>, table: &Table) -> Kept {
             return Err(ErrorCode::ShuttingDown.into());
         }
         if table.is_flushed.take() {
-            Box::pin(drop_flushed(shard, table)).await.ok(); // the next flush or load tries again
+            Box::pin(drop_flushed(shard, table)).await.ok(); // The next flush or load retries.
         }
         match table.step(shard, |owner| owner.tidy(|ticket| table.has_gone(ticket))) {
             Some(0) => yield_now().await,
@@ -145,7 +148,7 @@ async fn tidy(shard: &Rc<Shard>, table: &Table) -> Kept {
     }
 }
 
-/// Shows the newest record with a key, or that there is none.
+/// Calls `show` with the latest record for a key, or with `None` if there is no such record.
 async fn newest<R>(
     shard: &Rc<Shard>,
     table: &Table,
@@ -168,13 +171,13 @@ async fn newest<R>(
     Ok(show(record.as_ref()))
 }
 
-/// Removes the records before the last flush. Returns the offset of that, if there was one.
+/// Removes the records before the last flush record. Returns the offset of that record, if there is one.
 async fn drop_flushed(shard: &Rc<Shard>, table: &Table) -> Kept<Option<Offset>> {
     let flushed = newest(shard, table, FLUSH_KEY, |record| record.map(|it| it.offset)).await?;
     if let Some(before) = flushed {
         let truncate =
             TruncateLog { log: table.owned.log(), partition: table.owned.number(), before };
-        ask(shard, truncate.into(), Vec::new()).await.await.ok(); // they only take space
+        ask(shard, truncate.into(), Vec::new()).await.await.ok(); // Leftover records only waste disk space.
     }
     Ok(flushed)
 }
@@ -202,7 +205,7 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> Kept {
         for batch in payload.pieces().flat_map(|piece| Items::new(piece).batches()) {
             let batch = batch.map_err(foreign)?;
             if batch.header().flags.contains(Flags::CONTROL) {
-                continue; // A transaction marker, or a hole that a failover has left.
+                continue; // A transaction marker, or a gap left by a failover.
             }
             let records = decoder
                 .rows(&batch)
@@ -225,7 +228,7 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> Kept {
     Ok(())
 }
 
-/// Resolves when a table that loads can carry these commands out. Returns whether that took any time.
+/// Resolves when a table that is loading can execute these commands. Returns whether it had to wait.
 pub(super) async fn until_settled(shard: &Rc<Shard>, table: &Table, commands: &[u8]) -> Kept<bool> {
     let (mut has_looked, mut has_waited) = (false, false);
     loop {

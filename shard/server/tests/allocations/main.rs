@@ -1,7 +1,8 @@
-//! Counts the allocations of a running server: an append costs a constant number of them, whatever its records are.
+//! Counts the allocations of a running server. An append must cost a constant number of them, regardless of its
+//! records.
 //!
-//! A binary of its own, because the allocator of a process is global. It runs one test at a time and its client
-//! allocates nothing while it is counted, so what is counted is the server's.
+//! This is a separate binary because the allocator is global to a process. It runs one test at a time, and its client
+//! does not allocate during a measurement, so only the server's allocations are counted.
 #![expect(clippy::unwrap_used, reason = "helpers of a test binary")]
 
 #[expect(dead_code, reason = "shared with the other test binary, which uses all of it")]
@@ -18,31 +19,32 @@ use pyralog_shard::ServerConfig;
 use pyralog_wire::LogConfig;
 use support::{Peer, append, batch, durable_config, memory_config, start};
 
-/// What a steady append may cost when it is a group of its own: the executor allocates for its sources and timers, we for
-/// nothing. Measured: 24 to 28 on a quiet machine, 33 on a busy one, where timers take more turns per append.
+/// The allowed allocations per append in steady state, when each append is its own write group. The executor allocates
+/// for its sources and timers, and the server's code not at all. Measured: 24 to 28 on an idle host, and 33 on a busy
+/// one, where timers fire more often per append.
 const PER_APPEND_MAX: f64 = 64.0;
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
 
-/// The system's allocator, counted.
+/// A wrapper that counts the allocations of the system allocator.
 struct Counting;
 
-// SAFETY: every method hands its arguments to the system's allocator unchanged and returns what that returns.
+// SAFETY: Every method passes its arguments unchanged to the system allocator, and returns its result.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
-        // SAFETY: the caller keeps the promises of `alloc`.
+        // SAFETY: The caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller keeps the promises of `dealloc`; the pointer came from the system's allocator.
+        // SAFETY: The caller upholds the contract of `dealloc`, and the pointer came from the system allocator.
         unsafe { System.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
-        // SAFETY: the caller keeps the promises of `realloc`; the pointer came from the system's allocator.
+        // SAFETY: The caller upholds the contract of `realloc`, and the pointer came from the system allocator.
         unsafe { System.realloc(pointer, layout, size) }
     }
 }
@@ -50,7 +52,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static COUNTING: Counting = Counting;
 
-/// Sends a frame and waits for its answer, allocating nothing.
+/// Sends a frame and waits for its response, without allocating.
 fn exchange(socket: &mut TcpStream, frame: &[u8], answer: &mut [u8]) {
     socket.write_all(frame).unwrap();
     let mut filled = 0;
@@ -64,7 +66,7 @@ fn exchange(socket: &mut TcpStream, frame: &[u8], answer: &mut [u8]) {
     assert_eq!(answer[8], 1, "an acknowledgement, not an error");
 }
 
-/// Allocations per append of a batch of `records` records of 100 bytes.
+/// Returns the allocations per append of a batch with `records` records of 100 bytes each.
 fn allocations_per_append(peer: &mut Peer, log: pyralog_log::ids::LogId, records: usize) -> f64 {
     const ROUNDS: u32 = 300;
     let values: Vec<&[u8]> = vec![&[7; 100]; records];
@@ -72,7 +74,7 @@ fn allocations_per_append(peer: &mut Peer, log: pyralog_log::ids::LogId, records
     let mut probe = vec![0; 4096];
     peer.socket.write_all(&frame).unwrap();
     let len = loop {
-        // A read with a timeout is not restarted after a signal, and the executor's threads bring signals.
+        // A read with a timeout is not restarted after a signal, and the executor's threads cause signals.
         match peer.socket.read(&mut probe) {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             outcome => break outcome.unwrap(),
@@ -94,8 +96,8 @@ fn allocations_per_append(peer: &mut Peer, log: pyralog_log::ids::LogId, records
 fn an_append_allocates_a_small_constant_whatever_its_records_are() {
     let data = tempfile::tempdir().unwrap();
     for config in [memory_config(1), durable_config(1, data.path())] {
-        // The executor allocates in every turn in which it looks for work: while spinning that is per microsecond, not per
-        // append, and would drown what is counted here.
+        // The executor allocates each time it polls for work. With spinning that happens every microsecond, which would
+        // swamp the per-append count.
         let server = start(ServerConfig { spin: Duration::ZERO, ..config });
         let mut peer = Peer::connect(&server);
         let config = LogConfig { segment_bytes: 256 << 20, ..LogConfig::default() };
@@ -106,7 +108,7 @@ fn an_append_allocates_a_small_constant_whatever_its_records_are() {
         );
         println!("allocations per append: {few:.2} with 10 records, {many:.2} with 1000");
         assert!(many <= PER_APPEND_MAX, "{many} allocations per append of 1000 records");
-        // One for each record would be 990 more. A busy machine adds some: its timers take more turns.
+        // One allocation per record would add 990. A busy host adds a few, because its timers fire more often.
         assert!(many <= few + 50.0, "{few} with 10 records, {many} with 1000");
         server.shutdown().unwrap();
     }

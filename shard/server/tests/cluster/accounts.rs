@@ -1,4 +1,4 @@
-//! Accounts and the keys of logs hold on every node.
+//! Tests that accounts and log encryption keys apply on every node.
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{
@@ -16,7 +16,7 @@ fn log_in(server: &Server) -> Option<Client> {
         ClientConfig::default(),
         security,
     );
-    // A node that has not heard of Ann yet lets her in as nobody.
+    // A node that does not know Ann's account yet admits her as an anonymous client.
     client.ok().filter(|client| client.rights().is_ok_and(|rights| rights.account == "ann"))
 }
 

@@ -1,4 +1,4 @@
-//! A replica has other records than the rest, and nothing on its disk shows it.
+//! Tests a replica whose records differ from those of the other replicas, although its own checksums are valid.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -17,7 +17,7 @@ use crate::forwarding::ask;
 use crate::repair::{append, data_of, settled};
 use crate::{client, start_with, three, until};
 
-/// Gives the first record of a segment another value, as if that had been appended: all checksums are right.
+/// Changes the value of a segment's first record and updates all checksums, as if the new value had been appended.
 fn falsify(path: &Path) {
     let mut bytes = std::fs::read(path).unwrap();
     let key = SegmentHeader::decode(&bytes).unwrap().key();
@@ -38,7 +38,7 @@ fn falsify(path: &Path) {
     let mut other = builder.finish(header.session).unwrap();
     seal(&mut other, header.owner);
     batches[..header.total_len()].copy_from_slice(&other);
-    // A follower that was behind has several batches in a group.
+    // A follower that was lagging has several batches in one write group.
     let (mut batches_crc, mut rest) = (0, &batches[..]);
     while !rest.is_empty() {
         let (batch, after) = Batch::split_first(rest).unwrap();
@@ -49,7 +49,7 @@ fn falsify(path: &Path) {
     std::fs::write(path, bytes).unwrap();
 }
 
-/// The value of a metric of a node.
+/// Returns the value of one of a node's metrics.
 fn metric(server: &Server, name: &str) -> u64 {
     let mut stream = TcpStream::connect(server.addresses().http.unwrap()).unwrap();
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();

@@ -1,4 +1,4 @@
-//! Counters of a cluster: no number comes twice, whichever node issues them.
+//! Tests that counters in a cluster never repeat a number, whichever node issues them.
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, CounterConfig, CounterMode};
@@ -19,7 +19,7 @@ fn config(mode: CounterMode) -> CounterConfig {
     CounterConfig { mode, block: 100, ..CounterConfig::default() }
 }
 
-/// Which of the servers issues the numbers.
+/// Returns the index of the server that issues counter numbers.
 fn issuer(servers: &[Server]) -> usize {
     until(|| {
         let leader = client(&servers[0]).describe_cluster().ok()?.groups[0].leader?;
@@ -27,17 +27,17 @@ fn issuer(servers: &[Server]) -> usize {
     })
 }
 
-/// What a counter has issued.
+/// Tracks the numbers that a counter has issued.
 struct Issued {
     name: &'static str,
     mode: CounterMode,
     next: u64,
-    /// Numbers whose answer was lost.
+    /// The count of numbers whose response was lost.
     lost: u64,
 }
 
 impl Issued {
-    /// Takes numbers, and checks that they come next.
+    /// Takes numbers, and checks that they follow the previous ones.
     fn take(&mut self, client: &Client) {
         let Self { name, mode, .. } = *self;
         let first = until(|| match client.counter_take(name, 3) {

@@ -1,4 +1,4 @@
-//! Any node takes requests about any partition.
+//! Tests that any node accepts requests for any partition.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +13,15 @@ use pyralog_wire::{ErrorReply, Request, Response};
 
 use crate::{client, three, until};
 
-/// Asks a node without a client, which would look for the leader of the partition.
+/// Sends a request directly to a node until it succeeds. It bypasses the client, which would route to the partition's
+/// leader.
 pub(crate) fn ask(server: &Server, request: impl Into<Request>, payload: &[u8]) -> ServiceReply {
     let request = request.into();
-    // Err: busy, because the partition gets a leader.
+    // The node returns `Busy` while the partition is electing a leader.
     until(|| ask_once(server, request.clone(), payload).ok())
 }
 
-/// The same, and takes any answer.
+/// Sends a request directly to a node once, and returns its response or error.
 pub(crate) fn ask_once(
     server: &Server,
     request: impl Into<Request>,
@@ -36,7 +37,7 @@ fn any_node_takes_requests_about_any_partition() {
     let servers = three(folder.path());
     let config = LogConfig { partitions: 3, ..LogConfig::default() };
     let log: LogId = client(&servers[0]).create_log("a", config).unwrap().id;
-    // Larger than what is copied on its way.
+    // The batch is too large to be copied when it is forwarded.
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     builder.push(&Record { value: Some(&vec![7; 100_000]), ..Record::default() }).unwrap();
     let batch = builder.finish(None).unwrap();

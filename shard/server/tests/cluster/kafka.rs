@@ -1,4 +1,4 @@
-//! The cluster as Kafka clients see it: brokers, leaders, and a coordinator that fails over.
+//! Tests the cluster as Kafka clients see it: brokers, leaders, and coordinator failover.
 
 #[path = "../server/kafka/client.rs"]
 mod client;
@@ -31,7 +31,7 @@ const NOT_LEADER: i16 = 6;
 const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 const NOT_COORDINATOR: i16 = 16;
 
-/// Three nodes in three racks with the log `orders`. Node `i` is broker `i + 1`.
+/// Starts three nodes in three racks, with the log `orders`. Node `i` is broker `i + 1`.
 fn brokers(folder: &Path) -> Vec<Server> {
     let servers = three_with(folder, |node, config| {
         config.kafka = Some(kafka(([127, 0, 0, 1], 0).into()));
@@ -69,7 +69,7 @@ fn produce(server: &Server, partition: i32, version: i16) -> i16 {
     Client::connect(server).ask(&request, version).responses[0].partition_responses[0].error_code
 }
 
-/// Returns the index of the server that all of them name as the coordinator.
+/// Returns the index of the server that all servers report as the coordinator.
 fn coordinator(servers: &[Server]) -> usize {
     let request = FindCoordinatorRequest::default().with_key(text("readers"));
     until(|| {
@@ -181,7 +181,7 @@ fn a_group_keeps_its_generation_and_offsets_and_a_lone_node_reports_neither() {
     let second = coordinator(&servers);
     assert_eq!(fetch_at(&servers[second]), Some((0, 9)));
 
-    // The coordinator cannot know whether the other two have replaced it.
+    // The coordinator cannot know whether the other two nodes have replaced it.
     servers.remove(1 - second).shutdown().unwrap();
     assert_eq!(fetch_at(&servers[0]), None, "librdkafka would not retry after an error code");
     assert_eq!(until(|| beat_at(&servers[0])), COORDINATOR_NOT_AVAILABLE);

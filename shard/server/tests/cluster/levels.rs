@@ -1,4 +1,4 @@
-//! Read levels: what the answer of each node must not lack.
+//! Tests read levels: the records that each node's response must include.
 
 use pyralog_client::{ConsumerConfig, LogConfig, ProducerConfig, ReadLevel, Record, Stop};
 use pyralog_log::batch::{self, BuilderConfig, RowsBuilder};

@@ -1,4 +1,4 @@
-//! Three nodes: records survive the loss of one of them.
+//! Tests of a three-node cluster, whose records must survive the loss of one node.
 #![expect(clippy::unwrap_used, reason = "a test binary")]
 
 mod accounts;
@@ -28,7 +28,7 @@ fn start(data: &Path) -> Server {
     start_with(data, |_| {})
 }
 
-/// Starts a node with other settings than most.
+/// Starts a node with a modified configuration.
 fn start_with(data: &Path, change: impl FnOnce(&mut ServerConfig)) -> Server {
     let mut config = config(data);
     change(&mut config);
@@ -47,7 +47,7 @@ fn config(data: &Path) -> ServerConfig {
         ..ServerConfig::default()
     };
     config.cluster.listen = ([127, 0, 0, 1], 0).into();
-    // The object store of all nodes, if a test has made one.
+    // All nodes share this object store, if the test has created it.
     let store = data.with_file_name("store");
     if store.exists() {
         config.tier = Some(TierConfig::new(format!("file://{}", store.display())));
@@ -61,12 +61,12 @@ fn client(server: &Server) -> Client {
     Client::connect([server.addresses().listen.to_string()], config).unwrap()
 }
 
-/// A cluster of three nodes in this process.
+/// Starts a cluster of three nodes in this process.
 fn three(folder: &Path) -> Vec<Server> {
     three_with(folder, |_, _| {})
 }
 
-/// The same with other settings.
+/// Starts a cluster of three nodes, and applies `change` to each node's configuration.
 fn three_with(folder: &Path, change: impl Fn(usize, &mut ServerConfig)) -> Vec<Server> {
     let data = |node: usize| folder.join(node.to_string());
     let founded = membership::found(&data(0)).unwrap();
@@ -95,7 +95,7 @@ fn three_with(folder: &Path, change: impl Fn(usize, &mut ServerConfig)) -> Vec<S
     servers
 }
 
-/// Asks until there is an answer. Each question is one to a server, which takes as long as it takes.
+/// Calls `found` until it returns a value. There is no sleep, because each call is a blocking request to a server.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "the deadline of a wait for real servers")]
 fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
@@ -165,7 +165,7 @@ fn a_stranger_cannot_say_where_a_member_is() {
     let mut member = client(&servers[0]).describe_cluster().unwrap().members.remove(1).node;
     member.address = "elsewhere:7500".into();
     for server in &servers {
-        // Not even through a node that passes it on to the leader.
+        // The join must also fail through a node that forwards it to the leader.
         let refused = client(server).join_cluster("guessed", member.clone()).unwrap_err();
         assert!(refused.to_string().contains("the token is not that of"), "{refused}");
     }
@@ -181,7 +181,7 @@ fn a_node_that_is_left_alone_sends_clients_to_the_others() {
     for server in servers {
         server.shutdown().unwrap();
     }
-    // The number of a core is that of its node times 256, and its own.
+    // A shard number is the node's number times 256, plus the core index.
     let is_elsewhere = |shard: &u16| *shard / 256 != 2;
     until(|| client.metadata("a").ok()?.shards.iter().all(is_elsewhere).then_some(()));
 }

@@ -1,4 +1,5 @@
-//! Signed logs with replicas: whichever node leads, a client that has pinned the cluster's key sees one history.
+//! Tests replicated signed logs. Whichever node leads, a client that has pinned the cluster's key sees a single
+//! history.
 
 use std::ops::Range;
 use std::path::Path;
@@ -22,7 +23,7 @@ fn signed() -> LogConfig {
     LogConfig { integrity: Integrity::Signed, ..LogConfig::default() }
 }
 
-/// Appends records, a batch each.
+/// Appends records, each in its own batch.
 fn produce(client: &Client, numbers: Range<u32>) {
     let mut producer = client.producer(LOG, ProducerConfig::default()).unwrap();
     for number in numbers {
@@ -32,7 +33,7 @@ fn produce(client: &Client, numbers: Range<u32>) {
     producer.close().unwrap();
 }
 
-/// Reads everything that is left, every batch of which has to be proven, as a reader who has pinned the first node's key and keeps a
+/// Reads all remaining records and verifies every batch, as a consumer that has pinned the first node's key and keeps a
 /// trust file.
 fn verify(client: &Client, folder: &Path) -> Result<u64, ClientError> {
     let config = ConsumerConfig {
@@ -50,7 +51,7 @@ fn verify(client: &Client, folder: &Path) -> Result<u64, ClientError> {
     Ok(records)
 }
 
-/// The newest checkpoint once it covers so many records.
+/// Waits until the latest checkpoint ends at offset `end`, and returns it.
 fn covered(client: &Client, end: u64) -> Checkpoint {
     until(|| {
         let told = client.checkpoint(LOG, PARTITION).ok()?.checkpoint;
@@ -58,7 +59,7 @@ fn covered(client: &Client, end: u64) -> Checkpoint {
     })
 }
 
-/// Shows that a checkpoint goes on behind another.
+/// Asserts that the checkpoint `after` extends `before`.
 fn continues(client: &Client, before: &Checkpoint, after: &Checkpoint) {
     let sizes = (before.tree_size, after.tree_size);
     let proof = client.prove_consistency(LOG, PARTITION, sizes).unwrap();
@@ -66,7 +67,7 @@ fn continues(client: &Client, before: &Checkpoint, after: &Checkpoint) {
     assert!(before.time < after.time && before.epoch < after.epoch);
 }
 
-/// The place among the servers of the one that leads the log.
+/// Returns the index of the server that leads the log.
 fn leader(client: &Client, servers: &[Server]) -> usize {
     until(|| {
         let leader = client.list_replicas(LOG).ok()?.partitions[0].leader?;
@@ -114,7 +115,7 @@ fn a_log_from_before_the_cluster_keeps_its_tree_and_key() {
     let mut servers = three(folder.path());
     let last = client(&servers[2]);
     last.set_replicas(LOG, 3, 0).unwrap();
-    // Most replicas keep it, with the nodes of records that they never had.
+    // A majority of replicas stores the checkpoint, including the tree nodes of records that they never had.
     until(|| (covered(&last, 30).epoch > before.epoch).then_some(()));
     servers.remove(0).shutdown().unwrap();
     produce(&last, 30..33);

@@ -1,4 +1,4 @@
-//! Nodes of neighbouring releases: what one of them does not take, the others do not take either.
+//! Tests clusters of adjacent releases. If one node cannot accept something, the other nodes reject it too.
 
 use pyralog_client::LogConfig;
 use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};

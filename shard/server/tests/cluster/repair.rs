@@ -1,4 +1,4 @@
-//! Replicas that lag, or could not be opened, get what they lack.
+//! Tests that replicas that lag, or could not be opened, receive their missing records.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use crate::{client, config, start, three, until};
 
 const PARTITION: PartitionId = PartitionId::ZERO;
 
-/// Appends a record as the only producer of a session, or repeats it.
+/// Appends a record with the given sequence number in a fixed producer session. Repeating a number is a retry.
 pub(crate) fn append(server: &Server, log: LogId, sequence: u64) -> Appended {
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     builder.push(&Record { value: Some(&vec![7; 100_000]), ..Record::default() }).unwrap();
@@ -27,7 +27,8 @@ pub(crate) fn append(server: &Server, log: LogId, sequence: u64) -> Appended {
     appended
 }
 
-/// The number of the server that leads the only partition of the log, and whether all replicas have as many records as it.
+/// Returns the index of the server that leads the log's only partition, and whether all replicas have the same end
+/// offset.
 fn leader_of(servers: &[Server], replicas: &LogReplicas) -> Option<(usize, bool)> {
     let partition = &replicas.partitions[0];
     let node_of = |server: &Server| client(server).describe_cluster().map(|it| it.node).ok();
@@ -36,7 +37,7 @@ fn leader_of(servers: &[Server], replicas: &LogReplicas) -> Option<(usize, bool)
     Some((leader, partition.replicas.iter().all(|replica| replica.end == end)))
 }
 
-/// The number of the server that leads, once all replicas have everything.
+/// Waits until all replicas have caught up, and returns the index of the leader.
 pub(crate) fn settled(servers: &[Server]) -> usize {
     until(|| {
         let replicas = client(&servers[0]).list_replicas("a").ok()?;
@@ -117,7 +118,7 @@ fn damaged_records_of_a_leader_come_from_another_replica_and_heal() {
     let folder_of_log = data_of(folder.path(), 2).join(format!("logs/{log}/0"));
     let path = folder_of_log.join(segment_name(Offset::ZERO));
     let mut segment = std::fs::read(&path).unwrap();
-    segment[10_000] ^= 1; // in the first record
+    segment[10_000] ^= 1; // Corrupts the first record.
     std::fs::write(&path, segment).unwrap();
     servers.push(start(&data_of(folder.path(), 2)));
     until(|| {
@@ -163,7 +164,7 @@ fn a_node_that_was_removed_stops_and_does_not_start_again() {
     let node = removed.node_id();
     removed.shutdown().unwrap();
     until(|| client(&servers[0]).change_member(node, MemberChange::Remove).ok());
-    // It does not know, and learns it from the others.
+    // The node does not know that it was removed, and learns that from the others.
     start(&data_of(folder.path(), 2)).join().unwrap();
     let refused = Server::start(config(&data_of(folder.path(), 2))).unwrap_err().to_string();
     assert!(refused.contains("was removed from its cluster"), "{refused}");

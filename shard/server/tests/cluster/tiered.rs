@@ -1,4 +1,4 @@
-//! A tiered log gets replicas, and whichever of them leads gives its oldest records, hours later, too.
+//! Tests adding replicas to a tiered log. Whichever replica leads must serve the oldest records, even hours later.
 
 use std::collections::BTreeSet;
 use std::fs::{File, read_dir};
@@ -13,13 +13,13 @@ use pyralog_client::{
 
 use super::{client, start, start_with, three, until};
 
-/// Writes these numbers, a thousand to a megabyte.
+/// Writes one record of 1,000 bytes for each number.
 fn write(client: &Client, numbers: Range<u32>) {
     let mut producer = client.producer("a", ProducerConfig::default()).unwrap();
     for number in numbers {
         let mut value = vec![0; 1000];
         value.chunks_mut(4).for_each(|word| word.copy_from_slice(&number.to_le_bytes()));
-        // Nothing in it repeats closely enough to be compressed away.
+        // Pseudo-random content keeps the value from being compressed.
         let mut state = u64::from(number) + 1;
         for word in value[4..].chunks_exact_mut(4) {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -30,7 +30,7 @@ fn write(client: &Client, numbers: Range<u32>) {
     producer.flush().unwrap();
 }
 
-/// Waits until so many more segments are in the object store than `before`. Returns how many.
+/// Waits until the object store has at least two segments more than `before`. Returns the new count.
 fn uploaded(client: &Client, before: u32) -> u32 {
     until(|| {
         let segments = client.describe_log("a").ok()?.partitions[0].store.segments;
@@ -38,7 +38,7 @@ fn uploaded(client: &Client, before: u32) -> u32 {
     })
 }
 
-/// Has everything below a folder be three hours old.
+/// Sets the modification time of all files under a directory to three hours ago.
 #[expect(clippy::disallowed_methods, reason = "the times of files are the system's")]
 fn age(folder: &Path) {
     for entry in read_dir(folder).unwrap() {
@@ -80,7 +80,7 @@ fn replicas_share_the_objects_of_a_log_from_before_there_was_a_cluster() {
         });
         age(&store);
         let leader = client.list_replicas("a").unwrap().partitions[0].leader;
-        // The next leader sweeps.
+        // The new leader runs the orphan sweep.
         client.move_leader("a", pyralog_client::PartitionId::ZERO, None).unwrap();
         until(|| (client.list_replicas("a").ok()?.partitions[0].leader != leader).then_some(()));
     }
@@ -115,8 +115,8 @@ fn a_node_without_the_object_store_leads_no_tiered_log_while_another_can() {
     let node = |server| client(server).describe_cluster().unwrap().node;
     let (blind_node, last) = (node(&blind), node(&servers[1]));
     until(|| (!leaders()?.contains(&blind_node)).then_some(()));
-    // It would be the next one for half of them.
+    // The node without an object store would be next in line to lead half of the partitions.
     servers.remove(0).shutdown().unwrap();
-    // A busy machine may take the last one for dead, but not for long.
+    // On a busy host, the last node may be considered dead for a short time.
     until(|| leaders().filter(|leaders| *leaders == [last].into()));
 }

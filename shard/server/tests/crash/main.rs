@@ -1,8 +1,9 @@
-//! Kills a real server process under load, again and again, and looks for every record that it had acknowledged.
+//! Repeatedly kills a real server process under load, and verifies that every acknowledged record survives.
 //!
-//! The binary is both sides: `serve <directory> <shards>` runs a server until it is killed; without arguments it runs
-//! the test. Each partition has one writer with a session that repeats its unanswered batch after each crash, so every
-//! record must be there exactly once, in order, with no gap. The moments are drawn from a fixed seed.
+//! The binary has two roles: `serve <directory> <shards>` runs a server until it is killed, and without arguments it
+//! runs the test. Each partition has one writer with a producer session, which retries its unacknowledged batch after
+//! each crash. So every record must appear exactly once, in order and without gaps. The crash times come from a fixed
+//! seed.
 #![expect(clippy::unwrap_used, reason = "helpers of a test binary")]
 
 #[expect(dead_code, reason = "shared with the other test binary, which uses all of it")]
@@ -25,7 +26,7 @@ const ROUNDS: usize = 8;
 const PARTITIONS: u32 = 4;
 const RECORDS: u32 = 3;
 
-/// What a writer knows: how many of its batches were acknowledged.
+/// The progress of a writer: the number of its batches that were acknowledged.
 #[derive(Clone, Copy, Default)]
 struct Progress {
     acknowledged: u64,
@@ -39,7 +40,7 @@ fn main() {
     }
 }
 
-/// Serves until killed; the first line of the output is the address.
+/// Serves until the process is killed. The first line of output is the server's address.
 fn serve(data: &Path, shards: usize) {
     let server = start(durable_config(shards, data));
     let mut output = std::io::stdout();
@@ -67,14 +68,14 @@ impl Process {
         Self { child, address: line.trim().parse().unwrap() }
     }
 
-    /// SIGKILL.
+    /// Kills the process with SIGKILL.
     fn kill(self) {
         drop(self);
     }
 }
 
 impl Drop for Process {
-    /// Also when the test has failed: no server is left behind.
+    /// Kills the process, so that even a failed test leaves no server behind.
     fn drop(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -121,7 +122,7 @@ fn every_acknowledged_record_survives_a_kill_at_any_moment() {
     println!("{ROUNDS} kills, {sum} batches acknowledged, all found once and in order");
 }
 
-/// Appends batch after batch until the server is gone.
+/// Appends batches until the server dies.
 fn write(
     address: SocketAddr,
     (log, partition): (LogId, u32),
@@ -144,9 +145,9 @@ fn write(
         let Some(received) = peer.receive() else { return progress };
         let appended = match answer(received.reply) {
             Ok(Response::Append(appended)) => appended,
-            // A disk that is slow just after the start. Clients repeat it too.
+            // The disk can be slow just after startup. Real clients also retry on `Busy`.
             Err(refused) if refused.is(ErrorCode::Busy) => continue,
-            other => panic!("an append was answered with {other:?}"),
+            other => panic!("unexpected response to an append: {other:?}"),
         };
         assert_eq!(appended.base_offset.get(), first, "partition {partition}");
         progress.acknowledged += 1;
@@ -154,7 +155,7 @@ fn write(
     }
 }
 
-/// Every partition has all acknowledged records, and at most the one batch that was not answered beyond them.
+/// Checks that every partition has all acknowledged records, and at most one unacknowledged batch after them.
 fn check(address: SocketAddr, log: LogId, progress: &[Progress]) {
     let (mut peer, _) = Peer::greet(address);
     for (partition, progress) in (0..PARTITIONS).zip(progress) {

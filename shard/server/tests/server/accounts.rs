@@ -1,4 +1,4 @@
-//! Logging in, how long a login lasts, quotas, and the audit log.
+//! Tests authentication, login expiry, quotas and the audit log.
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientConfig, ClientError, ConsumerConfig, Security, Stop};
@@ -34,7 +34,7 @@ fn add(admin: &Client, name: &str, words: &[&str]) {
     admin.change_account(ChangeAccount::Add(account, Some(admin.verifier(PASSWORD)))).unwrap();
 }
 
-/// Adds the admin Ann, and Bob with these grants. Returns Ann.
+/// Adds the admin Ann, and the user Bob with the given grants. Returns Ann's client.
 pub(crate) fn close(server: &Server, bobs: &[&str]) -> Client {
     add(&connect(server, "nobody", "is asked").unwrap(), "ann", &["admin:server"]);
     let ann = connect(server, "ann", PASSWORD).unwrap();
@@ -42,7 +42,7 @@ pub(crate) fn close(server: &Server, bobs: &[&str]) -> Client {
     ann
 }
 
-/// A connection to the first core that has logged in.
+/// Returns an authenticated connection to the first core.
 pub(crate) fn logged_in(server: &Server, name: &str) -> Peer {
     let mut peer = Peer::connect_to(server, 0);
     peer.ask(Login::plain(name, PASSWORD), &[]).unwrap();
@@ -73,7 +73,7 @@ fn the_first_user_closes_open_connections_and_lasts_over_a_restart() {
     let server = start(durable_config(3, data.path()));
     assert_refused(Peer::connect(&server).describe("a"), ErrorCode::LoginRequired);
     logged_in(&server, "bob").append(log, 0, &batch(&[b"x"])).unwrap();
-    // Neither a wrong name nor a wrong password says which it was.
+    // The error must not reveal whether the name or the password was wrong.
     let said = ["bob", "eve"].map(|name| connect(&server, name, "wrong").unwrap_err().to_string());
     assert!(said[0].contains("LoginFailed") && said[0] == said[1], "{said:?}");
 }
@@ -87,7 +87,7 @@ fn a_login_ends_with_its_password_its_time_or_its_user() {
     let change = |change| ann.change_account(change).unwrap();
     change(ChangeAccount::Password("bob".into(), ann.verifier("another")));
     assert_refused(bob.ask(WhoAmI {}, &[]), ErrorCode::LoginRequired);
-    // The core remembers the old one as right.
+    // The old password must fail, although the core has cached it as valid.
     assert_refused(bob.ask(Login::plain("bob", PASSWORD), &[]), ErrorCode::LoginFailed);
     token.ask(WhoAmI {}, &[]).unwrap();
     change(ChangeAccount::Expire("bob".into(), Some(Timestamp::new(1))));
@@ -106,7 +106,7 @@ fn a_fetch_that_waits_gets_nothing_that_came_after_a_revocation() {
     let mut bob = logged_in(&server, "bob");
     let first = fetch(log, 0, FetchFrom::Offset(Offset::ZERO));
     bob.send(Fetch { bytes_min: 1, wait_ms: 20_000, ..first }, &[]);
-    bob.ping(); // so the fetch was let in
+    bob.ping(); // Ensures that the fetch was admitted.
     ann.change_account(ChangeAccount::Revoke("bob".into(), grants(&["read:log:a"]), Vec::new()))
         .unwrap();
     logged_in(&server, "ann").append(log, 0, &batch(&[b"late"])).unwrap();
@@ -172,7 +172,7 @@ fn a_stranger_gets_no_memory_for_a_large_frame() {
 #[test]
 fn a_quota_holds_its_user_back_and_nobody_else() {
     let mut config = memory_config(2);
-    config.limits.frame_timeout = std::time::Duration::from_secs(2); // cores compare twice a second
+    config.limits.frame_timeout = std::time::Duration::from_secs(2); // Cores exchange usage twice per second.
     let server = start(config);
     let ann = close(&server, &["write:log:a"]);
     let log = ann.create_log("a", LogConfig { partitions: 2, ..LogConfig::memory() }).unwrap().id;
@@ -187,7 +187,7 @@ fn a_quota_holds_its_user_back_and_nobody_else() {
     assert_refused(second, ErrorCode::OverQuota);
     logged_in(&server, "ann").append(log, 1, &records).unwrap();
 
-    // Each core has half of it.
+    // Each core stores half of the user's data.
     limit(Quota { stored_bytes: 15_000, ..Quota::default() });
     let small = batch(&[b"x"]);
     let refused = std::iter::repeat_with(|| bob.append(log, 0, &small)).find_map(Result::err);
@@ -207,7 +207,7 @@ fn the_audit_log_says_who_did_what_and_nobody_else_writes_there() {
         Peer::connect(&server).ask(Login::plain("hunter2", "bob"), &[]),
         ErrorCode::LoginFailed,
     );
-    bob.create("a", log_config(1)); // answered when all this is in the log
+    bob.create("a", log_config(1)); // Returns once all earlier events are in the audit log.
     let records = audited(&ann);
     let line = |it: &Value| {
         format!("{} {} {} {}", it["event"], it["account"], it["request"], it["from"])
@@ -222,7 +222,7 @@ fn the_audit_log_says_who_did_what_and_nobody_else_writes_there() {
         "login_failed null null 127.0.0.1",
         "change bob CreateLog 127.0.0.1",
     ];
-    // A login comes again if a minute has passed.
+    // A login is audited again after a minute, so ignore any extra lines.
     let mut lines: Vec<_> = records.iter().map(line).collect();
     lines.truncate(expected.len());
     assert_eq!(lines, expected);

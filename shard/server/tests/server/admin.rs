@@ -1,4 +1,4 @@
-//! Logs are created, found, changed and deleted; and what the admin listener says.
+//! Tests creating, finding, altering and deleting logs, and the output of the admin listener.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -139,7 +139,7 @@ fn counters_count_what_was_done() {
     server.shutdown().unwrap();
 }
 
-/// Status line and body of a GET.
+/// Sends a GET request, and returns the status line and the body.
 pub(crate) fn get(server: &Server, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(server.addresses().http.unwrap()).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();

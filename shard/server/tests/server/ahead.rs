@@ -1,4 +1,5 @@
-//! Reading ahead of those who read on: that it happens, changes nothing of what they get, and holds nothing afterwards.
+//! Tests read-ahead for sequential readers: it takes place, does not change the results, and releases its memory
+//! afterwards.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,7 +13,7 @@ use pyralog_wire::{LogConfig, Response};
 use crate::admin::get;
 use crate::support::*;
 
-/// Records that are older than any tail cache, because the server was started anew: 64 of 200 KB each.
+/// The number of records, of 200 KB each. None is in a tail cache, because the server is restarted.
 const RECORDS: u8 = 64;
 const RECORD_BYTES: usize = 200_000;
 
@@ -22,7 +23,7 @@ fn config(data: &Path) -> ServerConfig {
     config
 }
 
-/// A restarted server with a log of [`RECORDS`] records in small segments.
+/// Returns a restarted server that has a log of [`RECORDS`] records in small segments.
 fn filled(data: &Path) -> (Server, LogId) {
     let server = start(config(data));
     let mut peer = Peer::connect(&server);
@@ -34,14 +35,14 @@ fn filled(data: &Path) -> (Server, LogId) {
     (start(config(data)), log)
 }
 
-/// A number of the metrics.
+/// Returns the value of a metric.
 fn metric(server: &Server, name: &str) -> u64 {
     let (_, metrics) = get(server, "/metrics");
     let line = metrics.lines().find_map(|line| line.strip_prefix(name)).expect(name);
     line.trim().parse().unwrap()
 }
 
-/// Every value from `from` on, and how many fetches they took.
+/// Returns all values starting at `from`, and the number of fetches that this took.
 fn read_on(peer: &mut Peer, log: LogId, from: u64) -> (Vec<Vec<u8>>, u64) {
     let (mut values, mut next, mut answers) = (Vec::new(), Offset::new(from), 0);
     loop {
@@ -71,7 +72,7 @@ fn whoever_reads_on_gets_what_was_read_ahead_and_the_same_records() {
     let mut peer = Peer::connect(&server);
     let (values, answers) = read_on(&mut peer, log, 0);
     assert!(values == all(), "the records, in order");
-    // Not the first, where nobody knows that the reader goes on, and not the second, which shows it.
+    // The first two fetches are not read ahead, because only the second reveals that the reader is sequential.
     assert_eq!(metric(&server, "pyralog_reads_ahead_total"), answers - 2);
     assert!(answers > 30, "{answers} answers");
     server.shutdown().unwrap();
@@ -118,7 +119,7 @@ fn a_block_that_nobody_comes_for_is_given_back() {
         assert!(looks < 2000, "it is held for ever");
         std::thread::park_timeout(Duration::from_millis(10));
     }
-    // The reader comes back later, and gets its records all the same.
+    // The reader resumes later, and still gets its records.
     let (values, _) = read_on(&mut peer, log, next.get());
     assert!(values[..] == all()[usize::try_from(next.get()).unwrap()..]);
     server.shutdown().unwrap();

@@ -1,4 +1,4 @@
-//! Whatever one client sends, it gets an error that says what to do, and another client notices nothing.
+//! Tests that invalid input gets an actionable error, and does not affect other clients.
 
 use std::io::Write;
 use std::net::Shutdown;
@@ -12,7 +12,7 @@ use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, LogConfig, Request, Respo
 
 use crate::support::*;
 
-/// A server with short deadlines, and a client that must not notice anything.
+/// A server with short timeouts, and a witness client that must remain unaffected.
 struct Scene {
     server: Server,
     witness: Peer,
@@ -32,7 +32,7 @@ impl Scene {
         Self { server, witness, log }
     }
 
-    /// The witness still reads and writes, and the server goes down in order.
+    /// Checks that the witness can still read and write, and that the server shuts down cleanly.
     fn end(mut self) {
         self.witness.append(self.log, 0, &batch(&[b"after"])).unwrap();
         assert_eq!(self.witness.values(self.log, 0, 0), [&b"before"[..], b"after"]);
@@ -40,7 +40,7 @@ impl Scene {
     }
 }
 
-/// The error that ends the connection.
+/// Returns the error that the server sends before it closes the connection.
 #[track_caller]
 fn last_words(peer: &mut Peer) -> ErrorReply {
     let received = peer.receive().expect("an error before the end");
@@ -49,7 +49,7 @@ fn last_words(peer: &mut Peer) -> ErrorReply {
     error
 }
 
-/// Sends a Ping whose bytes were changed.
+/// Sends a `Ping` frame in which some bytes are overwritten.
 fn send_broken(peer: &mut Peer, at: usize, bytes: &[u8]) {
     let (_, mut frame) = peer.encode(Ping { token: 1 }, &[]);
     frame[at..at + bytes.len()].copy_from_slice(bytes);
@@ -125,7 +125,7 @@ fn an_unknown_kind_is_refused_and_the_connection_goes_on() {
     scene.end();
 }
 
-/// CRC32C, bit by bit: the frames' checksum, computed by somebody else.
+/// Computes the frame checksum, CRC32C, bit by bit and independently of the server's implementation.
 fn crc32c(bytes: &[u8]) -> u32 {
     let mut crc = u32::MAX;
     for byte in bytes {
@@ -155,7 +155,7 @@ fn an_append_without_batches_and_a_ping_with_some_are_refused() {
     let mut scene = Scene::new();
     assert_refused(scene.witness.append(scene.log, 0, &[]), ErrorCode::BadPayload);
     let (_, mut frame) = scene.witness.encode(append(scene.log, 0, None), &batch(&[b"x"]));
-    frame.truncate(40); // a truncated frame waits for its rest
+    frame.truncate(40); // The server waits for the rest of the frame.
     let mut peer = Peer::connect(&scene.server);
     peer.socket.write_all(&frame).unwrap();
     peer.socket.shutdown(Shutdown::Write).unwrap();
@@ -239,16 +239,16 @@ fn slow_and_silent_clients_lose_their_connection_and_are_told_why() {
     config.limits.frame_timeout = Duration::from_millis(300);
     config.limits.idle_timeout = Duration::from_millis(900);
     let server = start(config);
-    // Not a word.
+    // This client never sends a byte.
     let mut silent = Peer::dial(server.addresses().listen);
     assert_eq!(last_words(&mut silent).code(), Some(ErrorCode::TimedOut));
-    // A frame that is never finished.
+    // This client never completes its frame.
     let mut dripping = Peer::connect(&server);
     let (_, frame) = dripping.encode(Ping { token: 1 }, &[]);
     dripping.socket.write_all(&frame[..frame.len() - 1]).unwrap();
     let error = last_words(&mut dripping);
     assert!(error.message.contains("not complete"), "{error}");
-    // Nothing at all after the handshake.
+    // This client sends nothing after the handshake.
     let mut idle = Peer::connect(&server);
     let error = last_words(&mut idle);
     assert!(error.message.contains("ping when idle"), "{error}");
@@ -267,7 +267,7 @@ fn one_connection_too_many_is_told_so_and_the_others_go_on() {
     assert_eq!(last_words(&mut third).code(), Some(ErrorCode::TooManyConnections));
     first.ping();
     drop(second);
-    // The place is free once the server has seen the end of the second one.
+    // A connection slot is free once the server has noticed that the second connection closed.
     let free = (0..1000).find_map(|_| {
         let mut peer = Peer::dial(server.addresses().listen);
         peer.send(hello(), &[]);
@@ -299,7 +299,7 @@ fn random_bytes_never_take_the_server_down() {
             let at = usize::try_from(random()).unwrap() % frame.len();
             frame[at] ^= 1 << (random() % 8);
         }
-        // Err: the server has already closed.
+        // An error means that the server has already closed the connection.
         peer.socket.write_all(&frame).ok();
         peer.socket.shutdown(Shutdown::Write).ok();
         while let Some(received) = peer.receive() {

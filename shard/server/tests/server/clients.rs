@@ -1,4 +1,4 @@
-//! The native client against the server: what a program that uses it gets.
+//! End-to-end tests of the native client against the server.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! What is acknowledged survives: stops, restarts, other numbers of cores; and data directories that cannot be used.
+//! Tests that acknowledged records survive shutdowns, restarts and changes in the number of cores. Also tests unusable
+//! data directories.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,7 +79,7 @@ fn leftovers_of_a_deletion_go_at_the_next_start_and_strangers_stay() {
     }
     start(durable_config(1, data.path())).shutdown().unwrap();
     assert!(!left.exists());
-    assert!(strange.exists(), "it is no log of ours");
+    assert!(strange.exists(), "a directory that belongs to no log must not be removed");
 }
 
 #[test]
@@ -94,7 +95,7 @@ fn a_stop_under_load_loses_nothing_at_any_level() {
                 std::thread::spawn(move || append_until_refused(address, log, partition))
             })
             .collect();
-        // Some work first: until the first record of each partition is there.
+        // Wait until each partition has some records.
         let mut peer = Peer::connect(&server);
         for partition in 0..4 {
             while peer.values(log, partition, 0).len() < 20 {}
@@ -116,7 +117,7 @@ fn a_stop_under_load_loses_nothing_at_any_level() {
     }
 }
 
-/// Appends numbers one by one until the server refuses; returns how many were acknowledged.
+/// Appends numbers one at a time until the server rejects one. Returns how many were acknowledged.
 fn append_until_refused(address: std::net::SocketAddr, log: LogId, partition: u32) -> u64 {
     let (mut peer, _) = Peer::greet(address);
     let mut acknowledged = 0;
@@ -293,7 +294,7 @@ fn an_altered_log_keeps_its_records_and_its_readers() {
         }
     }
     for partition in 0..3 {
-        // `written` is seen when it is written: the append was acknowledged at that level.
+        // The last record is already visible, because it was acknowledged with `written` durability.
         assert_eq!(peer.values(log, partition, 0), [&b"memory"[..], b"synced", b"written"]);
     }
     server.shutdown().unwrap();
@@ -352,7 +353,7 @@ fn a_catalog_that_ends_before_a_log_that_is_there_is_refused() {
     let folder = data.path().join("logs").join(later.to_string());
     assert!(problem.contains(folder.to_str().unwrap()), "{problem}");
 
-    // The way out that costs the log: another may have the id.
+    // Moving the directory away lets the server start, but loses the log. Another log may then reuse its id.
     std::fs::rename(&folder, data.path().join("away")).unwrap();
     assert_eq!(create("c"), later);
     let server = start(durable_config(2, data.path()));

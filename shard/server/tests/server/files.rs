@@ -1,4 +1,4 @@
-//! Clients on the same machine that read the server's own files.
+//! Tests clients on the same host that read the server's segment files directly.
 
 use pyralog_client::{ClientConfig, FetchedBatch, Offset, blocking};
 use pyralog_shard::{Server, ServerConfig};
@@ -9,7 +9,7 @@ use crate::support::*;
 const VALUE_BYTES: usize = 100_000;
 const RECORDS: u8 = 60;
 
-/// A server with a log of [`RECORDS`] records in segments of 1 MiB, and a client.
+/// Returns a server that has a log of [`RECORDS`] records in 1 MiB segments, and clients for it.
 fn with_log(config: ServerConfig) -> (Server, Peer, blocking::Client) {
     let server = start(config);
     let mut peer = Peer::connect(&server);
@@ -27,7 +27,7 @@ fn append(peer: &mut Peer, numbers: std::ops::Range<u8>) {
     }
 }
 
-/// Checks that each record is the one of its offset, and says where the batch ends.
+/// Checks that each record has the value expected for its offset. Returns the batch's end offset.
 fn check(batch: &FetchedBatch) -> Offset {
     for record in batch.records() {
         let number = u8::try_from(record.offset.get()).unwrap();
@@ -62,7 +62,7 @@ fn a_file_that_goes_meanwhile_gives_no_other_records() {
     let mut file = client.open_file("a", 0, 0).unwrap().unwrap();
     check(&file.next_batch().unwrap());
     client.truncate_before("a", 0, Offset::new(RECORDS.into())).unwrap();
-    // What was removed is written over.
+    // These appends overwrite the files of the removed records.
     append(&mut peer, RECORDS..2 * RECORDS);
     while let Some(batch) = file.next_batch() {
         check(&batch);

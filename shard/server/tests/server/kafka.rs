@@ -1,4 +1,5 @@
-//! Clients of Kafka and our own on the same logs. Requests and answers are those of the crate `kafka-protocol`.
+//! Tests Kafka clients and native clients on the same logs. Requests and responses come from the `kafka-protocol`
+//! crate.
 
 mod accounts;
 mod client;
@@ -50,7 +51,7 @@ fn serve(shards: usize) -> Server {
 
 const UNKNOWN_PRODUCER: i16 = 59;
 
-/// A producer without transactions.
+/// A non-transactional producer.
 const PLAIN: (i64, bool) = (77, false);
 
 fn produce(client: &mut Client, values: &[&'static str], first_sequence: i32) -> (i16, i64) {
@@ -77,7 +78,7 @@ fn produce_batch(client: &mut Client, batch: Bytes, version: i16) -> (i16, i64) 
     (answer.error_code, answer.base_offset)
 }
 
-/// Encodes a batch again with another timestamp, as `KafkaJS` does in a retry.
+/// Re-encodes a batch with a different timestamp, as `KafkaJS` does in a retry.
 fn stamped(mut batch: Bytes, timestamp: i64) -> Bytes {
     let mut records = RecordBatchDecoder::decode(&mut batch).unwrap().records;
     for record in &mut records {
@@ -89,7 +90,7 @@ fn stamped(mut batch: Bytes, timestamp: i64) -> Bytes {
     batch.freeze()
 }
 
-/// What readers get of the first partition from an offset on: where it ends, and the records.
+/// Fetches the first partition starting at `from`. Returns its end offset and the records.
 fn fetch(client: &mut Client, from: i64) -> (i64, Vec<(i64, Bytes)>) {
     let (end, mut batches) = fetch_bytes(client, from);
     let sets = RecordBatchDecoder::decode_all(&mut batches).unwrap();
@@ -129,7 +130,7 @@ fn both_protocols_read_what_the_other_has_written() {
 
 #[test]
 fn other_records_with_the_sequence_numbers_of_a_stored_batch_are_not_acknowledged() {
-    // With a key index the log stores columns.
+    // A log with a key index stores columnar batches.
     for key_index in [false, true] {
         let server = serve(1);
         Peer::connect(&server).create("orders", LogConfig { key_index, ..log_config(1) });
@@ -147,7 +148,7 @@ fn other_records_with_the_sequence_numbers_of_a_stored_batch_are_not_acknowledge
     }
 }
 
-/// What a native reader gets for one request: the kinds of bodies, and where it goes on.
+/// Sends one native fetch. Returns the body kinds of its batches, and the next offset.
 fn bodies(peer: &mut Peer, log: LogId, bytes_max: u32) -> (Vec<BodyKind>, u64) {
     let request = Fetch { bytes_max, ..support::fetch(log, 0, FetchFrom::Earliest) };
     peer.send(request, &[]);
@@ -172,7 +173,7 @@ fn batches_go_back_as_they_came_and_native_readers_get_columns_on_every_core() {
     for core in 0..2 {
         let mut peer = Peer::connect_to(&server, core);
         assert_eq!(bodies(&mut peer, log, 1 << 20), (vec![BodyKind::Rows; 2], 3));
-        // Both fit as they are stored, but not as columns.
+        // Both batches fit within this limit as stored, but not after conversion to the columnar format.
         assert_eq!(bodies(&mut peer, log, 100_600), (vec![BodyKind::Rows], 2));
         assert_eq!(peer.values(log, 0, 0), [b"one", wide.as_bytes(), b"three"]);
     }
@@ -214,7 +215,7 @@ fn with_ports_of_their_own_cores_are_brokers_that_lead_what_they_own() {
     }
     measured.sort();
     let led = told.topics[0].partitions.iter().map(|it| (it.partition_index, it.leader_id));
-    assert_eq!(measured, led.collect::<Vec<_>>(), "each broker tells of its own");
+    assert_eq!(measured, led.collect::<Vec<_>>(), "each broker reports only the partitions that it leads");
 }
 
 #[test]
@@ -276,12 +277,12 @@ fn a_batch_that_reuses_sequence_numbers_of_an_aborted_one_is_refused() {
     for values in [&["a", "b"][..], &["c"], &["c", "d"], &["c", "d", "e"]] {
         assert_eq!(send(&mut client, values, 0), (UNKNOWN_PRODUCER, -1), "{values:?}");
     }
-    // A request of the aborted transaction arrives late, just before the batch that has its numbers.
+    // A request of the aborted transaction arrives late, just before the batch that reuses its sequence numbers.
     assert_eq!(send(&mut Client::connect(&server), &["late"], 2), (0, 3));
     assert_eq!(send(&mut client, &["next"], 2), (UNKNOWN_PRODUCER, -1));
     assert_eq!(client.ask(&abort, 3).error_code, 0);
 
-    // Two such requests arrive after the batch that has the numbers of the first.
+    // Two late requests arrive after the batch that reuses the sequence numbers of the first.
     client.ask(&add, 3);
     assert_eq!(send(&mut client, &["next"], 3), (0, 5));
     let mut late = Client::connect(&server);
@@ -393,16 +394,16 @@ fn what_is_no_request_of_kafka_ends_its_connection_only() {
         client.0.write_all(bytes).unwrap();
         assert_eq!(client.0.read(&mut [0]).unwrap(), 0, "{bytes:?}");
     }
-    // A client of the future learns what it may send.
+    // A client with a newer protocol version learns which versions are supported.
     assert_eq!(other.ask_for_versions_in(99), 35);
     let topic = MetadataRequestTopic::default().with_name(Some(name("new")));
     let answer = other.ask(&MetadataRequest::default().with_topics(Some(vec![topic])), 9);
-    assert_eq!(answer.topics[0].partitions.len(), 4, "made when it was asked for");
+    assert_eq!(answer.topics[0].partitions.len(), 4, "the metadata request creates the topic");
     assert_eq!(answer.brokers[0].port, i32::from(server.addresses().kafka.unwrap().port()));
 }
 
 impl Client {
-    /// Asks for the versions in one that no server knows, and gives the error code.
+    /// Sends `ApiVersions` in a version that no server supports, and returns the error code.
     fn ask_for_versions_in(&mut self, version: i16) -> i16 {
         let mut bytes = vec![0, 0, 0, 10, 0, 18];
         bytes.extend(version.to_be_bytes());

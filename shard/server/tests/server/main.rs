@@ -1,4 +1,4 @@
-//! A whole server over real sockets: what clients, good and bad, get from it.
+//! Tests a complete server over real sockets, with well-behaved and misbehaving clients.
 #![expect(clippy::unwrap_used, reason = "helpers of a test binary")]
 
 mod accounts;

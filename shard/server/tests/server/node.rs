@@ -1,4 +1,4 @@
-//! A node on a machine that is not a server's.
+//! Tests a `Node` on a runtime that the caller provides instead of a `Server`.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -11,7 +11,7 @@ use pyralog_shard::{DataDirError, Node, ServerConfig, StartError, Started};
 
 use crate::support::*;
 
-/// Runs a node until its start has come to an end.
+/// Runs a node until its startup has succeeded or failed.
 fn run(config: ServerConfig) -> (Node, Machine, Result<Started, StartError>) {
     let mut node = Node::open(config).unwrap();
     let machine = pyralog_runtime::start(&node.machine_config(), node.main()).unwrap();
@@ -32,7 +32,7 @@ fn a_node_on_a_machine_of_its_callers_serves_and_stops_in_order() {
         let Started { addresses, recovery, .. } = started.unwrap();
         assert_eq!((addresses.shards.len(), addresses.http), (2, None));
         assert_eq!(recovery, &[] as &[String], "the stop was clean");
-        assert!(node.try_started().is_none(), "it is said once");
+        assert!(node.try_started().is_none(), "the startup result is returned only once");
         let (mut peer, welcome) = Peer::greet(addresses.shards[1]);
         assert_eq!(welcome.node, node.identity().node_id);
         let id = *log.get_or_insert_with(|| peer.create("a", log_config(1)).id);
@@ -60,7 +60,7 @@ fn a_node_whose_cores_end_without_a_word_has_not_started() {
     drop(node.main());
     let error = node.try_started().unwrap().unwrap_err();
     assert!(matches!(error, StartError::Shard { shard: 0, .. }), "{error:?}");
-    assert!(node.try_started().is_none(), "it is said once");
+    assert!(node.try_started().is_none(), "the startup result is returned only once");
 }
 
 #[test]

@@ -1,6 +1,7 @@
-//! Every request and every path, tried with each single grant. The table in `docs/operate/accounts.md` is what comes of it.
+//! Tries every native request and HTTP path with each single grant. The results form the table in
+//! `docs/operate/accounts.md`.
 //!
-//! `UPDATE_GOLDEN=1 cargo test -p pyralog-shard --test server permissions` writes it again.
+//! `UPDATE_GOLDEN=1 cargo test -p pyralog-shard --test server permissions` rewrites the table.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,10 +20,10 @@ use pyralog_wire::{ErrorCode, ErrorReply, Kind, LogChanges, LogConfig, LogOption
 use crate::accounts::{close, grants, logged_in};
 use crate::support::{Peer, append, assert_refused, batch, fetch, memory_config, start};
 
-/// `bob:` and the password, for `Authorization: Basic`.
+/// The base64 encoding of `bob:` and the password, for `Authorization: Basic`.
 const BOB: &str = "Ym9iOmEgcGFzc3dvcmQgZm9yIHRlc3Rz";
 
-/// What Bob is given in turn, the least first. `*` stands for the name.
+/// The grants that Bob receives in turn, weakest first. `*` stands for the resource name.
 const TRIED: [&str; 17] = [
     "",
     "read:log:*",
@@ -66,7 +67,7 @@ const PATHS: [&str; 17] = [
 const NO_MEMORY: SpaceConfig =
     SpaceConfig { memory_bytes: 0, evict: Eviction::Refuse, ttl_ms: 0, database: None };
 
-/// A request of each kind that clients have, about this log and this name. None does harm if the name has no log.
+/// Returns one request of each client kind, for the given log and name. All are harmless if no log has that name.
 #[expect(clippy::too_many_lines, reason = "one table, with a row for each request")]
 fn requests(log: LogId, name: &str) -> Vec<Request> {
     let (name, names) = (|| name.to_owned(), || vec![name.to_owned()]);
@@ -144,7 +145,7 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
     ]
 }
 
-/// Why the door has kept a request out, if it has.
+/// Sends a request, and returns the error if the Service denied access.
 fn kept_out(peer: &mut Peer, request: &Request) -> Option<ErrorReply> {
     let payload = if request.kind().request_has_payload() { batch(&[b"x"]) } else { Vec::new() };
     peer.ask(request.clone(), &payload).err().filter(|error| {
@@ -180,7 +181,7 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
     let server = start(config);
     let ann = close(&server, &[]);
     let requests = requests(ann.create_log("a", LogConfig::memory()).unwrap().id, "none");
-    // These three come before a login, and prove something of their own.
+    // These three kinds are sent before a login, and carry their own credentials.
     let is_tried = |kind: &&Kind| {
         !kind.is_for_nodes() && ![Kind::Hello, Kind::Login, Kind::JoinCluster].contains(kind)
     };
@@ -208,7 +209,7 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
         "an admin may do everything"
     );
 
-    // What several grants allow that do not include each other stands in the first row, and is marked.
+    // A request that several independent grants allow is listed in the first matching row, and is marked.
     let (mut table, mut told) =
         ("| it takes | native requests | HTTP |\n|---|---|---|\n".to_owned(), BTreeMap::new());
     for (index, (takes, passed)) in rows.iter().enumerate() {
@@ -240,7 +241,7 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
 #[test]
 fn no_grants_on_other_names_tell_a_log_that_exists_from_one_that_does_not() {
     let server = start(memory_config(2));
-    // The most that there is, so no other choice of grants gets further.
+    // These are the broadest grants on other names, so no other combination can reveal more.
     let all = ["log", "group", "counter", "transaction", "schema"]
         .map(|scope| format!("admin:{scope}:other*"));
     let ann =

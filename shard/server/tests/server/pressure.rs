@@ -1,4 +1,4 @@
-//! More than there is room for: who waits, who hears `Busy`, and that nothing grows.
+//! Tests overload: which requests wait, which get `Busy`, and that memory use stays bounded.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use pyralog_wire::{ErrorCode, ErrorDetail, LogConfig, Response, limits};
 use crate::admin::get;
 use crate::support::*;
 
-/// A batch of about `bytes` bytes.
+/// Returns a batch of about `bytes` bytes.
 fn large_batch(bytes: usize) -> Vec<u8> {
     batch(&[&vec![7; bytes]])
 }
@@ -32,7 +32,7 @@ fn a_slow_reader_holds_only_its_own_connection() {
         all.bytes_max = limits::FETCH_BYTES_MAX;
         slow.send(all, &[]);
     }
-    // Forty answers of up to 16 MiB are asked for and none is read.
+    // The slow client has requested forty responses of up to 16 MiB each, and reads none.
     for _ in 0..20 {
         writer.ping();
         assert_eq!(writer.values(log, 0, 15).len(), 1);
@@ -50,7 +50,7 @@ fn a_slow_reader_holds_only_its_own_connection() {
         assert!(fetched.next_offset > Offset::ZERO);
         values += decode(&received.payload, Offset::ZERO).len();
     }
-    assert!(values >= 40, "each answer has at least one batch");
+    assert!(values >= 40, "each response has at least one batch");
     server.shutdown().unwrap();
 }
 
@@ -71,7 +71,7 @@ fn the_tails_of_many_partitions_stay_within_the_buffers_of_their_core() {
         .lines()
         .find_map(|line| line.strip_prefix("pyralog_memory_used_bytes{shard=\"0\"} "));
     let used: u64 = used.unwrap().parse().unwrap();
-    // The group that was written last is let go of at the next one.
+    // The last write group is released only when the next one is written.
     let most = buffers + (4 << 20);
     assert!(used <= most, "{used} bytes are held of {buffers}");
     for partition in 0..32 {
@@ -87,7 +87,7 @@ fn a_core_without_room_says_busy_and_when_to_come_back() {
     let server = start(config);
     let mut peer = Peer::connect_to(&server, 0);
     let log = peer.create("a", log_config(2)).id;
-    // Five connections grow their buffers to more than half of the budget and stay in the middle of a frame.
+    // Five connections grow their buffers to more than half of the budget, and stall in the middle of a frame.
     let mut hogs: Vec<Peer> = (0..5).map(|_| Peer::connect_to(&server, 0)).collect();
     let mut refused = 0;
     let payload = [large_batch(4 << 20), large_batch(4 << 20)].concat();

@@ -1,4 +1,5 @@
-//! Checkpoints and proofs of a whole server: what a client computes from what it fetched is what was published and signed.
+//! Tests checkpoints and proofs on a complete server. The tree that a client computes from fetched batches must match
+//! the published and signed one.
 
 use std::path::Path;
 use std::time::Duration;
@@ -31,7 +32,7 @@ fn provable(integrity: Integrity, partitions: u32) -> LogConfig {
     LogConfig { integrity, segment_bytes: 1 << 20, ..log_config(partitions) }
 }
 
-/// Asks until a checkpoint covers `end`.
+/// Polls until a checkpoint covers `end`.
 fn covered(client: &Client, log: &str, partition: PartitionId, end: u64) -> TreeState {
     loop {
         let state = client.checkpoint(log, partition).unwrap();
@@ -39,7 +40,7 @@ fn covered(client: &Client, log: &str, partition: PartitionId, end: u64) -> Tree
         if state.checkpoint.is_some_and(|found| found.end_offset.get() >= end) {
             return state;
         }
-        // Each question is a round trip: nothing is gained by waiting longer.
+        // Each poll is already a round trip, so there is no need to sleep.
         std::thread::yield_now();
     }
 }
@@ -49,7 +50,7 @@ fn root(checkpoint: &Checkpoint) -> Root {
     Root { size: checkpoint.tree_size, node: Node { hash, records } }
 }
 
-/// Hash and first offset of every batch of a partition, as fetched, with the tree over them.
+/// Fetches a partition. Returns the hash and first offset of every batch, and the Merkle tree over them.
 fn fetched(
     peer: &mut Peer,
     log: LogId,

@@ -1,4 +1,4 @@
-//! Logs lose what is beyond their bounds while the server runs, and readers are told where they begin.
+//! Tests that retention removes records while the server runs, and that readers learn the new start offset.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use pyralog_wire::{ErrorCode, ErrorDetail, LogChanges, LogConfig, Response};
 
 use crate::support::*;
 
-/// A server whose housekeeping is always at it, and a log of more than five segments of 1 MiB.
+/// Returns a server whose housekeeping runs almost continuously, with a log of more than five 1 MiB segments.
 fn with_full_log(data: &std::path::Path) -> (Server, Peer, LogId) {
     let mut config = durable_config(2, data);
     config.housekeeping.interval = Duration::from_millis(10);
@@ -26,7 +26,7 @@ fn with_full_log(data: &std::path::Path) -> (Server, Peer, LogId) {
     (server, peer, id)
 }
 
-/// Asks until the log begins behind `low`; the request that fails then is what a reader sees.
+/// Polls until the log's low watermark exceeds `low`, and returns it.
 fn low_beyond(peer: &mut Peer, log: &str, low: u64) -> u64 {
     loop {
         let now = peer.describe(log).unwrap().partitions[0].low.get();
@@ -55,9 +55,9 @@ fn a_log_that_is_altered_loses_its_oldest_segments_and_readers_are_told_the_rang
     assert_eq!(peer.values(id, 0, low).len() as u64, 60 - low);
     let changes = LogChanges { retention_ms: Some(1000), ..LogChanges::default() };
     peer.ask(AlterLog { name: "a".into(), changes }, &[]).unwrap();
-    assert_eq!(low_beyond(&mut peer, "a", 59), 60, "what nobody appends to goes by age");
+    assert_eq!(low_beyond(&mut peer, "a", 59), 60, "time-based retention also empties an idle log");
     let held = peer.describe("a").unwrap().partitions[0].bytes;
-    assert!(held < 1 << 20, "{held} bytes: what is still in memory is not there twice");
+    assert!(held < 1 << 20, "{held} bytes: records that are still in memory must not be counted twice");
     let (_, metrics) = super::admin::get(&server, "/metrics");
     assert!(metrics.contains("pyralog_retention_records_total 60"), "{metrics}");
     server.shutdown().unwrap();

@@ -1,4 +1,5 @@
-//! Ids and counters of a whole server: unique over shards and lives, and refused where they would not be.
+//! Tests that ids and counter numbers are unique across shards and restarts, and that requests fail if uniqueness
+//! cannot be guaranteed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -50,7 +51,7 @@ fn describe(peer: &mut Peer, name: &str) -> CounterInfo {
     }
 }
 
-/// The ids of all records of a partition, in order of offset.
+/// Returns the ids of all records of a partition, in offset order.
 fn ids_of_records(peer: &mut Peer, log: LogId, partition: u32) -> Vec<ScarabId> {
     peer.send(fetch(log, partition, FetchFrom::Earliest), &[]);
     let stream = peer.receive().unwrap().payload;
@@ -202,7 +203,7 @@ fn a_counter_whose_file_came_back_shorter_deals_nothing_until_it_is_raised() {
     server.shutdown().unwrap();
 }
 
-/// Cuts the one obelisk of a folder to half of its length.
+/// Truncates the only obelisk file in a directory to half its length.
 fn shorten(folder: &Path) {
     let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let is_obelisk =

@@ -1,4 +1,4 @@
-//! Records go in and come out, on every core, in both modes.
+//! Tests appends and fetches on every core, in both in-memory and durable mode.
 
 use pyralog_log::ids::Offset;
 use pyralog_shard::limits::COPY_BYTES_MAX;
@@ -21,7 +21,7 @@ fn what_is_appended_is_fetched_byte_for_byte() {
     server.shutdown().unwrap();
 }
 
-/// A value that is too long to be copied on its way through a core.
+/// Returns a value that is too large to be copied when it is forwarded between cores.
 fn large(shard: usize, partition: u32) -> Vec<u8> {
     format!("{shard}-{partition} ").repeat(COPY_BYTES_MAX).into_bytes()
 }

@@ -1,4 +1,4 @@
-//! Key-value spaces, through the native client and through Redis' protocol.
+//! Tests key-value spaces through the native client and the Redis protocol.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -30,7 +30,7 @@ fn serve(config: ServerConfig) -> (Server, Client) {
     (server, client)
 }
 
-/// With three partitions, as the database 0.
+/// Creates a key-value space with three partitions, as Redis database 0.
 fn create(client: &Client, name: &str, durability: Durability) -> Space {
     let config = SpaceConfig { database: Some(0), ..SpaceConfig::default() };
     client
@@ -39,7 +39,7 @@ fn create(client: &Client, name: &str, durability: Durability) -> Space {
     client.space(name).unwrap()
 }
 
-/// A client of Redis.
+/// A Redis client.
 struct Redis(TcpStream, Vec<u8>);
 
 impl Redis {
@@ -53,7 +53,7 @@ impl Redis {
         self.0.write_all(&command).unwrap();
     }
 
-    /// The next reply, as short as it can be written; `closed` at the end of the connection.
+    /// Returns the next reply in a compact text form, or `closed` if the connection has ended.
     fn receive(&mut self) -> String {
         fn shown(reply: &Reply) -> String {
             match reply {
@@ -85,7 +85,7 @@ impl Redis {
         self.receive()
     }
 
-    /// Each line is a command, ` -> `, and how its reply begins.
+    /// Runs a script in which each line has a command, ` -> `, and the expected prefix of its reply.
     #[track_caller]
     fn expect(&mut self, lines: &str) {
         for (command, expected) in lines.lines().filter_map(|line| line.trim().split_once(" -> ")) {
@@ -151,7 +151,7 @@ fn a_near_cache_answers_alone_until_the_log_tells_of_a_change() {
         far.delete(b"k").unwrap();
         while near.get(b"k").unwrap().is_some() {}
         assert_eq!(watcher.changes().unwrap(), [KeyChange::Removed(b"k".to_vec())]);
-        // More than the log of a space in memory takes at once.
+        // These changes exceed what the log of an in-memory key-value space accepts at once.
         let keys: Vec<_> = (0..900).map(|key| format!("{{k}}{key:0400}").into_bytes()).collect();
         let pairs = keys.iter().flat_map(|key| [key, &b"v"[..]]);
         far.run(&[&[&b"mset"[..]].into_iter().chain(pairs).collect::<Vec<_>>()]).unwrap();
@@ -297,7 +297,7 @@ fn a_restart_keeps_a_write_of_several_batches_only_if_it_has_its_commit_marker()
     let (server, client) = serve(durable_config(1, data.path()));
     Redis::connect(&server)
         .expect(&format!("mset a {large} b {large} c {large} -> OK\nset d 1 -> OK"));
-    // The first batch of a write that a crash has interrupted.
+    // Append the first batch of a write that a crash has interrupted.
     let mut builder =
         RowsBuilder::new(BuilderConfig { flags: Flags::TRANSACTIONAL, ..BuilderConfig::default() });
     builder.push(&Record { key: Some(b"d"), value: Some(b"2"), ..Record::default() }).unwrap();
@@ -318,7 +318,7 @@ fn nothing_is_popped_for_a_login_that_has_ended() {
     let (server, client) = serve(memory_config(2));
     create(&client, "s", Durability::Memory);
     let grants = ["read:log:s", "write:log:s"];
-    // Keys in all partitions, so that some waits are on another core than their connection.
+    // The keys cover all partitions, so that some commands block on a different core than their connection.
     let waits = [
         ("blpop a 0", "rpush a x -> 1\nllen a -> 1"),
         ("bzpopmin b 0", "zadd b 1 x -> 1\nzcard b -> 1"),
@@ -336,7 +336,7 @@ fn nothing_is_popped_for_a_login_that_has_ended() {
         worker
     });
     assert!((0..1_000_000).any(|_| pusher.ask("info").contains("blocked_clients:4")));
-    // The first account ends every anonymous login.
+    // Creating the first account ends every anonymous login.
     close(&server, &grants);
     let mut login = Vec::new();
     write_command(&mut login, &["auth", "bob", PASSWORD]);

@@ -1,4 +1,4 @@
-//! A server to test, and a client that says exactly what it is told to, over a blocking socket.
+//! Test support: server configurations, and a low-level client that sends exact requests over a blocking socket.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -18,10 +18,10 @@ use pyralog_wire::{
     Correlation, ErrorCode, ErrorReply, LogConfig, Request, Response, encode_request,
 };
 
-/// How long a test waits for an answer that must come.
+/// The time that a test waits for an expected response.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// A small server on free ports of loopback, keeping its records in memory.
+/// Returns the configuration of a small in-memory server on free loopback ports.
 pub(crate) fn memory_config(shards: usize) -> ServerConfig {
     let mut config = ServerConfig {
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
@@ -35,7 +35,7 @@ pub(crate) fn memory_config(shards: usize) -> ServerConfig {
     config
 }
 
-/// The same, keeping its records in `data`.
+/// Returns the configuration of a small server that stores its records in `data`.
 pub(crate) fn durable_config(shards: usize, data: &Path) -> ServerConfig {
     ServerConfig { data: DataConfig::Dir(data.into()), ..memory_config(shards) }
 }
@@ -44,12 +44,12 @@ pub(crate) fn start(config: ServerConfig) -> Server {
     Server::start(config).unwrap()
 }
 
-/// A log with small segments, as tests on small disks like it.
+/// Returns a log configuration with small segments, so that tests fit on small disks.
 pub(crate) fn log_config(partitions: u32) -> LogConfig {
     LogConfig { partitions, segment_bytes: 4 << 20, ..LogConfig::default() }
 }
 
-/// A received answer.
+/// A received response.
 #[derive(Debug)]
 pub(crate) struct Received {
     pub(crate) correlation: u64,
@@ -57,7 +57,7 @@ pub(crate) struct Received {
     pub(crate) payload: Vec<u8>,
 }
 
-/// One connection.
+/// A native protocol connection.
 pub(crate) struct Peer {
     pub(crate) socket: TcpStream,
     received: Vec<u8>,
@@ -65,7 +65,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Connects without a word.
+    /// Connects without sending a handshake.
     pub(crate) fn dial(address: SocketAddr) -> Self {
         let socket = TcpStream::connect(address).unwrap();
         socket.set_read_timeout(Some(ANSWER_MAX)).unwrap();
@@ -74,12 +74,12 @@ impl Peer {
         Self { socket, received: Vec::new(), correlation: 0 }
     }
 
-    /// Connects to the shared port and says Hello.
+    /// Connects to the shared port and sends `Hello`.
     pub(crate) fn connect(server: &Server) -> Self {
         Self::greet(server.addresses().listen).0
     }
 
-    /// Connects to a shard's own port and says Hello.
+    /// Connects to a shard's own port and sends `Hello`.
     pub(crate) fn connect_to(server: &Server, shard: usize) -> Self {
         Self::greet(server.addresses().shards[shard]).0
     }
@@ -92,14 +92,14 @@ impl Peer {
         }
     }
 
-    /// Sends a request and returns its correlation.
+    /// Sends a request and returns its correlation id.
     pub(crate) fn send(&mut self, request: impl Into<Request>, payload: &[u8]) -> u64 {
         let (correlation, bytes) = self.encode(request, payload);
         self.socket.write_all(&bytes).unwrap();
         correlation
     }
 
-    /// The bytes of a request, and its correlation.
+    /// Encodes a request. Returns its correlation id and its bytes.
     pub(crate) fn encode(&mut self, request: impl Into<Request>, payload: &[u8]) -> (u64, Vec<u8>) {
         self.correlation += 1;
         let mut bytes = Vec::new();
@@ -110,7 +110,7 @@ impl Peer {
         (self.correlation, bytes)
     }
 
-    /// The next answer, or `None` if the server closes instead.
+    /// Returns the next response, or `None` if the server closes the connection.
     pub(crate) fn receive(&mut self) -> Option<Received> {
         loop {
             match FrameDecoder::new(FrameLimits::FULL).next(&self.received) {
@@ -137,7 +137,7 @@ impl Peer {
         }
     }
 
-    /// Sends a request and returns its answer.
+    /// Sends a request and returns its response.
     pub(crate) fn ask(
         &mut self,
         request: impl Into<Request>,
@@ -176,7 +176,7 @@ impl Peer {
         }
     }
 
-    /// All values of a partition from `from` on, fetched to the end.
+    /// Fetches all values of a partition, from offset `from` to the end.
     pub(crate) fn values(&mut self, log: LogId, partition: u32, from: u64) -> Vec<Vec<u8>> {
         let mut values = Vec::new();
         let mut next = Offset::new(from);
@@ -184,7 +184,7 @@ impl Peer {
             self.send(fetch(log, partition, FetchFrom::Offset(next)), &[]);
             let received = self.receive().expect("an answer");
             let Response::Fetch(fetched) = answer(received.reply).unwrap() else {
-                panic!("not an answer to Fetch")
+                panic!("expected a Fetch response")
             };
             values.extend(decode(&received.payload, next));
             next = fetched.next_offset;
@@ -194,7 +194,7 @@ impl Peer {
         }
     }
 
-    /// Whether the server still answers this connection.
+    /// Asserts that the server still responds on this connection.
     pub(crate) fn ping(&mut self) {
         let token = self.correlation;
         match self.ask(Ping { token }, &[]).unwrap() {
@@ -225,7 +225,7 @@ pub(crate) fn append(log: LogId, partition: u32, durability: Option<Durability>)
     Append { log, partition: PartitionId::new(partition), durability, acks: Acks::Quorum }
 }
 
-/// A fetch that answers at once.
+/// Returns a fetch request that does not wait for records.
 pub(crate) fn fetch(log: LogId, partition: u32, from: FetchFrom) -> Fetch {
     let partition = PartitionId::new(partition);
     Fetch {
@@ -239,7 +239,7 @@ pub(crate) fn fetch(log: LogId, partition: u32, from: FetchFrom) -> Fetch {
     }
 }
 
-/// A batch of these values, of no session.
+/// Returns a batch of these values, without a producer session.
 pub(crate) fn batch(values: &[&[u8]]) -> Vec<u8> {
     session_batch(values, None)
 }
@@ -254,7 +254,7 @@ pub(crate) fn session_batch(values: &[&[u8]], session: Option<Session>) -> Vec<u
     builder.finish(session).unwrap()
 }
 
-/// The values of a fetched stream from `from` on, every checksum verified.
+/// Decodes the values of a fetched stream starting at `from`, and verifies every checksum.
 pub(crate) fn decode(stream: &[u8], from: Offset) -> Vec<Vec<u8>> {
     let mut decoder = pyralog_log::batch::Decoder::new();
     let mut values = Vec::new();
@@ -269,7 +269,7 @@ pub(crate) fn decode(stream: &[u8], from: Offset) -> Vec<Vec<u8>> {
     values
 }
 
-/// That an answer is this error.
+/// Asserts that a response is an error with the given code.
 #[track_caller]
 pub(crate) fn assert_refused<T: std::fmt::Debug>(answer: Result<T, ErrorReply>, code: ErrorCode) {
     let error = answer.expect_err("a refusal");

@@ -1,4 +1,4 @@
-//! What is left of a deleted log in the object store goes, whenever it came there.
+//! Tests that a deleted log's objects are removed from the object store, whenever they were uploaded.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,7 +11,7 @@ use pyralog_wire::message::DeleteLog;
 
 use crate::support::*;
 
-/// Microseconds that it may take.
+/// The timeout for the object store to reach the expected state, in microseconds.
 const WAIT_US: i64 = 20_000_000;
 
 fn config(data: &Path, store: Option<&Path>) -> ServerConfig {
@@ -25,7 +25,7 @@ fn server(data: &Path, store: Option<&Path>) -> Server {
     start(config(data, store))
 }
 
-/// The files in a folder and below it. The server may remove folders meanwhile: they have none.
+/// Lists the files under a directory, recursively. A directory that the server removes concurrently counts as empty.
 fn files_below(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let Ok(entries) = std::fs::read_dir(folder) else { return found };
@@ -38,7 +38,7 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Asks the server again and again until the store has as many files as it should.
+/// Polls until the files in the object store satisfy `is_right`. A request to the server paces each iteration.
 fn wait_for(peer: &mut Peer, store: &Path, is_right: impl Fn(&[PathBuf]) -> bool) {
     let most = time::unix_us() + WAIT_US;
     while !is_right(&files_below(store)) {
@@ -47,7 +47,7 @@ fn wait_for(peer: &mut Peer, store: &Path, is_right: impl Fn(&[PathBuf]) -> bool
     }
 }
 
-/// Two logs, of which `gone` is tiered and has three segments or more in the store.
+/// Creates two logs. The log `gone` is tiered, and has at least three segments in the object store.
 fn fill(peer: &mut Peer, store: &Path) {
     let log = LogConfig { segment_bytes: 1 << 20, ..log_config(1) };
     peer.create("kept", log);
@@ -68,7 +68,7 @@ fn an_object_that_comes_after_its_log_was_deleted_goes_as_well() {
     let late = files_below(store.path())[0].clone();
     peer.ask(DeleteLog { name: "gone".into() }, &[]).unwrap();
     wait_for(&mut peer, store.path(), <[PathBuf]>::is_empty);
-    // Some rounds find nothing; then an upload ends that was on its way all the time.
+    // Let some cleanup rounds find nothing, and then complete an upload that was in flight all along.
     for _ in 0..2000 {
         peer.describe("kept").unwrap();
     }
@@ -114,7 +114,7 @@ fn a_copy_of_a_data_directory_does_not_get_the_objects_of_the_original() {
     }
     server(&copy, None).shutdown().unwrap();
     server(data.path(), Some(store.path())).shutdown().unwrap();
-    // The original is gone for good.
+    // The operator confirms that the original will never run again.
     let mut heir = config(&copy, Some(store.path()));
     heir.tier.as_mut().unwrap().accept_copy = true;
     start(heir).shutdown().unwrap();

@@ -1,4 +1,5 @@
-//! Consumers that verify, against a server that is honest: everything comes, once, in order, and no sooner than it is proven.
+//! Tests verifying consumers against an honest server. Every record arrives once, in order, and only after it is
+//! proven.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,13 +31,14 @@ fn create(client: &Client, partitions: u32) {
     client.create_log("ledger", config).unwrap();
 }
 
-/// Every batch, by the key of the server that keeps its data there.
+/// Returns a consumer configuration that verifies every batch with the key of the server whose data directory is
+/// `data`.
 fn every(data: &Path) -> ConsumerConfig {
     let key = node_key::read(data).unwrap().expect("it was made at the start").public();
     ConsumerConfig { verify: Verify::Every, keys: vec![key], ..ConsumerConfig::default() }
 }
 
-/// Appends numbers, a batch of `size` at a time, to every partition in turn.
+/// Appends the numbers as keyed records that are spread over the partitions, and flushes after every `size` records.
 fn produce(client: &Client, numbers: std::ops::Range<u32>, size: usize) {
     let config = ProducerConfig { records_max: size, ..ProducerConfig::default() };
     let mut producer = client.producer("ledger", config).unwrap();
@@ -55,7 +57,7 @@ fn numbers(batch: &FetchedBatch) -> Vec<u32> {
     batch.records().map(|record| number(record.value.unwrap())).collect()
 }
 
-/// Reads until there are `count` records, or to the end.
+/// Reads until it has `count` records, or reaches the end.
 fn read(consumer: &mut Consumer, count: usize) -> Result<Vec<u32>, ClientError> {
     let mut seen = Vec::new();
     while seen.len() < count {
@@ -88,7 +90,7 @@ fn who_verifies_gets_everything_while_it_is_written() {
         assert_eq!(by_key.values().map(Vec::len).sum::<usize>(), 20_000, "each once");
         assert!(by_key.values().all(|numbers| numbers.is_sorted()), "in order");
     }
-    // Once more, from what is remembered, to the end.
+    // Read everything again, starting from the saved trust state.
     let again = ConsumerConfig { stop: Stop::AtEnd, ..every };
     let mut consumer = client.consumer("ledger", again).unwrap();
     assert_eq!(read(&mut consumer, usize::MAX).unwrap().len(), 20_000);
@@ -106,7 +108,7 @@ fn what_no_checkpoint_covers_is_held_back_and_samples_are_not() {
     let mut sampled = client.consumer("ledger", sampled).unwrap();
     assert_eq!(read(&mut sampled, 10).unwrap().len(), 10);
     let mut held_back = client.consumer("ledger", held_back).unwrap();
-    // Once the first checkpoint is made there is none for an hour; this is behind it.
+    // After the first checkpoint there is no other for an hour, so the following records are not covered.
     while client.checkpoint("ledger", PartitionId::ZERO).unwrap().checkpoint.is_none() {
         std::thread::yield_now();
     }
@@ -154,7 +156,7 @@ fn a_key_that_is_not_pinned_is_told_with_log_and_offsets_and_ends_the_partition(
     let (server, client) = serve(data.path(), Duration::from_millis(10));
     create(&client, 1);
     produce(&client, 0..10, 10);
-    // By now a checkpoint covers them.
+    // Verifying the records with the correct key first ensures that a checkpoint covers them.
     let stop = Stop::AtEnd;
     let sound = ConsumerConfig { stop, ..every(data.path()) };
     assert_eq!(read(&mut client.consumer("ledger", sound.clone()).unwrap(), 10).unwrap().len(), 10);
@@ -170,7 +172,7 @@ fn a_key_that_is_not_pinned_is_told_with_log_and_offsets_and_ends_the_partition(
     assert!(matches!(**source, Unverified::Distrust(Distrust::Key { .. })), "{source}");
     assert!(consumer.next().unwrap().is_none(), "nothing of it comes");
     assert!(matches!(consumer.skip(&refused), Err(ClientError::NothingToSkip)));
-    // Going elsewhere does not help.
+    // Seeking to another offset does not avoid the error.
     consumer.seek(PartitionId::ZERO, StartFrom::Offset(Offset::new(5))).unwrap();
     assert!(matches!(consumer.next(), Err(ClientError::Unverified { .. })));
     server.shutdown().unwrap();

@@ -1,7 +1,7 @@
-//! The surroundings of the shipped client on a core of `pyralog_runtime`, simulated or not.
+//! The `Host` that runs the production client on a `pyralog_runtime` core, simulated or real.
 //!
-//! What a core owns never leaves its thread, and the client's tasks are `Send` because Tokio moves them. Here nobody does: a
-//! [`SendWrapper`] would panic if somebody did.
+//! A core's state never leaves its thread, but the client's tasks must be `Send` because Tokio moves them between
+//! threads. Here they never move, and a [`SendWrapper`] would panic if they did.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -23,14 +23,14 @@ use send_wrapper::SendWrapper;
 
 use super::journal::Journal;
 
-/// The tasks of a client that may die before its core does.
+/// The tasks of a client that can be killed before its core ends.
 pub(super) type Tasks = Rc<RefCell<Vec<Task<()>>>>;
 
-/// A core, and the journal that hears of every request.
+/// A client host that runs on a core, and reports every request to the journal.
 pub(super) struct CoreHost {
     journal: SendWrapper<Rc<Journal>>,
     security: Security,
-    /// Where its tasks are kept; without it they run for as long as they like.
+    /// The owner of the client's tasks. If it is `None`, the tasks are detached.
     tasks: Option<SendWrapper<Tasks>>,
 }
 
@@ -49,7 +49,7 @@ impl CoreHost {
     }
 }
 
-// A panic ends its task, and the run fails.
+// A panic ends its task and fails the run, so no broken state is observed.
 impl UnwindSafe for CoreHost {}
 impl RefUnwindSafe for CoreHost {}
 
@@ -111,7 +111,7 @@ impl Host for CoreHost {
     }
 }
 
-/// A socket of the core.
+/// A TCP socket on the core.
 struct Socket(SendWrapper<(ReadHalf, WriteHalf)>);
 
 impl Socket {
@@ -122,7 +122,7 @@ impl Socket {
 
 impl ByteStream for Socket {
     fn poll_read(&mut self, cx: &mut Context<'_>, space: &mut [u8]) -> Poll<io::Result<usize>> {
-        // The socket keeps the waker, so the future may go.
+        // The socket stores the waker, so the future can be dropped after each poll.
         pin!(self.0.0.read(space)).poll(cx).map_err(broken)
     }
 
@@ -135,7 +135,7 @@ impl ByteStream for Socket {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "the shape that `map_err` wants")]
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
 fn broken(error: IoError) -> io::Error {
     io::Error::other(error.to_string())
 }

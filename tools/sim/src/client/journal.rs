@@ -1,8 +1,8 @@
-//! What the clients of a run write into the history: every request that leaves one, and what became of it.
+//! Records in the history every request that a simulated client sends, and its outcome.
 //!
-//! The journal listens where requests are handed to a connection, so it knows no more than what went over the wire, misses
-//! nothing that the shipped client does by itself, and notes each attempt with what is known of that attempt. Only how an
-//! append ended that was given up is told by those who gave it up ([`Journal::given_up`]).
+//! The journal hooks in where requests are handed to a connection. It therefore sees only what goes over the wire,
+//! includes the requests that the production client sends on its own, and records each attempt separately. The one
+//! exception is the outcome of an abandoned append, which the caller reports ([`Journal::given_up`]).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,20 +34,21 @@ use crate::history::{
     Watermarks,
 };
 
-/// The pen of one client.
+/// The history recorder of one client.
 #[derive(Debug)]
 pub(super) struct Journal {
     history: Rc<RefCell<History>>,
     client: u32,
-    /// What the records with keys are to compaction.
+    /// The compaction key of each record that has one.
     keys: RefCell<BTreeMap<RecordId, Key>>,
-    /// The append of each record that was sent, and its place there.
+    /// For each record that was sent, the number of its append and its index within that append.
     records: RefCell<BTreeMap<RecordId, (u64, u64)>>,
-    /// Appends by number.
+    /// The appends, by number.
     appends: RefCell<BTreeMap<u64, Sent>>,
-    /// Where records failed that were made while things were broken: their producers give up what follows without sending it.
+    /// The partitions in which records generated during fault injection have failed. Their producers fail later records
+    /// without sending them.
     lost: RefCell<BTreeSet<Place>>,
-    /// Where the last answer about a partition was damaged.
+    /// For each partition, the offset at which its last fetch response was corrupt.
     damaged: RefCell<BTreeMap<Place, Offset>>,
 }
 
@@ -59,14 +60,14 @@ struct Sent {
     end: Option<Outcome>,
 }
 
-/// A request without an answer.
+/// A request that awaits its response.
 #[derive(Debug)]
 pub(super) struct Pending {
     begun: Mark,
     request: Request,
-    /// The number of a question to the catalog or to a counter, or of an append.
+    /// The history number of the catalog request, counter request or append.
     number: u64,
-    /// Which attempt of the append it is.
+    /// The attempt number, for an append.
     attempt: u32,
 }
 
@@ -83,36 +84,36 @@ impl Journal {
         }
     }
 
-    /// The place where the next event will be: to be taken before a question.
+    /// Returns the position of the next event in the history. Call this before sending a request.
     pub(super) fn mark(&self) -> Mark {
         self.history.borrow().mark()
     }
 
-    /// Writes an event of now.
+    /// Records an event at the current time.
     pub(super) fn push(&self, kind: Kind) {
         let mut history = self.history.borrow_mut();
-        // Cores that share a history may see a tick of difference.
+        // The clocks of cores that share a history may differ by a tick.
         let last = history.events().last().map_or(0, |event| event.at);
-        // In a simulation all nodes look at its clock, whatever their own says.
+        // In a simulation, all nodes use the simulator's clock, regardless of their own.
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let now = elapsed().map_or_else(|| time::now().as_nanos(), nanos);
         history.push(now.max(last), self.client, kind);
     }
 
-    /// Whether files of the database were silently damaged.
+    /// Returns whether silent corruption has been injected into the database's files.
     pub(super) fn is_struck(&self) -> bool {
         let history = self.history.borrow();
         history.events().iter().any(|event| matches!(event.kind, Kind::Struck { .. }))
     }
 
-    /// A record was made that is this to compaction.
+    /// Records the compaction key of a newly generated record.
     pub(super) fn made(&self, record: RecordId, key: Option<Key>) {
         if let Some(key) = key {
             self.keys.borrow_mut().insert(record, key);
         }
     }
 
-    /// A request is about to leave.
+    /// Records a request that is about to be sent.
     pub(super) fn asked(&self, question: Question<'_>) -> Pending {
         let (begun, request) = (self.mark(), question.request.clone());
         let (mut number, mut attempt) = (0, 0);
@@ -135,7 +136,7 @@ impl Journal {
         self.history.borrow_mut().next_request()
     }
 
-    /// Notes an attempt of an append; returns the numbers of both.
+    /// Records an attempt of an append. Returns the append number and the attempt number.
     fn sent(&self, append: &Append, payload: &[u8]) -> (u64, u32) {
         let (records, session) = sent_records(payload);
         let known = self.records.borrow().get(&records[0]).map(|(append, _)| *append);
@@ -145,7 +146,7 @@ impl Journal {
         });
         let attempt = {
             let mut appends = self.appends.borrow_mut();
-            let sent = appends.get_mut(&number).expect("it has begun");
+            let sent = appends.get_mut(&number).expect("the append has been recorded");
             sent.attempts += 1;
             sent.attempts - 1
         };
@@ -159,7 +160,7 @@ impl Journal {
         (number, attempt)
     }
 
-    /// Notes a new append; returns its number.
+    /// Records a new append, and returns its number.
     fn begun(
         &self,
         place: Place,
@@ -181,7 +182,7 @@ impl Journal {
         number
     }
 
-    /// A request has come to its end.
+    /// Records the outcome of a request.
     pub(super) fn ended(&self, asked: &Pending, ending: Result<&Answered, Fate>) {
         let ended = match ending {
             Ok(Answered { reply: Reply::Done(response), payload }) => {
@@ -209,7 +210,7 @@ impl Journal {
         }
     }
 
-    /// What an answer says about the server, whatever the client makes of it.
+    /// Records the server state that a response reveals, regardless of how the client handles it.
     fn answered(&self, asked: &Pending, response: &Response, payload: Buffer) {
         let begun = asked.begun;
         match (&asked.request, response) {
@@ -232,7 +233,7 @@ impl Journal {
                 self.push(Kind::CatalogSeen { begun, names, present });
                 self.described(begun, description);
             }
-            // A part of the list says nothing about the rest.
+            // Only a complete list is recorded, because a partial one proves nothing about the other logs.
             (Request::ListLogs(list), Response::ListLogs(page))
                 if list.prefix.is_empty() && list.after.is_empty() && !page.more =>
             {
@@ -253,7 +254,7 @@ impl Journal {
                 self.push(Kind::Truncated(Truncated { begun, place, before, low }));
             }
             (Request::GetCheckpoint(get), Response::GetCheckpoint(got)) => {
-                // One that cannot be read is not believed by who asked.
+                // A checkpoint that cannot be decoded is skipped, because the client does not trust it either.
                 if let Ok(stated) = Stated::decode(&got.checkpoint) {
                     let (place, shown) = (place(get.log, get.partition), stated.checkpoint());
                     self.push(Kind::CheckpointSeen(CheckpointSeen {
@@ -279,7 +280,7 @@ impl Journal {
         }
     }
 
-    /// What a refusal says about the server.
+    /// Records the server state that an error response reveals.
     fn refused(&self, asked: &Pending, reply: &ErrorReply) {
         let (begun, refusal) = (asked.begun, refusal(reply));
         match &asked.request {
@@ -298,27 +299,28 @@ impl Journal {
         }
     }
 
-    /// Notes how an append ended, unless that is known.
+    /// Records the outcome of an append, unless one is already recorded.
     fn end(&self, append: u64, outcome: Outcome) {
         let known = {
             let mut appends = self.appends.borrow_mut();
-            appends.get_mut(&append).expect("it has begun").end.replace(outcome)
+            appends.get_mut(&append).expect("the append has been recorded").end.replace(outcome)
         };
         if known.is_none() {
             self.push(Kind::AppendEnded { append, outcome });
         }
     }
 
-    /// The append of a record, its place there and what is known of it, if it was ever sent.
+    /// Returns the number of a record's append, its index within the append, and the append's state, if the record was
+    /// ever sent.
     fn append_of(&self, record: RecordId) -> Option<(u64, u64, Sent)> {
         let (append, index) = *self.records.borrow().get(&record)?;
         Some((append, index, self.appends.borrow()[&append]))
     }
 
-    /// Who had this record appended was told that it is at this offset: that is what the server said.
+    /// Checks that the offset reported to the application for a record is the one that the server acknowledged.
     ///
     /// # Panics
-    /// If it is not.
+    /// Panics if the server did not acknowledge the record at this offset.
     pub(super) fn delivered(&self, record: RecordId, offset: Offset) {
         let known = self.append_of(record).and_then(|(_, index, sent)| match sent.end {
             Some(Outcome::Acked { base_offset, .. }) => Some(base_offset + index),
@@ -327,18 +329,20 @@ impl Journal {
         assert_eq!(
             known,
             Some(offset.get()),
-            "{record} was delivered where the server did not say"
+            "{record} was reported at an offset that the server did not acknowledge"
         );
     }
 
-    /// The append without a session that begins with this record failed. If it never left, there is nothing to say of it.
+    /// Records the failure of the sessionless append that starts with this record. Does nothing if the append was never
+    /// sent.
     pub(super) fn given_up_raw(&self, first: RecordId, outcome: Outcome) {
         if let Some((append, ..)) = self.append_of(first) {
             self.end(append, outcome);
         }
     }
 
-    /// Who had this record appended was told that it failed. `made` was taken when the record was.
+    /// Records that the application was told that this record failed. `made` is the history position at which the
+    /// record was generated.
     pub(super) fn given_up(&self, record: RecordId, place: Place, made: Mark, outcome: Outcome) {
         let stopped = {
             let history = self.history.borrow();
@@ -346,7 +350,8 @@ impl Journal {
             let mut stops = since.filter(|(_, event)| event.kind == Kind::FaultsStopped);
             stops.next().map(|(at, _)| at)
         };
-        // What was made while things were broken may fail long after, also if it had not left before they were mended.
+        // A record generated during fault injection may fail much later, even if it was not sent before the faults
+        // stopped.
         match self.append_of(record) {
             Some((append, _, sent)) if stopped.is_none_or(|stopped| sent.begun.0 < stopped) => {
                 self.end(append, outcome);
@@ -360,7 +365,7 @@ impl Journal {
         }
     }
 
-    /// Notes the records of an answer, as the shipped client reads them.
+    /// Records the contents of a fetch response, as the production client decodes them.
     fn fetched(&self, begun: Mark, fetch: &Fetch, fetched: &Fetched, payload: Buffer) {
         let start = match fetch.from {
             FetchFrom::Offset(offset) => StartFrom::Offset(offset),
@@ -374,23 +379,23 @@ impl Journal {
         let reply = Reply::Done(Response::Fetch(*fetched));
         let (batches, next) = reading.answered((reply, Some(payload)), &mut Rng::with_seed(0));
         if batches.is_empty() && reading.offset().is_none() {
-            return; // Nothing is from the time that is waited for.
+            return; // No record has reached the requested timestamp yet.
         }
         let place = place(fetch.log, fetch.partition);
         let mut records: Vec<Seen> = batches.iter().flat_map(seen).collect();
         let handed = batches.first().zip(batches.last());
         let handed = handed.map(|(first, last)| first.offsets().start..last.offsets().end);
-        // Where reading at a time begins, the first record that came says; what came before it in
-        // the same answer was not asked for. Nor is what lies below the low watermark: the batch that holds it may begin there.
+        // A read by timestamp starts at the first returned record, and earlier records in the response were not
+        // requested. Neither were records below the low watermark, although the first batch may start below it.
         let start = handed.as_ref().map_or(fetched.first_offset, |offsets| offsets.start);
         let from = offset_of(fetch.from).unwrap_or_else(|| start.max(fetched.low));
         let mut end = fetched.next_offset;
-        // Only after a batch that arrived damaged does an answer lead to another way.
+        // A successful response causes a reroute only if a batch arrived corrupt.
         if matches!(next, Next::Reroute(_)) {
             end = handed.map_or(from, |offsets| offsets.end);
-            // Once may be the network. Then the client asks again.
+            // A single corrupt response may be caused by the network, and the client retries it.
             if self.damaged.borrow_mut().insert(place, end) == Some(end) {
-                let content = Err("arrived damaged, twice".to_owned());
+                let content = Err("arrived corrupt twice".to_owned());
                 records.push(Seen { offset: end.get(), content });
                 end = Offset::new(end.get() + 1);
             }
@@ -409,11 +414,11 @@ impl Journal {
         }));
     }
 
-    /// What a description says about the partitions of its log.
+    /// Records the partition state from a log description.
     fn described(&self, begun: Mark, description: &LogDescription) {
         for info in &description.partitions {
             if info.failed && info.end.get() == 0 {
-                continue; // It could not be opened: these are no watermarks.
+                continue; // The partition could not be opened, so it has no watermarks.
             }
             let place = place(description.id, info.partition);
             let (low, high) = (info.low.get(), info.high.get());
@@ -426,17 +431,17 @@ impl Journal {
     }
 }
 
-/// How an attempt ended.
+/// The outcome of an attempt.
 enum Ended<'a> {
     Answered(&'a Response),
     Refused(&'a ErrorReply),
-    /// It never left.
+    /// The request was never sent.
     Unsent,
-    /// The server may have carried it out, or may yet.
+    /// The server may have executed the request, or may still do so.
     Unknown,
 }
 
-/// The offset that was asked for, if it was one.
+/// Returns the requested offset, if the position is an explicit offset.
 const fn offset_of(from: FetchFrom) -> Option<Offset> {
     match from {
         FetchFrom::Offset(offset) => Some(offset),
@@ -444,20 +449,20 @@ const fn offset_of(from: FetchFrom) -> Option<Offset> {
     }
 }
 
-/// The records of the batches of an append, and the session of the first.
+/// Returns the record ids in an append's batches, and the first producer session among them.
 fn sent_records(payload: &[u8]) -> (Vec<RecordId>, Option<Session>) {
     let (mut records, mut session, mut decoder) = (Vec::new(), None, Decoder::new());
     for item in Items::new(payload) {
-        let Ok(Item::Batch(batch)) = item else { panic!("a client sends batches") };
-        let body = decoder.body(&batch).expect("a body that can be read");
-        let rows = Rows::open(batch.header(), body).expect("sound rows");
+        let Ok(Item::Batch(batch)) = item else { panic!("an append contains only batches") };
+        let body = decoder.body(&batch).expect("the batch body can be decoded");
+        let rows = Rows::open(batch.header(), body).expect("the rows are valid");
         session = session.or(batch.header().session);
-        records.extend(rows.iter().map(|row| content(&row).expect("a record of the workload")));
+        records.extend(rows.iter().map(|row| content(&row).expect("the record was generated by the workload")));
     }
     (records, session)
 }
 
-/// What a request asks of the catalog, if it is to change it.
+/// Returns the catalog change that a request asks for, if any.
 fn catalog_ask(request: &Request) -> Option<CatalogAsk> {
     Some(match request {
         Request::CreateLog(create) => {
@@ -485,7 +490,7 @@ fn catalog_answer(ended: &Ended<'_>) -> CatalogAnswer {
     }
 }
 
-/// The counter that a request is about, and what it asks.
+/// Returns the counter name and the operation, for a counter request.
 fn counter_ask(request: &Request) -> Option<(String, CounterAsk)> {
     Some(match request {
         Request::CreateCounter(create) => {

@@ -1,4 +1,5 @@
-//! Proof that a log is what it was: a client that follows its checkpoints and has records proven.
+//! Integrity verification in a simulation: a client that follows a log's checkpoints and requests proofs for its
+//! records.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +13,18 @@ use super::SimClient;
 use super::translation::{place, seen_in};
 use crate::history::{Kind, Proven, Seen};
 
-/// What a client believes of partitions, by what they are.
+/// The checkpoints that a client trusts, for each partition.
 #[derive(Debug, Default)]
 pub struct Believed {
     trust: BTreeMap<Subject, Trust>,
 }
 
 impl SimClient {
-    /// Asks for the newest checkpoint of a partition, and believes it if it is proven to continue what `believed` has; notes it
-    /// if it does not.
+    /// Fetches the latest checkpoint of a partition, and trusts it if it is proven to extend the one in `believed`.
+    /// Otherwise records the failure in the history.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails if a request fails.
     pub async fn follow_checkpoints(
         &self,
         log: &str,
@@ -73,11 +74,11 @@ impl SimClient {
         Ok(())
     }
 
-    /// Has a record proven to be in the newest tree of a partition that `believed` knows, if it knows any: the one at the offset
-    /// that `pick` chooses below its end. Notes the record, or that the proof is none.
+    /// Requests an inclusion proof against the partition's latest tree in `believed`, if there is one. `pick` chooses
+    /// the record's offset below the end of that tree. Records either the proven record or the failure of the proof.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails if a request fails.
     pub async fn prove_record(
         &self,
         log: &str,
@@ -101,7 +102,7 @@ impl SimClient {
                 let verified = proof.verify(&checkpoint.tree(), offset, hash);
                 verified.map(drop).map_err(|error| error.to_string())
             }
-            // It was shown a checkpoint that covers the record.
+            // The server has shown a checkpoint that covers the record, so it must be able to prove it.
             Err(error) if is_no_proof(&error) => Err(error.to_string()),
             Err(error) => return Err(error),
         };
@@ -115,7 +116,7 @@ impl SimClient {
         Ok(())
     }
 
-    /// The record at an offset, and the hash of its batch; `None` if there is none, or it cannot be read.
+    /// Returns the record at an offset and the hash of its batch, or `None` if the record is missing or unreadable.
     async fn read_hashed(
         &self,
         log: &str,
@@ -142,12 +143,13 @@ impl SimClient {
     }
 }
 
-/// Whether the server would not prove what it had stated, or could not.
+/// Returns whether the error means that the server refused or failed to prove a checkpoint that it had published.
 fn is_no_proof(error: &ClientError) -> bool {
     matches!(error, ClientError::Unexpected { .. }) || error.code() == Some(ErrorCode::NotInTree)
 }
 
-/// A checkpoint without a signature gets one of a key that signs nothing else, so that both are believed by the same rules.
+/// Signs an unsigned checkpoint with a dedicated key, so that signed and unsigned checkpoints follow the same trust
+/// rules.
 fn signed(checkpoint: Checkpoint) -> SignedCheckpoint {
     checkpoint.sign(&NodeKey::from_seed(&[7; 32]))
 }

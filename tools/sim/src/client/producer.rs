@@ -1,4 +1,5 @@
-//! A producer of the shipped client that makes records the oracles know, and compares what it is told with what the server said.
+//! A wrapper around the production producer. It generates records that the oracles can check, and compares delivery
+//! results with the server's responses.
 
 use std::collections::VecDeque;
 
@@ -14,14 +15,15 @@ use super::{SimClient, journal::Journal};
 use crate::history::{Mark, Outcome, RecordId};
 use crate::record::{Made, Recipe};
 
-/// Sends records to one log: each exactly once, in order per partition. One that is dropped goes on delivering what it was given.
+/// A producer that sends records to one log, exactly once and in order per partition. After it is dropped, it still
+/// delivers the records that it has accepted.
 #[derive(Debug)]
 pub struct Producer {
     client: SimClient,
     inner: pyralog_client::Producer,
     rng: Rng,
     sent: VecDeque<SentRecord>,
-    /// What it dies with, if it may.
+    /// The client tasks that end when the producer is dropped, if it simulates a process that can die.
     tasks: Option<Tasks>,
 }
 
@@ -33,10 +35,10 @@ struct SentRecord {
 }
 
 impl Producer {
-    /// A producer for a log.
+    /// Creates a producer for a log.
     ///
     /// # Errors
-    /// As [`pyralog_client::Client::producer`].
+    /// Fails in the same cases as [`pyralog_client::Client::producer`].
     pub async fn open(
         client: &SimClient,
         log: &str,
@@ -47,10 +49,11 @@ impl Producer {
         Ok(Self { client, inner, rng, sent: VecDeque::new(), tasks: None })
     }
 
-    /// One whose process dies with it: when it is dropped nothing more is sent, and nobody learns what becomes of what was.
+    /// Creates a producer whose drop simulates a process crash. Nothing more is sent, and the outcome of records in
+    /// flight stays unknown.
     ///
     /// # Errors
-    /// As [`Producer::open`].
+    /// Fails in the same cases as [`Producer::open`].
     pub async fn open_mortal(
         client: &SimClient,
         log: &str,
@@ -63,10 +66,11 @@ impl Producer {
         Ok(producer)
     }
 
-    /// Makes `count` records and sends them to a partition, in order. Dropped midway, some were taken.
+    /// Generates `count` records and sends them to a partition, in order. If the future is dropped midway, some of them
+    /// are already accepted.
     ///
     /// # Errors
-    /// If a record was not taken.
+    /// Fails if the producer does not accept a record.
     pub async fn append(
         &mut self,
         partition: PartitionId,
@@ -84,7 +88,7 @@ impl Producer {
                 key: made.name(),
                 value: made.value(),
                 headers: &headers,
-                // By the clock of this node, which may be wrong.
+                // This uses the node's own clock, which may be wrong.
                 create_time: Some(Timestamp::new(time::unix_us())),
                 partition: Some(partition),
             };
@@ -96,10 +100,10 @@ impl Producer {
         Ok(records)
     }
 
-    /// Sends what is open at once, and resolves when every record so far has its outcome.
+    /// Sends all open batches immediately, and resolves when every record so far has an outcome.
     ///
     /// # Errors
-    /// If the producer's task has ended.
+    /// Fails if the producer's task has ended.
     pub async fn flush(&mut self) -> Result<(), ClientError> {
         let flushed = self.inner.flush().await;
         self.note_outcomes();
@@ -109,19 +113,19 @@ impl Producer {
         }
     }
 
-    /// The log.
+    /// Returns the id of the log.
     #[must_use]
     pub const fn log(&self) -> LogId {
         self.inner.log()
     }
 
-    /// How many partitions the log has.
+    /// Returns the number of partitions of the log.
     #[must_use]
     pub const fn partitions(&self) -> u32 {
         self.inner.partitions()
     }
 
-    /// Notes how records ended, up to the first that has not.
+    /// Records the outcomes of sent records, up to the first one that is still pending.
     fn note_outcomes(&mut self) {
         let log = self.log();
         while let Some(sent) = self.sent.front()
@@ -142,7 +146,7 @@ impl SentRecord {
     ) {
         match outcome {
             Ok(delivered) => journal.delivered(self.id, delivered.offset),
-            // Nobody is left who knows.
+            // The client has closed, so the outcome is never learned.
             Err(ClientError::Closed) => {}
             Err(error) => {
                 let outcome = if error.is_outcome_unknown() {
@@ -165,7 +169,7 @@ impl Drop for Producer {
             return;
         }
         let (sent, client, log) = (std::mem::take(&mut self.sent), self.client.clone(), self.log());
-        // It ends with the last outcome.
+        // The task ends after the last outcome.
         spawn(async move {
             for mut sent in sent {
                 let outcome = (&mut sent.delivery).await;

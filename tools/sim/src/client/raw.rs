@@ -1,8 +1,9 @@
-//! Requests without the comfort of the client: what a program in a hurry, or in another language, may send.
+//! Raw requests that bypass the client's safeguards, as a minimal program or a client in another language might send
+//! them.
 //!
-//! Appends have no session here, so every attempt may leave a copy. The server can tell nobody apart, and must only be honest:
-//! what it refuses is not there, what it acknowledges is. Nobody looks which cluster answers either: after a wipe the records
-//! may go to another log that has the same id.
+//! These appends have no producer session, so every attempt may create a duplicate. The server cannot deduplicate them,
+//! and only has to be truthful: rejected records are absent, and acknowledged records are present. The cluster id is
+//! not checked either, so after a wipe the records may go to a different log with the same id.
 
 use std::sync::Arc;
 
@@ -24,36 +25,35 @@ use super::translation::refusal;
 use crate::history::{Outcome, RecordId, Refusal};
 use crate::record::{Made, Recipe};
 
-/// What to append.
+/// The parameters of a raw append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawAppend {
     /// The log.
     pub log: LogId,
     /// The partition.
     pub partition: PartitionId,
-    /// Where to: a shard, or any, which forwards.
+    /// The target shard. With `None`, any shard receives the append and forwards it.
     pub shard: Option<u16>,
-    /// What the acknowledgement shall mean; `None` is the log's own level.
+    /// The requested durability. `None` uses the log's default.
     pub level: Option<Durability>,
-    /// Records of each batch; all batches go in one request, which is taken or refused as a whole.
+    /// The record count of each batch. All batches go in one request, which is accepted or rejected as a whole.
     pub batches: Vec<usize>,
-    /// What they are like.
+    /// The recipe for generating the records.
     pub recipe: Recipe,
-    /// How often the same bytes are sent at most. What is sent again after an attempt without an
-    /// answer may leave two copies.
+    /// The maximum number of times that the same bytes are sent. A retry after an attempt without a response may create
+    /// a duplicate.
     pub attempts: u32,
 }
 
 impl SimClient {
-    /// Appends records without a session; returns how it ended. Each attempt waits for its answer as
-    /// long as a request may take, then gives up its connection.
+    /// Appends records without a producer session, and returns the outcome. Each attempt waits for the request timeout,
+    /// and then abandons its connection.
     ///
     /// # Panics
-    /// If there is no batch, a batch has no record or is larger than any batch may be, or there are
-    /// to be no attempts.
+    /// Panics if there is no batch, if a batch is empty or exceeds the maximum batch size, or if `attempts` is zero.
     pub async fn append_raw(&self, append: RawAppend) -> Outcome {
-        assert!(append.attempts > 0, "an append without an attempt");
-        assert!(!append.batches.is_empty(), "an append of nothing");
+        assert!(append.attempts > 0, "an append needs at least one attempt");
+        assert!(!append.batches.is_empty(), "an append needs at least one batch");
         let mut rng = self.fork_rng();
         let (first, payload) = self.payload(&append, &mut rng);
         let payload = Arc::new(payload);
@@ -78,7 +78,7 @@ impl SimClient {
                 Answer::Lost | Answer::Refused(Reason::MaybeAppended(_)) => {
                     outcome = Outcome::Unknown;
                 }
-                // One refusal says nothing about the attempts before it.
+                // A rejection does not resolve an earlier attempt whose outcome is unknown.
                 Answer::Refused(Reason::Final(reply) | Reason::NoSpace(reply))
                     if outcome != Outcome::Unknown =>
                 {
@@ -91,7 +91,7 @@ impl SimClient {
         outcome
     }
 
-    /// New records, in batches one after another, and the first of them.
+    /// Generates the records of an append. Returns the id of the first record, and the concatenated batches.
     fn payload(&self, append: &RawAppend, rng: &mut Rng) -> (RecordId, Vec<u8>) {
         let (mut first, mut payload) = (None, Vec::new());
         let config = BuilderConfig { batch_bytes_max: BATCH_BYTES_MAX, ..BuilderConfig::default() };
@@ -109,7 +109,7 @@ impl SimClient {
                     create_time,
                     headers: &headers,
                 };
-                builder.push(&row).expect("the records of a batch fit one");
+                builder.push(&row).expect("the records fit in one batch");
                 first.get_or_insert(id);
             }
             payload.extend(builder.finish(None).expect("a batch with records can be finished"));
@@ -117,18 +117,18 @@ impl SimClient {
         (first.expect("a batch has records"), payload)
     }
 
-    /// A run of ids from a shard, or from any.
+    /// Requests a block of ids from the given shard, or from any shard.
     ///
     /// # Errors
-    /// The code of the refusal; `None` if there was no answer.
+    /// Returns the error code, or `None` if there was no response.
     pub async fn deal_ids(&self, shard: Option<u16>, count: u32) -> Result<(), Option<ErrorCode>> {
         self.ask_shard(shard, DealIds { count }.into()).await
     }
 
-    /// Takes numbers over a connection to a shard, or to any.
+    /// Takes counter numbers over a connection to the given shard, or to any shard.
     ///
     /// # Errors
-    /// As [`SimClient::deal_ids`].
+    /// Fails in the same way as [`SimClient::deal_ids`].
     pub async fn take_numbers(
         &self,
         shard: Option<u16>,
@@ -138,7 +138,8 @@ impl SimClient {
         self.ask_shard(shard, TakeNumbers { name: name.to_owned(), count }.into()).await
     }
 
-    /// Asks once: an answer that was lost has used its numbers up. The journal has the answer.
+    /// Sends a request without retrying, because a lost response has still consumed its numbers. The journal records
+    /// the response.
     async fn ask_shard(
         &self,
         shard: Option<u16>,

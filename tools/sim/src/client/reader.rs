@@ -1,4 +1,4 @@
-//! Reading one partition with a consumer of the shipped client.
+//! Reads one partition with the production client's consumer.
 
 use std::rc::Rc;
 
@@ -11,31 +11,31 @@ use super::journal::Journal;
 use super::translation::{place, seen};
 use crate::history::{FinalRead, Kind, Seen};
 
-/// Reads one partition, in order.
+/// A reader of one partition, in offset order.
 #[derive(Debug)]
 pub struct Reader {
     inner: Consumer,
     partition: PartitionId,
-    /// There if nothing of the partition may be left out, but for what was silently damaged.
+    /// The journal, if the reader must not skip any record except after injected silent corruption.
     whole: Option<Rc<Journal>>,
 }
 
-/// What a reader has to say.
+/// The result of one read step.
 #[derive(Debug)]
 pub enum ReadStep {
-    /// Records.
+    /// A batch of records.
     Batch(Box<FetchedBatch>),
-    /// These could not be read. Reading goes on behind them.
+    /// These offsets could not be read. Reading continues after them.
     Skipped(std::ops::Range<Offset>),
-    /// There is nothing more; why, unless it is the end.
+    /// Reading has stopped, with an error unless it reached the end.
     End(Option<ClientError>),
 }
 
 impl Reader {
-    /// A reader of one partition of a log. Of the settings, `partitions` means nothing here.
+    /// Creates a reader for one partition of a log. `config.partitions` is ignored.
     ///
     /// # Errors
-    /// As [`pyralog_client::Client::consumer`].
+    /// Fails in the same cases as [`pyralog_client::Client::consumer`].
     pub async fn open(
         client: &SimClient,
         log: &str,
@@ -46,16 +46,16 @@ impl Reader {
         Ok(Self { inner: client.consumer(log, config).await?, partition, whole: None })
     }
 
-    /// The same, which demands that every record is handed out once.
+    /// Makes the reader assert that it receives every record exactly once.
     #[must_use]
     pub fn whole(self, client: &SimClient) -> Self {
         Self { whole: Some(Rc::clone(&client.shared.journal)), ..self }
     }
 
-    /// The next records, or why there are none. Lost connections are made again, for ever.
+    /// Returns the next records, or the reason why there are none. Reconnects indefinitely after a lost connection.
     ///
     /// # Panics
-    /// If records are left out or come again.
+    /// Panics if records are skipped or repeated.
     pub async fn next(&mut self) -> ReadStep {
         let expected = self.inner.positions().first().map(|(_, next)| *next);
         match self.inner.next().await {
@@ -65,7 +65,7 @@ impl Reader {
                     let partition = self.partition;
                     assert!(
                         start == expected || journal.is_struck(),
-                        "partition {partition} goes on at {start}, not at {expected}"
+                        "partition {partition} continues at {start}, expected {expected}"
                     );
                 }
                 ReadStep::Batch(Box::new(batch))
@@ -86,11 +86,11 @@ impl Reader {
 }
 
 impl SimClient {
-    /// Reads a whole partition from its oldest offset to the end it has now, notes it in the history
-    /// as a final read, and returns it. Damaged ranges are skipped and told.
+    /// Reads a partition from its oldest offset to its current end, records the result in the history as a `FinalRead`,
+    /// and returns it. Corrupt ranges are skipped and reported.
     ///
     /// # Errors
-    /// Why it could not be read to its end.
+    /// Fails if the partition cannot be read to its end.
     pub async fn read_all(
         &self,
         log: &str,
@@ -116,7 +116,7 @@ impl SimClient {
         let log = self.metadata(log).await?;
         let found = self.find_offset(&log.name, partition, StartFrom::Earliest).await?;
         let high = high.unwrap_or(found.high.get());
-        // What retention took meanwhile is not asked for.
+        // Records that retention has removed in the meantime are excluded.
         let low = found.low.get().min(high);
         records.retain(|seen: &Seen| seen.offset >= low);
         let read =

@@ -1,4 +1,4 @@
-//! What the journal says of worlds in which nothing is broken.
+//! Tests the journal in simulations without faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use crate::history::{CatalogAnswer, CounterAnswer, History, Kind, Outcome};
 use crate::run::run;
 use crate::scenario::Scenario;
 
-/// What an event says, if it says it well.
+/// Returns a label for an event, if it reports a success.
 fn name(kind: &Kind) -> Option<&'static str> {
     Some(match kind {
         Kind::AppendEnded { outcome: Outcome::Acked { .. }, .. } => "acknowledged",
@@ -36,7 +36,7 @@ fn everything_that_clients_do_is_in_the_journal() {
         let outcome = run(&scenario, false);
         assert!(outcome.violations.is_empty(), "{scenario}: {:?}", outcome.violations);
         for event in outcome.histories.iter().flat_map(History::events) {
-            // Nothing is lost, so everything that ends does so with an answer.
+            // No message is lost, so every append that ends has a response.
             let lost = matches!(event.kind, Kind::AppendEnded { outcome: Outcome::Unknown, .. });
             assert!(!lost, "{scenario}: {event:?}");
             if let Some(name) = name(&event.kind) {

@@ -1,4 +1,4 @@
-//! What the protocol says, as the history has it.
+//! Converts protocol types to their representation in the history.
 
 use pyralog_client::{FetchedBatch, FetchedRecord, LogStorage, ScarabId};
 use pyralog_log::batch::RecordView;
@@ -12,12 +12,12 @@ use crate::history::{
 };
 use crate::record;
 
-/// The partition as the history knows it.
+/// Returns the history's identifier for a partition.
 pub(super) fn place(log: LogId, partition: PartitionId) -> Place {
     Place { log: log.get(), partition: partition.get() }
 }
 
-/// The level as the history knows it.
+/// Converts a durability to the history's type.
 pub(super) const fn level(durability: Durability) -> Level {
     match durability {
         Durability::Memory => Level::Memory,
@@ -26,7 +26,7 @@ pub(super) const fn level(durability: Durability) -> Level {
     }
 }
 
-/// The settings of a log as the history knows them.
+/// Converts a log's settings to the history's type.
 pub(super) const fn settings(config: &LogConfig) -> LogSettings {
     LogSettings {
         partitions: config.partitions,
@@ -49,7 +49,7 @@ pub(super) const fn settings(config: &LogConfig) -> LogSettings {
     }
 }
 
-/// Changes of a log as the history knows them.
+/// Converts changes of a log's settings to the history's type.
 pub(super) fn changes(changes: &LogChanges) -> history::LogChanges {
     history::LogChanges {
         level: changes.durability.map(level),
@@ -66,20 +66,20 @@ pub(super) fn changes(changes: &LogChanges) -> history::LogChanges {
     }
 }
 
-/// A refusal as the history knows it.
+/// Converts an error reply to the history's type.
 pub(super) const fn refusal(reply: &ErrorReply) -> Refusal {
     let (a, b) = reply.detail.numbers();
     Refusal { code: reply.number, a, b }
 }
 
-/// The records that a batch hands out.
+/// Converts the records of a fetched batch to the history's type.
 pub(super) fn seen(batch: &FetchedBatch) -> impl Iterator<Item = Seen> + '_ {
     batch.records().map(|FetchedRecord { offset, key, value, create_time, headers, .. }| {
         seen_in(&RecordView { offset, key, value, create_time, headers })
     })
 }
 
-/// What a record says of itself.
+/// Returns a record's offset, and the workload record id that is decoded from its content.
 pub(super) fn seen_in(record: &RecordView<'_>) -> Seen {
     let content = content(record).map_err(|wrong| wrong.to_string());
     Seen { offset: record.offset.get(), content }
@@ -90,7 +90,8 @@ pub(super) fn content(record: &RecordView<'_>) -> Result<RecordId, record::Wrong
     record::read(record.key, record.value, header)
 }
 
-/// The ids of the records that a batch hands out. One run, unless the server has put it together wrongly.
+/// Returns the Scarab ids of a fetched batch's records, as consecutive runs. There is one run unless the server
+/// assembled the batch incorrectly.
 pub(super) fn ids(batch: &FetchedBatch) -> impl Iterator<Item = IdRun> + '_ {
     let id_of = |record: &FetchedRecord<'_>| record.scarab().map(ScarabId::get);
     let mut records = batch.records().peekable();
@@ -109,13 +110,14 @@ pub(super) fn ids(batch: &FetchedBatch) -> impl Iterator<Item = IdRun> + '_ {
     })
 }
 
-/// What is said of a counter. One that cannot be opened, or deals nothing any more, says nothing that could be relied upon.
+/// Returns the state of a counter. Returns `None` if it cannot be opened or has stopped issuing numbers, because its
+/// values are then unreliable.
 pub(super) fn state(info: &CounterInfo) -> Option<CounterState> {
     let CounterInfo { last, durable, ref problem, ref config, .. } = *info;
     problem.is_empty().then(|| CounterState { mode: mode(config), last, durable })
 }
 
-/// The mode as the history knows it.
+/// Converts a counter's mode to the history's type.
 pub(super) const fn mode(config: &CounterConfig) -> history::CounterMode {
     match config.mode {
         CounterMode::Reserve => history::CounterMode::Reserve { block: config.block },

@@ -1,7 +1,8 @@
-//! Compares a replica with those of other nodes, by checksums of final records.
+//! Compares a replica with the replicas on other nodes, using checksums of committed records.
 //!
-//! Every replica compares itself, with one other node, and asks the rest only about what differs. If all others agree with each
-//! other, this replica is wrong: it takes its records for damaged, so that they are healed. Otherwise a person has to decide.
+//! Each replica compares itself with one other node, and queries the remaining nodes only about records that differ. If
+//! all other replicas agree, this replica has diverged: it marks its records as corrupt, so that they are repaired.
+//! Otherwise an operator must decide.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -18,7 +19,7 @@ use crate::partitions::Owned;
 use crate::request::replicas;
 use crate::shard::Shard;
 
-/// A replica that is compared with others.
+/// A comparison of a local replica with the other replicas.
 struct Comparison<'a> {
     shard: &'a Rc<Shard>,
     key: PartitionKey,
@@ -26,10 +27,10 @@ struct Comparison<'a> {
     pace: &'a Pace,
 }
 
-/// Compares the closed segments of a replica with the next node that has one.
+/// Compares the closed segments of a replica with those on the next node that has a replica.
 ///
 /// # Errors
-/// If records of this replica cannot be read.
+/// Fails if records of the local replica cannot be read.
 pub(super) async fn compare(
     shard: &Rc<Shard>,
     owned: &Owned,
@@ -49,7 +50,7 @@ pub(super) async fn compare(
         let range = rest.start..mine.next;
         rest.start = mine.next;
         for node in &others {
-            // A replica that is behind, or away, says nothing.
+            // Skip replicas that are lagging or unreachable.
             let theirs = comparison.ask(*node, ReplicaPart::Digest, &range).await;
             if let Some(theirs) = theirs.filter(|theirs| theirs.next == mine.next) {
                 if theirs.digest != mine.digest {
@@ -74,7 +75,8 @@ impl Comparison<'_> {
         Checksums::decode(next, &bytes)
     }
 
-    /// Finds the records of a range that are not those of another node, and says so.
+    /// Finds and logs the records in `range` that differ from those on `node`. Marks them as corrupt if this replica
+    /// has diverged.
     async fn find(
         &self,
         node: NodeId,
@@ -95,10 +97,11 @@ impl Comparison<'_> {
                 let is_wrong = self.is_wrong(rest, &part, &theirs, &differing).await;
                 let (partition, me) = (self.key, self.shard.directory().me);
                 tracing::error!(%partition, %first, %last, records = differing.len(), here = %me, there = %node, is_wrong,
-                    "replicas have different records; those of this node are healed if it is wrong");
+                    "replicas have different records; this node's copies are repaired if the \
+                     other replicas agree with each other");
                 self.shard.metrics.add(Counter::DifferingRecords, differing.len() as u64);
                 for offset in differing.into_iter().filter(|_| is_wrong) {
-                    // Err: it is in a batch that is taken for damaged already.
+                    // An error means that the record's batch is already marked as corrupt.
                     self.partition.distrust(offset).await.ok();
                 }
             }
@@ -106,8 +109,8 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// Whether the rest of the nodes have the same records as another one has where this one differs from it, and at least one
-    /// answers.
+    /// Returns whether at least one node in `rest` responds, and all that respond agree with `theirs` at the
+    /// `differing` offsets.
     async fn is_wrong(
         &self,
         rest: impl Iterator<Item = NodeId>,

@@ -1,7 +1,7 @@
-//! How far consumer groups are behind.
+//! Computes the lag of consumer groups.
 //!
-//! The HTTP listener follows the log of positions from scrape to scrape: the first one reads all of it, the others what was committed
-//! since. A node tells the records that are left in the partitions that it leads, so the sum over all nodes is right.
+//! The HTTP listener reads the offsets log incrementally: the first scrape reads all of it, and later scrapes read only
+//! new commits. Each node reports the lag for the partitions that it leads, so the sum over all nodes is the total lag.
 
 use std::collections::BTreeMap;
 
@@ -15,26 +15,26 @@ use pyralog_wire::{ErrorReply, Response, Service};
 use crate::limits::{FOLLOWED_POSITIONS_MAX, POSITIONS_READ_BYTES};
 use crate::metrics::{GroupLag, PartitionSnapshot};
 
-/// What groups have committed, as of the last scrape.
+/// The committed offsets of all consumer groups, as of the last scrape.
 #[derive(Debug, Default)]
 pub(super) struct Positions {
-    /// The log of positions.
+    /// The id of the offsets log.
     log: Option<LogId>,
-    /// What comes next of it.
+    /// The next offset to read from the offsets log.
     next: Offset,
-    /// By group and log.
+    /// The committed offsets, keyed by consumer group and log.
     committed: BTreeMap<(String, LogId), BTreeMap<PartitionId, Offset>>,
-    /// Number of positions.
+    /// The total number of committed offsets.
     count: usize,
 }
 
 impl Positions {
-    /// Reads what was committed since the last time. Dropping it midway loses nothing.
+    /// Reads the commits since the last call. The future is cancel-safe.
     pub(super) async fn follow(&mut self, service: &dyn Service) -> Result<(), ErrorReply> {
         let names = vec![POSITIONS_LOG.to_owned()];
         let reply = service.call(Metadata { names }.into(), Vec::new()).await?;
         let Response::Metadata(found) = reply.response else {
-            unreachable!("a request is answered in kind")
+            unreachable!("a response has the same kind as its request")
         };
         let log = found.logs.first().map(|log| log.id);
         if log != self.log {
@@ -55,7 +55,7 @@ impl Positions {
             };
             let reply = service.call(fetch.into(), Vec::new()).await?;
             let Response::Fetch(fetched) = reply.response else {
-                unreachable!("a request is answered in kind")
+                unreachable!("a response has the same kind as its request")
             };
             self.take(&reply.payload.concat());
             self.next = fetched.next_offset;
@@ -84,8 +84,8 @@ impl Positions {
         }
     }
 
-    /// The records that groups have not read of partitions that this node leads, by group and log. None if there are too many
-    /// positions to follow.
+    /// Returns the number of unread records per consumer group and log, for the partitions that this node leads. The
+    /// result is empty if there are too many committed offsets to track.
     pub(super) fn lags(&self, partitions: &[&PartitionSnapshot]) -> Vec<GroupLag> {
         if self.count > FOLLOWED_POSITIONS_MAX {
             return Vec::new();

@@ -1,7 +1,8 @@
-//! Where batches that Kafka's clients have written become columns.
+//! Converts batches written by Kafka clients to the columnar format.
 //!
-//! They are stored as they came. Readers of other protocols get columns from the core that they have asked. Logs whose records
-//! the server reads or proves itself store columns, so that it converts once.
+//! Kafka batches are normally stored unchanged, and the core that receives a fetch converts them for readers of other
+//! protocols. If the server itself reads or proves a log's records, the log stores columnar batches, so that each is
+//! converted only once.
 
 use pyralog_log::batch::kafka::{Packing, to_columns};
 use pyralog_log::batch::{BatchError, BodyKind, Items, has_body};
@@ -12,10 +13,11 @@ use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::service::{CoreReply, Payload};
 use crate::shard::Shard;
 
-/// The [`FEATURE_LEVEL`] from which on nodes know bodies of Kafka.
+/// The first [`FEATURE_LEVEL`] that supports batch bodies in Kafka's format.
 const LEVEL_OF_BODIES: u32 = 3;
 
-/// What is appended in place of `payload`, if the log stores columns only and some of the batches are of Kafka.
+/// Returns the converted batches to append instead of `payload`, if the log stores only columnar batches and `payload`
+/// contains Kafka batches.
 pub(crate) fn for_log(
     shard: &Shard,
     config: &LogConfig,
@@ -34,19 +36,21 @@ pub(crate) fn for_log(
     Some(converted.collect::<Result<Vec<_>, _>>().map(|batches| batches.concat()))
 }
 
-/// Whether an answer has records that [`for_reader`] would change.
+/// Returns whether a response contains batches that [`for_reader`] would convert.
 pub(crate) fn are_in(reply: &CoreReply) -> bool {
     matches!(reply.response, Response::Fetch(_) | Response::FetchKey(_))
         && reply.payload.pieces().any(|piece| has_body(piece, BodyKind::Kafka))
 }
 
-/// The answer with columns only. It ends sooner if they are more than `bytes_max`, and has at least one batch.
+/// Converts the Kafka batches of a response to the columnar format. Shortens the result to `bytes_max`, but keeps at
+/// least one batch.
 pub(crate) async fn for_reader(mut reply: CoreReply, bytes_max: usize) -> CoreReply {
     let (mut converted, mut bytes) = (Vec::new(), 0);
     let batches = reply.payload.pieces().flat_map(|piece| Items::new(piece).batches().flatten());
     for batch in batches {
         let is_of_kafka = batch.header().body_kind == BodyKind::Kafka;
-        // Err: a native client has made it up. The reader refuses it, like any body that makes no sense.
+        // Conversion fails only for a malformed body from a native client. It is passed on unchanged, and the reader
+        // rejects it.
         let columns = is_of_kafka.then(|| to_columns(&batch, Packing::Plain).ok()).flatten();
         let columns = columns.unwrap_or_else(|| batch.bytes().to_vec());
         if bytes > 0 && bytes + columns.len() > bytes_max {

@@ -1,7 +1,8 @@
 //! The cluster as Kafka clients see it: brokers, leaders and replicas.
 //!
-//! A node is a broker, or each of its cores is one if they have their own ports. A node that has published no address, or the same
-//! address as this node, is not listed. This node then names itself as the leader of that node's partitions, and forwards.
+//! Each node is one broker, or each core is one if the cores have their own ports. A node is not listed if it has
+//! published no address, or the same address as this node. This node then reports itself as the leader of that node's
+//! partitions, and forwards their requests.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -23,21 +24,22 @@ use crate::links::Health;
 use crate::ownership;
 use crate::shard::Shard;
 
-/// The timeout of a request for the leaders of another copyset. After it, metadata names a replica, which redirects the client.
+/// The timeout for looking up the leaders of another copyset. After it, metadata names a replica, which redirects the
+/// client.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time for which metadata still lists a node that has stopped responding. It outlasts a restart, because librdkafka can block when it
-/// drops a broker that it still takes for a leader or the coordinator.
+/// The time for which metadata still lists an unresponsive node. It outlasts a restart, because librdkafka can block
+/// when it drops a broker that it still considers a leader or the coordinator.
 const LISTED_AFTER_LOSS: Duration = Duration::from_secs(30);
 
-/// The brokers for the client of one connection.
+/// The set of brokers that is presented to the client of one connection.
 pub(super) struct BrokerView {
     shard: Rc<Shard>,
-    /// This node's addresses as the client has reached it: one per core, or the shared one.
+    /// This node's addresses from the client's point of view: one per core, or the shared address.
     own: Vec<(String, u16)>,
     /// The core whose own port the client has connected to.
     reached: Option<usize>,
-    /// The client may be unable to reach other nodes.
+    /// Whether the client is on another network, from which it may be unable to reach other nodes.
     is_on_other_network: bool,
 }
 
@@ -89,8 +91,9 @@ impl BrokerView {
         if !view.keys().any(|node| self.peer_addresses(directory, &view, *node).is_some()) {
             return own(&|core| broker_id(directory, directory.me, core), rack(directory.me));
         }
-        // An isolated node does not know which of the others are alive. It sends clients to them, but lists itself too:
-        // without a quorum every node is isolated, and librdkafka would drop and add brokers with each response until it blocks.
+        // An isolated node does not know which other nodes are alive. It directs clients to them, but also lists
+        // itself. Without a quorum every node is isolated, and librdkafka would otherwise drop and add brokers with
+        // each response until it blocks.
         let is_isolated = endpoints::is_isolated(&view);
         let mut brokers = Vec::new();
         for (node, member) in &*view {
@@ -229,7 +232,7 @@ impl BrokerView {
         }
     }
 
-    /// Returns the addresses of another node, if this client can be sent there.
+    /// Returns the addresses of another node, if this client can be redirected to it.
     fn peer_addresses<'a>(
         &self,
         directory: &Directory,
@@ -241,23 +244,24 @@ impl BrokerView {
         other.filter(|it| !it.is_empty() && !self.is_on_other_network)
     }
 
-    /// Returns which of this node's brokers serves a partition.
+    /// Returns the index of this node's broker that serves a partition.
     fn own_core(&self, key: PartitionKey) -> usize {
         ownership::owner(key.log, key.partition, self.own.len())
     }
 }
 
 fn standalone_id(core: usize) -> i32 {
-    1 + i32::try_from(core).expect("cores are few")
+    1 + i32::try_from(core).expect("the core index fits in an i32")
 }
 
-/// Numbers the first cores of the nodes 1, 2, 3 and so on.
+/// Returns the broker id of a node's core. The first cores of the nodes have the ids 1, 2, 3 and so on.
 fn broker_id(directory: &Directory, node: NodeId, core: usize) -> i32 {
     let slot = directory.members().get(node).map_or(0, |member| member.slot);
     standalone_id(usize::from(slot) + core * usize::from(MEMBERS_MAX))
 }
 
-/// Returns a live replica of a partition whose copyset this node is not in, so that it does not hear of the leader.
+/// Returns a live replica of a partition if this node is outside its copyset, and therefore receives no leader updates
+/// for it.
 fn foreign_replica(directory: &Directory, key: PartitionKey) -> Option<NodeId> {
     let (view, members) = (directory.endpoints.borrow(), directory.members());
     let place = members.partition(key)?;

@@ -1,4 +1,5 @@
-//! Clients that send what makes no sense: the log names each once in a while, however often it tries.
+//! Rate limiting for log messages about clients that send invalid requests. Each client is logged only occasionally,
+//! however often it retries.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,18 +7,18 @@ use std::time::Duration;
 
 use pyralog_runtime::time::Monotonic;
 
-/// Clients that are remembered. If there are more, the others are not named.
+/// The maximum number of tracked clients. Further clients are not logged.
 const CLIENTS_MAX: usize = 1000;
 
-/// After so long a client is named again.
+/// The minimum interval between two log messages about the same client.
 const AGAIN_AFTER: Duration = Duration::from_hours(1);
 
-/// The clients of a core that were named, by their addresses without the port.
+/// The time at which this core last logged each client, keyed by address without the port.
 #[derive(Debug, Default)]
 pub(crate) struct Complaints(RefCell<BTreeMap<String, Monotonic>>);
 
 impl Complaints {
-    /// Whether the log is to name a client now. `peer` is its address and port.
+    /// Returns whether a client should be logged now. `peer` is its address and port.
     pub(crate) fn is_due(&self, peer: &str, now: Monotonic) -> bool {
         let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
         let mut named = self.0.borrow_mut();

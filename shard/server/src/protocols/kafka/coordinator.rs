@@ -1,4 +1,4 @@
-//! The coordinator of consumer groups: carries out what [`Groups`] decides, on the core that owns the positions.
+//! The consumer group coordinator. It executes the decisions of [`Groups`] on the core that owns the offsets log.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use crate::connection::unless;
 use crate::service::{CoreReply, Payload, PendingRequest};
 use crate::shard::{Phase, Shard};
 
-/// The groups of a core, and those of their members who wait for an answer.
+/// The consumer groups of a core, and their members' requests that await a response.
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
     pub(super) groups: RefCell<Groups>,
@@ -33,27 +33,28 @@ pub(crate) struct Coordinator {
     pub(super) shares: RefCell<Option<Rc<Shares>>>,
     /// The term for which the groups are loaded.
     term: Cell<Option<Term>>,
-    /// Held while groups are loaded or stored.
+    /// The lock that is held while groups are loaded or stored.
     storage: Turns,
-    /// Held while an append is handed to the log of positions.
+    /// The lock that is held while an append is submitted to the offsets log.
     pub(super) appending: Turns,
     waiting: RefCell<BTreeMap<Ticket, PendingRequest>>,
     /// Tickets are never reused, so a task of an earlier term cannot respond to a later request.
     last_ticket: Cell<Ticket>,
-    /// There may be something to look after sooner.
+    /// Wakes the expiry task, because its next deadline may have moved earlier.
     changed: Event,
     is_watched: Cell<bool>,
     pub(super) has_watched_transactions: Cell<bool>,
     pub(super) has_watched_shares: Cell<bool>,
     pub(crate) complaints: Complaints,
-    /// Open connections of Kafka's clients.
+    /// The number of open Kafka client connections.
     pub(crate) connections: Cell<usize>,
-    /// The node has lost contact with most of its cluster.
+    /// Fires when the node loses contact with the majority of its cluster.
     pub(crate) isolated: Event,
 }
 
 impl Coordinator {
-    /// Another node may lead the positions now, or have led them meanwhile.
+    /// Makes the coordinator recheck its term, because another node may lead the offsets log now or may have led it in
+    /// between.
     pub(crate) fn look(&self) {
         self.changed.notify_all();
     }
@@ -85,7 +86,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Resolves when all changes of membership so far are committed. Concurrent callers share one write.
+    /// Resolves when all membership changes so far are committed. Concurrent callers share one write.
     async fn store(&self, shard: &Rc<Shard>, term: Term) -> Result<(), ErrorReply> {
         let _turn = self.storage.take().await;
         if self.term.get() != Some(term) {
@@ -93,11 +94,12 @@ impl Coordinator {
         }
         let mut batches = self.groups.borrow_mut().take_changes(shard.wall());
         if !is_upgraded(shard) {
-            batches.clear(); // A coordinator of an earlier release would not keep them current.
+            batches.clear(); // A coordinator of an earlier release would not keep them up to date.
         }
         let appends = batches.into_iter().map(async |(name, batch)| {
             match term.append(shard, batch).await {
-                // Consumers must be able to read from a full disk. The group is stored when there is space again.
+                // Consumers must be able to read even if the disk is full. The group is stored when space is available
+                // again.
                 Err(error) if error.is(ErrorCode::NoSpace) => {
                     self.groups.borrow_mut().mark_changed(name);
                     Ok(())
@@ -114,13 +116,13 @@ impl Coordinator {
     }
 }
 
-/// Answers a member of a group whose positions are in a partition of this core.
+/// Handles a coordinator request for a group whose committed offsets are in a partition of this core.
 pub(crate) fn answer(pending: PendingRequest, asked: AskCoordinator, request: Vec<u8>) {
     let shard = Rc::clone(pending.shard());
     let has_positions =
         shard.catalog.borrow().get(asked.log).is_some_and(|log| log.name == POSITIONS_LOG);
     if !has_positions {
-        let text = "groups are coordinated where their positions are";
+        let text = "a coordinator request must be addressed to the offsets log";
         return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
     }
     let term = Term::current(&shard, asked);
@@ -138,7 +140,7 @@ pub(crate) fn answer(pending: PendingRequest, asked: AskCoordinator, request: Ve
             answer_member(&shard, pending, term, request);
         }
     };
-    spawn(answering).detach(); // holds its request
+    spawn(answering).detach(); // The task owns the request.
 }
 
 fn answer_member(shard: &Rc<Shard>, pending: PendingRequest, term: Term, request: Vec<u8>) {
@@ -191,7 +193,8 @@ pub(super) fn now() -> Duration {
     time::now().since(Monotonic::ZERO)
 }
 
-/// Executes commands. A response is sent when the state that it shows is committed and this node is confirmed to be the coordinator.
+/// Executes commands. A response is sent only after the state that it exposes is committed, and this node is confirmed
+/// to be the coordinator.
 fn carry_out(shard: &Rc<Shard>, term: Term, commands: Vec<Command>) {
     let mut responses = Vec::new();
     for command in commands {
@@ -203,7 +206,7 @@ fn carry_out(shard: &Rc<Shard>, term: Term, commands: Vec<Command>) {
                     let appended = term.append(&shard, records).await;
                     finish(&shard, ticket, Ok(if appended.is_ok() { kept } else { failed }));
                 };
-                spawn(committing).detach(); // ends with the append
+                spawn(committing).detach(); // Ends with the append.
             }
         }
     }
@@ -217,7 +220,7 @@ fn carry_out(shard: &Rc<Shard>, term: Term, commands: Vec<Command>) {
             finish(&shard, ticket, outcome.clone().map(|()| frame));
         }
     };
-    spawn(responding).detach(); // ends with the append and the confirmation
+    spawn(responding).detach(); // Ends after the append and the confirmation.
 }
 
 fn finish(shard: &Shard, ticket: Ticket, answer: Result<Vec<u8>, ErrorReply>) {
@@ -227,7 +230,7 @@ fn finish(shard: &Shard, ticket: Ticket, answer: Result<Vec<u8>, ErrorReply>) {
     }
 }
 
-/// The reply that carries the frame of an answer.
+/// Wraps an encoded Kafka response in a `CoreReply`.
 pub(super) fn reply(frame: Vec<u8>) -> CoreReply {
     CoreReply {
         response: Response::AskCoordinator(CoordinatorAnswered {}),
@@ -238,11 +241,11 @@ pub(super) fn reply(frame: Vec<u8>) -> CoreReply {
 
 fn start_watching(shard: &Rc<Shard>) {
     if !shard.coordinator.is_watched.replace(true) {
-        spawn(watch(Rc::clone(shard))).detach(); // ends without members, or when the core is quiet
+        spawn(watch(Rc::clone(shard))).detach(); // Ends when no member is left or the core is quiesced.
     }
 }
 
-/// Removes members that have gone, while there are any.
+/// Removes expired group members. Runs for as long as any group has members.
 async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
     while let Some(term) = coordinator.term.get() {

@@ -1,4 +1,4 @@
-//! The coordinator of share groups, on the core that owns the positions.
+//! The share group coordinator, which runs on the core that owns the offsets log.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::metrics::Counter;
 use crate::service::PendingRequest;
 use crate::shard::{Phase, Shard};
 
-/// How late an expired lock is written down if no member asks for its partition.
+/// The maximum delay before an expired record lock is persisted, if no member requests its partition.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Answers the connection of a member, or a tool.
+/// Handles a share group request from a member's connection or from an admin tool.
 pub(super) async fn answer(pending: PendingRequest, term: Term, request: Vec<u8>) {
     let shard = Rc::clone(pending.shard());
     let coordinator = &shard.coordinator;
@@ -29,11 +29,11 @@ pub(super) async fn answer(pending: PendingRequest, term: Term, request: Vec<u8>
     let refused = |malformed| ErrorReply::new(ErrorCode::InvalidRequest, format!("{malformed}"));
     pending.answer(answer.map(reply).map_err(refused));
     if !coordinator.has_watched_shares.replace(true) {
-        spawn(watch(shard)).detach(); // ends without queues, or when the core is quiet
+        spawn(watch(shard)).detach(); // Ends when no queue is left or the core is quiesced.
     }
 }
 
-/// Ends locks that have expired, while there are queues.
+/// Releases expired record locks. Runs for as long as there are queues.
 async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
     loop {

@@ -1,7 +1,8 @@
-//! The fence of a coordinator: it reads, writes and responds only while this node leads the log of positions in one epoch.
+//! Fencing for the coordinator: it reads, writes and responds only while this node leads the offsets log in a single
+//! epoch.
 //!
-//! The Service would forward a request to the next leader. A deposed coordinator could then overwrite newer state with what it
-//! decided from its cache.
+//! Without fencing, the Service would forward requests to the next leader. A deposed coordinator could then overwrite
+//! newer state with decisions based on its stale cache.
 
 use std::rc::Rc;
 
@@ -19,12 +20,12 @@ use crate::service::asking::{Asked, append_here, ask};
 use crate::service::{Subject, busy};
 use crate::shard::{Phase, Shard};
 
-/// The time during which this core coordinates without interruption.
+/// An uninterrupted period during which this core is the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Term {
-    /// The partition of the log of positions.
+    /// The partition of the offsets log.
     pub(super) positions: AskCoordinator,
-    /// The epoch in which this node leads it, if it has replicas.
+    /// The epoch in which this node leads the partition, if the partition is replicated.
     epoch: Option<Epoch>,
 }
 
@@ -34,12 +35,12 @@ impl Term {
         Self { positions, epoch: owned.and_then(|owned| owned.reign().as_ref().map(Reign::epoch)) }
     }
 
-    /// Returns a broker whose requests for the log of positions fail after this term.
+    /// Returns a broker whose requests to the offsets log fail once this term has ended.
     pub(super) fn broker(self, shard: &Rc<Shard>) -> Broker {
         Here { term: Some(self), ..Here::server(shard) }.into_broker()
     }
 
-    /// Confirms with a quorum that no other node had taken over when this was called.
+    /// Confirms with a quorum that no other node had taken over at the time of the call.
     pub(super) async fn confirm(self, shard: &Shard) -> Result<(), ErrorReply> {
         let leading = self.partition(shard)?.reign().as_ref().map(Reign::leading);
         match leading {
@@ -48,7 +49,7 @@ impl Term {
         }
     }
 
-    /// Appends batches to the log of positions, and resolves when they are committed.
+    /// Appends batches to the offsets log, and resolves when they are committed.
     pub(super) async fn append(
         self,
         shard: &Rc<Shard>,
@@ -59,7 +60,7 @@ impl Term {
         self.ask(shard, append.into(), batches).await?.await.map(drop)
     }
 
-    /// Hands a request to the Service, unless it is for the log of positions and the term is over.
+    /// Submits a request to the Service. Fails if the request targets the offsets log and the term has ended.
     pub(super) async fn ask(
         self,
         shard: &Rc<Shard>,
@@ -75,16 +76,16 @@ impl Term {
             return Ok(ask(shard, request, payload).await);
         };
         let deadline = time::now() + LEADER_WAIT;
-        // Without it a later append could overtake one that waits for room.
+        // Without this lock, a later append could overtake one that is waiting for buffer space.
         let _turn = shard.coordinator.appending.take().await;
         while time::now() < deadline && shard.phase() < Phase::Quiet {
             let relief = shard.relief();
             if let Some(asked) = append_here(shard, &*self.partition(shard)?, append, &payload) {
                 return Ok(asked);
             }
-            time::timeout(APPEND_WAIT, relief).await.ok(); // Elapsed: retry
+            time::timeout(APPEND_WAIT, relief).await.ok(); // Retry after a timeout too.
         }
-        Err(busy("the log of positions takes no appends now"))
+        Err(busy("the offsets log cannot accept appends at the moment"))
     }
 
     fn partition(self, shard: &Shard) -> Result<Rc<Owned>, ErrorReply> {

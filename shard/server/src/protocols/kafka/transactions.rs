@@ -1,4 +1,4 @@
-//! Transactions: where they are coordinated, and what becomes of those that no producer ends.
+//! Runs the Kafka transaction coordinator, and aborts transactions that their producers have abandoned.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,21 +18,21 @@ use crate::partitions::Owned;
 use crate::service::PendingRequest;
 use crate::shard::{Phase, Shard};
 
-/// After so long a partition tells the coordinator of an open transaction.
+/// The age at which a partition reports an open transaction to the coordinator.
 const ASK_AFTER: Duration = Duration::from_secs(10);
 
-/// How late a transaction may be aborted that takes too long.
+/// The maximum delay before a transaction that has timed out is aborted.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// The [`FEATURE_LEVEL`] from which on nodes keep readers from what is not committed.
+/// The first [`FEATURE_LEVEL`] at which nodes hide uncommitted transactions from readers.
 const LEVEL_OF_TRANSACTIONS: u32 = 2;
 
-/// This core as a client of its own.
+/// Returns a broker through which this core sends its own requests.
 pub(crate) fn broker(shard: &Rc<Shard>) -> Broker {
     Here::server(shard).into_broker()
 }
 
-/// Those that this core coordinates.
+/// Returns the transactions that this core coordinates. Creates new state if there is none or its term has ended.
 fn transactions(shard: &Rc<Shard>, term: Term) -> Rc<Transactions> {
     let mut known = shard.coordinator.transactions.borrow_mut();
     let new = || Rc::new(Transactions::new(term.broker(shard), term.positions));
@@ -41,14 +41,14 @@ fn transactions(shard: &Rc<Shard>, term: Term) -> Rc<Transactions> {
     current
 }
 
-/// Answers a producer, or a tool that asks about one.
+/// Handles a transaction request from a producer or from an admin tool.
 pub(super) async fn answer(pending: PendingRequest, term: Term, request: Vec<u8>) {
     let shard = Rc::clone(pending.shard());
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level < LEVEL_OF_TRANSACTIONS && !Transactions::is_about_positions(&request) {
         let text =
-            "an older node of the cluster would show records that are not committed: upgrade it";
-        tracing::warn!("a client of Kafka wants transactions, and {text}");
+            "an older node of the cluster would expose uncommitted records: upgrade it";
+        tracing::warn!("a Kafka client requested transactions, but {text}");
         return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
     }
     let transactions = transactions(&shard, term);
@@ -61,12 +61,12 @@ pub(super) async fn answer(pending: PendingRequest, term: Term, request: Vec<u8>
         Err(malformed) => Err(ErrorReply::new(ErrorCode::InvalidRequest, malformed.to_string())),
     });
     if !shard.coordinator.has_watched_transactions.replace(true) {
-        spawn(watch(shard)).detach(); // ends without transactions, or when the core is quiet
+        spawn(watch(shard)).detach(); // Ends when no transaction is left or the core is quiesced.
     }
 }
 
-/// Ends transactions that take too long, while there are any. Partitions may keep it waiting, and members of groups must not wait for
-/// that.
+/// Ends transactions that have timed out, for as long as any are open. This is a separate task because slow partitions
+/// can stall it, and consumer group members must not wait for them.
 async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
     while shard.phase() < Phase::Quiet {
@@ -79,8 +79,8 @@ async fn watch(shard: Rc<Shard>) {
     coordinator.has_watched_transactions.set(false);
 }
 
-/// Has transactions aborted that this core has had open for long and no coordinator will end: records may come after the end of their
-/// transaction, and readers would wait for ever.
+/// Requests the abort of a partition's long-open transactions that no coordinator will end. Records can arrive after
+/// their transaction has ended, and would otherwise block readers forever.
 pub(crate) async fn end_forgotten(
     shard: &Rc<Shard>,
     owned: &Owned,

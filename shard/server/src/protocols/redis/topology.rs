@@ -1,4 +1,4 @@
-//! Describes the members of the cluster, and the leaders and replicas of a space, for Redis Cluster clients.
+//! Describes the cluster's members, and the leaders and replicas of a key-value space, for Redis Cluster clients.
 
 use std::net::SocketAddr;
 
@@ -22,7 +22,7 @@ pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topol
         let key = PartitionKey { log: space.log, partition: number.into() };
         let mut replicas: Vec<_> =
             servers(shard, key).into_iter().filter_map(|it| node_for(it, key)).collect();
-        // Without a leader that the client can reach, another live node takes the commands and forwards them.
+        // If the client cannot reach a leader, another live node accepts the commands and forwards them.
         if let Some(live) = replicas.iter().position(|at| nodes[*at].is_alive) {
             replicas[..=live].rotate_right(1);
         } else {
@@ -38,7 +38,7 @@ pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topol
     Topology { nodes, myself, partitions }
 }
 
-/// Returns the nodes, those of one server in the order of its cores.
+/// Returns the Redis Cluster nodes. The entries of one server are in core order.
 fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
     let (mut nodes, me) = (Vec::new(), shard.identity.node_id);
     let is_apart =
@@ -53,7 +53,7 @@ fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
             is_alive: member.is_alive(),
         }));
     }
-    // A server that is alone, or has published no address, is where this client has reached it.
+    // A server that is standalone or has published no address is listed at the address that this client connected to.
     if nodes.iter().all(|node| node.server == me) || nodes.iter().all(|node| node.server != me) {
         nodes.retain(|node| node.server != me);
         let (listening, one_port) = (shard.listening.borrow(), [reached.port()]);

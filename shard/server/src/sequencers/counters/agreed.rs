@@ -1,11 +1,13 @@
-//! Counters of a cluster: the node that leads group 0 issues the numbers, and the nodes agree on what it has reserved.
+//! Counters in a cluster. The leader of the global Raft group issues the numbers, and commits its reservations through
+//! Raft.
 //!
-//! Two things keep the numbers right when the leader changes:
+//! Two guarantees hold across leader changes:
 //!
-//! - **None comes twice.** A reservation begins where the last one of any node ended ([`pyralog_replication::counters`]). That holds
-//!   whatever happens, also if a former leader was halted for hours.
-//! - **They rise.** A core issues numbers only while no other node can lead, and asks core 0 again when that time is over
-//!   ([`Lead`]). What it has left from an earlier term it gives back first. This rests on clocks that run at about the same pace.
+//! - **Numbers are unique.** A reservation starts where the previous reservation of any node ended
+//!   ([`pyralog_replication::counters`]). This holds unconditionally, even if a former leader was paused for hours.
+//! - **Numbers increase.** A core issues numbers only while its node holds the leader lease, and asks core 0 again when
+//!   the lease expires ([`Lead`]). It first returns any reservation left from an earlier term. This relies on clocks
+//!   that run at about the same rate.
 
 use std::rc::Rc;
 
@@ -30,23 +32,23 @@ use crate::shard::inbox;
 use crate::shard::message::{Answer, Question};
 use crate::shard::{Phase, Shard};
 
-/// Which node issues the numbers, as a core knows it.
+/// A core's view of which node issues counter numbers.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Issuer {
-    /// The node that leads group 0, if one is known.
+    /// The leader of the global Raft group, if known.
     leader: Option<NodeId>,
-    /// For how long this node does at least.
+    /// This node's leader lease.
     lead: Lead,
 }
 
-/// Whether a counter that has ended so can be opened again.
+/// Returns whether a counter that failed with this error can be reopened.
 pub(super) fn heals(error: &CounterError) -> bool {
     let CounterError::Failed(error) = error else { return false };
     matches!(**error, ObeliskError::Superseded | ObeliskError::Unconfirmed)
 }
 
-/// Has a request about counters carried out by the node that issues their numbers. If another node has taken that over before
-/// anything was done, it is asked instead: people and programs need not know of elections.
+/// Executes a counter request on the node that issues the numbers. If the issuer changes before the request has had any
+/// effect, retries on the new one, so that clients do not notice elections.
 pub(crate) async fn ask_issuer(pending: PendingRequest, request: Request) {
     let (shard, is_from_node) = (Rc::clone(pending.shard()), pending.is_from_node());
     let deadline = pending.started() + LEADER_WAIT;
@@ -67,17 +69,17 @@ pub(crate) async fn ask_issuer(pending: PendingRequest, request: Request) {
     }
 }
 
-/// Nothing was done, because another node issues the numbers.
+/// Returns the error for a request that had no effect because another node issues the numbers.
 pub(crate) fn superseded() -> ErrorReply {
     ErrorReply::new(ErrorCode::NotOwner, "another node of the cluster issues the numbers now")
 }
 
 impl Shard {
-    /// Which node issues the numbers of counters.
+    /// Returns the node that issues counter numbers.
     pub(crate) fn counters_home(&self) -> Home {
         let Some(directory) = &self.directory else { return Home::Here };
         match self.counters.issuer.get().leader {
-            // Until the cluster has begun, the counters of the first node are not known to it.
+            // Until the cluster is bootstrapped, it does not know the counters of its first node.
             Some(_) if directory.members().is_empty() => Home::Nobody,
             Some(leader) if leader == directory.me => Home::Here,
             Some(leader) => Home::Node(leader),
@@ -85,29 +87,31 @@ impl Shard {
         }
     }
 
-    /// That node issues the numbers now, if one does. Resolves when this one has given back what it had reserved, if it is another.
+    /// Records which node, if any, now issues the numbers. If that is not this node, resolves after this core has
+    /// returned its reservations.
     pub(crate) async fn set_issuer(self: &Rc<Self>, leader: Option<NodeId>) {
-        // A hand-over ends a lead before its time. The node may lead again within that time, and has missed counters by then.
+        // A leadership transfer ends the lease early. The node could lead again before the old lease expires, and would
+        // have missed counter changes.
         let lead = Lead { until: Monotonic::ZERO, ..self.counters.issuer.get().lead };
         self.counters.issuer.set(Issuer { leader, lead });
         if self.counters_home() == Home::Here {
-            // Err: who wants numbers asks again.
+            // After an error, the next request for numbers retries.
             self.require_issuer().await.ok();
         } else {
             self.close_counters().await;
         }
     }
 
-    /// Whether this node issues numbers, as far as this core knows without asking.
+    /// Returns whether this node issues numbers, based only on this core's cached lease.
     pub(super) fn issues_numbers(&self) -> bool {
         self.directory.is_none() || time::now() < self.counters.issuer.get().lead.until
     }
 
-    /// Makes sure that this node issues the numbers. What an open counter has in reserve then lies above everything that any node
-    /// has issued before.
+    /// Confirms that this node issues the numbers. Afterwards, the reservation of every open counter is above all
+    /// numbers that any node issued earlier.
     ///
     /// # Errors
-    /// If another node does, or the server is stopping.
+    /// Fails if another node issues the numbers, or the server is stopping.
     pub(super) async fn require_issuer(self: &Rc<Self>) -> Result<(), ErrorReply> {
         if self.directory.is_some() && self.phase() >= Phase::Draining {
             return Err(ErrorCode::ShuttingDown.into());
@@ -125,7 +129,7 @@ impl Shard {
         };
         let (lead, names) = lead?;
         if lead.term != known {
-            // Others may have issued numbers since these were reserved.
+            // Other nodes may have issued numbers since these reservations were made.
             self.close_counters().await;
             for name in names {
                 let is_mine = ownership::counter_owner(&name, self.shards) == self.index;
@@ -139,7 +143,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Opens a counter that the nodes agree on.
+    /// Opens a counter whose reservations are replicated through Raft.
     pub(super) async fn open_agreed(
         self: &Rc<Self>,
         name: &str,
@@ -161,8 +165,9 @@ impl Shard {
         let Reserved { mode, value, is_behind } = reserved.ok_or_else(|| unknown(name))?;
         if is_behind {
             let text = format!(
-                "counter {name}: its newest reservations may be lost, by a recovery of the cluster or a damaged file. Raise \
-                 it above every number that was ever issued (`pyralog obelisk raise {name} VALUE`)"
+                "counter {name}: its latest reservations may have been lost in a cluster recovery \
+                 or through a corrupt file. Raise it above every number that was ever issued \
+                 (`pyralog obelisk raise {name} VALUE`)"
             );
             return Err(ErrorReply::new(ErrorCode::CounterBehind, text));
         }
@@ -173,7 +178,7 @@ impl Shard {
         Ok(Counter::with(mode, Agreed { shard, name, value, is_lost: false }))
     }
 
-    /// Has the nodes agree on a change of counters.
+    /// Commits a counter change through the global Raft group.
     async fn agree(self: &Rc<Self>, change: Command) -> Result<(), ErrorReply> {
         match self.ask_cluster(Question::ChangeCounters(change)).await {
             Some(Answer::Agreed(outcome)) => outcome,
@@ -181,7 +186,7 @@ impl Shard {
         }
     }
 
-    /// Asks core 0, where the groups of the node are.
+    /// Sends a query to core 0, which runs the node's Raft groups.
     async fn ask_cluster(self: &Rc<Self>, question: Question) -> Option<Answer> {
         if self.index == CATALOG_SHARD {
             return Some(Box::pin(inbox::answer(self, question)).await);
@@ -189,7 +194,7 @@ impl Shard {
         self.ask(CATALOG_SHARD, question).await
     }
 
-    /// Has another node carry out a request about counters.
+    /// Forwards a counter request to another node.
     async fn ask_node(
         &self,
         node: NodeId,
@@ -198,7 +203,7 @@ impl Shard {
         let Some(links) = &self.links else { return Err(superseded()) };
         match links.call(node, request, Vec::new()).await {
             Ok(reply) => Ok(reply.response),
-            // Nothing was sent.
+            // The request was never sent.
             Err(LinkError::Unreachable(problem)) => {
                 Err(ErrorReply::new(ErrorCode::NotOwner, problem))
             }
@@ -207,12 +212,12 @@ impl Shard {
     }
 }
 
-/// The reservations of a counter, as the nodes agree on them.
+/// The reservations of a counter, replicated through Raft.
 struct Agreed {
     shard: Rc<Shard>,
     name: String,
     value: u64,
-    /// It is not known what is reserved now.
+    /// Whether a reservation has failed, so that the reserved value is unknown.
     is_lost: bool,
 }
 
@@ -247,7 +252,7 @@ impl Reservations for Agreed {
 
     async fn close_at(self, unused_from: u64) -> Result<(), ObeliskError> {
         if !self.is_lost && unused_from < self.value {
-            // Elapsed or refused: the rest is skipped.
+            // After a timeout or an error, the unused numbers are skipped.
             let most = self.shard.config.cluster.silence;
             time::timeout(most, self.reserve(unused_from)).await.ok();
         }

@@ -1,4 +1,4 @@
-//! Requests of threads, in a simulated world: there, what waits for a minute says so at once.
+//! Tests of requests from threads. They run in a simulation, where a one-minute wait takes no real time.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -24,7 +24,7 @@ use crate::shard::inbox;
 
 const LOG: LogId = LogId::new(1);
 
-/// Runs a test beside a core that has an empty log.
+/// Runs a test against a core that has an empty log.
 fn with_core<F: Future<Output = ()> + 'static>(test: fn(Rc<Shard>, ThreadService) -> F) {
     let world = Simulation::new(7);
     let node = world.add_node("node");
@@ -59,7 +59,7 @@ fn append() -> Request {
     Append { log: LOG, partition: PartitionId::ZERO, durability: None, acks: Acks::Quorum }.into()
 }
 
-/// Waits for a minute if there is nothing at `from`.
+/// Returns a fetch that waits for a minute if there is no record at `from`.
 fn fetch(from: u64) -> Request {
     let (from, wait_ms) = (FetchFrom::Offset(Offset::new(from)), 60_000);
     let (log, partition) = (LOG, PartitionId::ZERO);
@@ -122,7 +122,7 @@ fn more_than_may_be_under_way_is_busy_until_some_is_given_up() {
         let ping = || service.call(Ping { token: 1 }.into(), Vec::new());
         let refused = ping().await.unwrap_err();
         assert_eq!(refused.code(), Some(ErrorCode::Busy), "{refused}");
-        // More than a lane holds: the watchdog sees those whose message finds no room.
+        // There are more cancellations than a lane holds. The watchdog must detect those whose message is dropped.
         drop(waiting);
         time::sleep(Duration::from_secs(1)).await;
         assert!(shard.threads.borrow().len() <= THREAD_REQUESTS_MAX - LANE_MESSAGES);

@@ -1,4 +1,4 @@
-//! Clients of Kafka on a server with accounts: logins, what stays hidden, quotas and ACLs.
+//! Tests Kafka clients on a server with accounts: authentication, visibility, quotas and ACLs.
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -32,7 +32,7 @@ use crate::support::{self, Peer, assert_refused, log_config, memory_config, star
 
 const PASSWORD: &str = "a long password";
 
-/// A server with the admin `root`, and the user `bob`, who has no grants at first.
+/// A server with the admin `root` and the user `bob`, who initially has no grants.
 pub(super) struct Guarded {
     pub(super) server: Server,
     pub(super) root: Peer,
@@ -68,7 +68,7 @@ impl Guarded {
         page.accounts.into_iter().find(|it| it.name == "bob").unwrap().grants
     }
 
-    /// Leaves `bob` with just these grants.
+    /// Replaces all grants of `bob` with the given ones.
     pub(super) fn allow(&mut self, grants: &[&str]) {
         let (before, bob) = (self.grants(), || "bob".to_owned());
         let grants = grants.iter().map(|it| it.parse().unwrap()).collect();
@@ -116,7 +116,7 @@ fn another_account_cannot_use_a_producer_id() {
     );
     assert_eq!(produce_as(producer, &mut bob, &["forged"], 1), (59, -1));
 
-    // The native protocol shows the session, and lets a client choose its own.
+    // The native protocol exposes the producer session, and lets a client choose its own session id.
     guarded.root.send(support::fetch(log, 0, FetchFrom::Earliest), &[]);
     let stored = guarded.root.receive().unwrap().payload;
     let session = Items::new(&stored).batches().next().unwrap().unwrap().header().session.unwrap();
@@ -141,7 +141,7 @@ fn a_connection_is_served_from_its_login_until_that_ends() {
     assert!(early.is_served());
 
     let mut guarded = Guarded::of(server);
-    assert!(!early.is_served(), "the first account closes the door");
+    assert!(!early.is_served(), "creating the first account locks out unauthenticated clients");
     let stranger = || Client::connect(&guarded.server);
     assert_eq!(stranger().choose("GSSAPI", 1), 33);
     assert_eq!(stranger().choose("PLAIN", 0), 35);
@@ -197,7 +197,7 @@ fn a_refused_topic_fails_no_other_and_does_not_tell_whether_it_exists() {
 
     let all = OffsetFetchRequest::default().with_group_id(GroupId(text("G"))).with_topics(None);
     let mut root = guarded.connect("root");
-    assert_eq!(root.ask(&all, 7).topics.len(), 1, "what was refused is not stored");
+    assert_eq!(root.ask(&all, 7).topics.len(), 1, "a rejected commit is not stored");
     root.ask(&commit, 2);
     assert_eq!((root.ask(&all, 7).topics.len(), bob.ask(&all, 7).topics.len()), (2, 1));
 }
@@ -243,7 +243,7 @@ fn a_user_over_its_rate_is_slowed_down_and_not_refused() {
     let quota = Quota { bytes_per_second: 10_000, ..Quota::default() };
     guarded.root.ask(ChangeAccount::Limit("bob".to_owned(), quota), &[]).unwrap();
     let mut bob = guarded.connect("bob");
-    // The debt is longer than the door lets a request of our own protocol wait.
+    // The throttling delay exceeds the time that the Service lets a native request wait.
     assert_eq!(produce(&mut bob, &["x".repeat(18_000).leak(), "last"], 0), (0, 0));
     assert_eq!(fetch(&mut bob, 1), (2, vec![(1, "last".into())]));
 }

@@ -1,4 +1,4 @@
-//! A minimal Kafka client, for the tests of one server and those of a cluster.
+//! A minimal Kafka client for the single-server and cluster tests.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -24,7 +24,7 @@ pub(crate) fn kafka(address: SocketAddr) -> KafkaConfig {
     }
 }
 
-/// A connection of Kafka's protocol.
+/// A Kafka protocol connection.
 pub(crate) struct Client(pub(crate) TcpStream);
 
 impl Client {
@@ -38,7 +38,7 @@ impl Client {
         self.try_ask(request, version).expect("the connection stays open")
     }
 
-    /// `None` if the server closes the connection.
+    /// Sends a request and returns its response, or `None` if the server closes the connection.
     pub(crate) fn try_ask<Q: Request>(&mut self, request: &Q, version: i16) -> Option<Q::Response> {
         let mut header = RequestHeader::default();
         (header.request_api_key, header.request_api_version) = (Q::KEY, version);
@@ -67,7 +67,7 @@ pub(crate) fn name(name: &'static str) -> TopicName {
     TopicName(text(name))
 }
 
-/// A batch with these values, as a producer numbers them that may send it again.
+/// Encodes a batch of these values, with the sequence numbers of an idempotent producer.
 pub(crate) fn records(
     (producer_id, transactional): (i64, bool),
     values: &[&'static str],

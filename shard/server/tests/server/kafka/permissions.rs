@@ -1,5 +1,6 @@
-//! Finds out what every kind of request takes by sending it with different grants, and compares that with the table in `docs/clients/kafka.md`.
-//! `UPDATE_GOLDEN=1 cargo test -p pyralog-shard --test server kafka::permissions` rewrites the table.
+//! Determines the permissions that each kind of Kafka request requires by sending it with different grants, and
+//! compares the result with the table in `docs/clients/kafka.md`. `UPDATE_GOLDEN=1 cargo test -p pyralog-shard --test
+//! server kafka::permissions` rewrites the table.
 
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Write};
@@ -15,7 +16,8 @@ use super::{Client, name, records, text};
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/clients/kafka.md");
 const HEAD: &str = "| request | needs |\n|---|---|\n";
 
-/// Grants on the topic `T`, the group `G`, the transactional id `ID` and the server. None includes one behind it.
+/// Grants on the topic `T`, the group `G`, the transactional id `ID` and the server. No grant implies a later one in
+/// the list.
 const GRANTS: [&str; 11] = [
     "write:transaction:ID",
     "read:group:G",
@@ -30,25 +32,25 @@ const GRANTS: [&str; 11] = [
     "admin:server",
 ];
 
-/// As much as can be granted on other things.
+/// The broadest possible grants on other resources.
 const OTHERS: [&str; 3] = ["admin:log:T2", "admin:group:G2", "admin:transaction:ID2"];
 
-/// The codes of refusals. The id of a topic that an account may not see is unknown to it.
+/// The error codes that mean access was denied. A topic that an account may not see is reported as unknown.
 const REFUSALS: [i16; 6] = [29, 30, 31, 53, 3, 100];
 
-/// Sends a request. Returns its answer as text, or `None` if the connection was closed.
+/// A function that sends a request. It returns the response as text, or `None` if the connection was closed.
 type Send = Box<dyn Fn(&mut Client, &theirs::MetadataResponse) -> Option<String>>;
 
 struct Case {
     key: i16,
-    /// Which of several cases of its kind this is.
+    /// The label that distinguishes several cases of the same request kind.
     about: &'static str,
-    /// What a listing shows only to those who may see it.
+    /// For a listing, the name that appears only if the account may see it.
     shows: Option<&'static str>,
     send: Send,
 }
 
-/// A message of the crate with these fields; a name in front is that of its module.
+/// Builds a `kafka-protocol` message with the given fields. The type name may be prefixed with its module.
 macro_rules! new {
     ($($path:ident)::+ { $($field:ident: $value:expr),* $(,)? }) => {{
         let mut message = theirs::$($path)::+::default();
@@ -64,7 +66,7 @@ impl Case {
         Self { key: Q::KEY, about: "", shows: None, send }
     }
 
-    /// One that names the topic by its id, which it finds in this answer.
+    /// Creates a case whose request names the topic by id, which it takes from a metadata response.
     fn by_id<Q: Request<Response: Debug> + 'static>(
         version: i16,
         request: fn(&theirs::MetadataResponse) -> Q,
@@ -84,7 +86,7 @@ impl Case {
     }
 
     fn is_allowed(&self, answer: &str) -> bool {
-        assert!(!answer.contains("error_code: -1"), "too malformed to be judged: {answer}");
+        assert!(!answer.contains("error_code: -1"), "the request is too malformed to test authorization: {answer}");
         match self.shows {
             Some(name) => answer.contains(&format!("{name:?}")),
             None => !REFUSALS.iter().any(|code| {
@@ -407,7 +409,8 @@ fn includes(grant: &str, other: &str) -> bool {
     rights.allow(other.permission, other.scope, &other.pattern)
 }
 
-/// The least that `allows` accepts: the grants of which each is enough, or else those that it takes together.
+/// Describes the minimal grants that `allows` accepts: either alternatives that each suffice, or a set that is required
+/// together.
 fn needs(mut allows: impl FnMut(&[&str]) -> bool) -> String {
     let written = |grants: &[&str], word| {
         grants.iter().map(|it| format!("`{it}`")).collect::<Vec<_>>().join(word)
@@ -464,7 +467,7 @@ fn every_request_takes_what_the_manual_says() {
         root.ask(&init(), 4);
         let mut needed = needs(|grants| {
             guarded.allow(grants);
-            // This makes the topic again if it was deleted.
+            // This recreates the topic if it was deleted.
             let topic = root.ask(&metadata(), 12);
             case.is_allowed(&(case.send)(&mut bob, &topic).expect(&request))
         });
