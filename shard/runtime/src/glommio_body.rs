@@ -1,7 +1,7 @@
-//! The body that runs in production: glommio 0.9 with its traps worked around.
+//! The production backend: glommio 0.9, with workarounds for its pitfalls.
 //!
-//! What the public types of this crate wrap, and the only folder that names glommio. A second body
-//! supplies the same names.
+//! The public types of this crate wrap the types defined here. This is the only directory that refers to glommio.
+//! Another backend provides the same names.
 
 mod descriptor;
 mod direct;

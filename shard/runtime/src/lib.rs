@@ -1,41 +1,39 @@
-//! What a core is: executor, queues, lanes, files, sockets, clock, timers, rng and buffers.
+//! The per-core runtime: executor, queues, lanes, files, sockets, clock, timers, random numbers and buffers.
 //!
-//! Everything that decides elsewhere in Pyralog is plain values; everything that *does* goes
-//! through this crate. The entry points are free functions ([`spawn()`], [`time::sleep`],
-//! [`file::DirectFile::open`], [`net::Listener::bind`] …) that look up the world of the current
-//! thread, and every public type is concrete and wraps a private body. So a second body, a
-//! simulated world, can fill the same interface without a type parameter or a `cfg` in any other
-//! crate. The only body today is glommio, in `glommio_body`; nothing outside that folder and
-//! [`probe`] names glommio or `io_uring`.
+//! The decision logic elsewhere in Pyralog operates on plain values, and all side effects go through this crate. The
+//! entry points are free functions ([`spawn()`], [`time::sleep`], [`file::DirectFile::open`], [`net::Listener::bind`]
+//! …) that look up the context of the current thread. Every public type is concrete and wraps a private backend, so the
+//! simulation backend implements the same interface without a type parameter or a `cfg` in any other crate. The
+//! production backend is glommio, in `glommio_body`. Only that directory and [`probe`] refer to glommio or `io_uring`.
 //!
 //! # The traps of glommio 0.9 and where each is handled
 //!
-//! Tests are modules of `tests/runtime.rs`.
+//! The tests named below are modules of `tests/runtime.rs`.
 //!
-//! | trap | handled in | pinned by |
+//! | pitfall | handled in | tested by |
 //! |---|---|---|
-//! | an executor parks for ever with runnable tasks | preempt timer of 10 ms and the pulse thread, `glommio_body::pulse` | `pulse`'s own, `traps` |
-//! | an empty direct file makes the device look pollable | probe file per device, `glommio_body::direct` | `file` |
-//! | a short write is a success | `file::direct` loops | `child`, `short` |
-//! | an unaligned read near the end returns stale bytes | `file::direct` aligns itself | `file` |
-//! | size and statistics go by path, wrong after a rename | `fstat` in `glommio_body::direct` | `file` |
-//! | a panic in a task ends the core; in a blocking call, it hangs the caller | `task` catches both | `task` |
-//! | `spawn_local` runs the task inside the spawn | tasks are always queued, `glommio_body::executor` | `task` |
-//! | yielding does not reach the reactor | `yield_now` waits for an expired timer | `traps` |
-//! | wakers of a task crossing threads are counted in 16 bits and race | only the bell's does, `bell` | `mesh` |
+//! | an executor parks forever despite runnable tasks | 10 ms preemption timer and the pulse thread, `glommio_body::pulse` | unit tests of `pulse`, `traps` |
+//! | an empty direct file makes the device appear to support polled I/O | one probe file per device, `glommio_body::direct` | `file` |
+//! | a short write is reported as a success | `file::direct` retries | `child`, `short` |
+//! | an unaligned read near the end of a file returns stale bytes | `file::direct` aligns its reads | `file` |
+//! | size and metadata are looked up by path, which is stale after a rename | `fstat` in `glommio_body::direct` | `file` |
+//! | a panic in a task ends the core; a panic in a blocking call hangs the caller | `task` catches both | `task` |
+//! | `spawn_local` runs the task before it returns | tasks are always queued, `glommio_body::executor` | `task` |
+//! | yielding does not run the reactor | `yield_now` waits for an expired timer | `traps` |
+//! | task wakers that cross threads have a 16-bit reference count and a race | only the waker of the core's wake-up task crosses threads, `bell` | `mesh` |
 //! | dropping `accept` loses an accepted connection | the pending accept stays in the listener | `net` |
-//! | a cloned SPSC end corrupts the heap; shared channels panic without a peer | own lanes, [`mesh`] | `mesh` |
-//! | tasks alive at the end of an executor leak what they own | every task is tracked and cancelled | `machine` |
-//! | a core that gets no CPU before its first task sleeps for ever | [`start`] wakes it by a signal | `glommio_body::executor`'s own |
-//! | an unbound executor silently does not spin | fenced to all allowed cpus when spinning | `placement`'s own |
-//! | shares of the queues forget tasks that wait for the reactor | background rests after each run, `yield_now` | `task` |
-//! | `fdatasync` and `fallocate` in the ring starve beside a spinning core | run on the pool | - (measured) |
-//! | one eventfd per executor is never closed | not mended: once per core of a process | `traps` |
-//! | the blocking pool has one thread, pinned with the core | [`limits::BLOCKING_THREADS`], off the cpus of cores if there are others | `traps`, `machine` |
-//! | the first timer of a process is late | one warm-up timer before `shard_main` | - (`traps` looks, but once per process is too seldom to pin) |
-//! | too old a kernel calls `exit(1)` | [`probe`] refuses first, as an error | `child` (the probe) |
+//! | cloning an SPSC endpoint corrupts the heap; shared channels panic without a peer | custom lanes, [`mesh`] | `mesh` |
+//! | tasks that are alive when an executor ends leak their resources | every task is tracked and cancelled | `machine` |
+//! | a core that gets no CPU before its first task sleeps forever | [`start`] wakes it with a signal | unit tests of `glommio_body::executor` |
+//! | an unbound executor silently does not spin | a spinning executor is bound to all allowed CPUs | unit tests of `placement` |
+//! | queue shares do not account for tasks that wait for the reactor | background tasks pause after each run, `yield_now` | `task` |
+//! | `fdatasync` and `fallocate` on the ring are starved by a spinning core | they run on the blocking pool | - (measured) |
+//! | each executor leaks one eventfd | not fixed: it happens once per core and process | `traps` |
+//! | the blocking pool has one thread, pinned to the core's CPU | [`limits::BLOCKING_THREADS`] threads, on spare CPUs if there are any | `traps`, `machine` |
+//! | the first timer of a process fires late | one warm-up timer before `shard_main` | - (`traps` checks it, but once per process is too rare for a reliable test) |
+//! | glommio calls `exit(1)` if the kernel is too old | [`probe`] checks first and returns an error | `child` (the probe) |
 //! | `RLIMIT_MEMLOCK` | raised, and reported by [`Machine::memlock`] | `machine`, `child` |
-//! | a full file-size limit kills the process with SIGXFSZ | [`start`] takes the signal | `child` |
+//! | exceeding the file size limit kills the process with SIGXFSZ | [`start`] handles the signal | `child` |
 
 #![deny(unsafe_code)]
 

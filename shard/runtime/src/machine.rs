@@ -1,4 +1,4 @@
-//! A machine: the cores of one node in this process, from start to join.
+//! Starting, stopping and joining a `Machine`: the cores of one node in this process.
 
 use crate::bell::Bell;
 use crate::file::descriptors;
@@ -13,39 +13,39 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-/// Which cpus the cores are bound to.
+/// The policy for pinning cores to CPUs.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub enum Pin {
-    /// Shard *i* on the *i*-th cpu that the process may use; no binding if there are more shards.
+    /// Pins shard *i* to the *i*-th CPU that the process may use. Pins nothing if there are more shards than CPUs.
     #[default]
     Auto,
-    /// No binding.
+    /// Does not pin the cores.
     None,
-    /// Shard *i* on the *i*-th cpu of this list.
+    /// Pins shard *i* to the *i*-th CPU in this list.
     List(Vec<usize>),
 }
 
-/// What a machine is made of.
+/// The configuration of the cores of one node.
 #[derive(Clone, Debug)]
 pub struct MachineConfig {
     /// Number of cores, `1..=SHARDS_MAX`.
     pub shards: usize,
-    /// Their cpus.
+    /// The CPU pinning policy.
     pub pin: Pin,
-    /// How long an idle core looks for work before it sleeps. Saves the 30 us that waking a blocked
-    /// thread costs on a virtual machine and pays with cpu time; zero sleeps at once. Not used by
-    /// cores of [`Pin::Auto`] that outnumber the cpus.
+    /// Time that an idle core polls for work before it sleeps. Spinning uses CPU time but saves the 30 us needed to
+    /// wake a blocked thread on a virtual machine. Zero disables spinning. Ignored with [`Pin::Auto`] if there are more
+    /// cores than CPUs.
     pub spin: Duration,
-    /// Memory per core in bytes for direct I/O, registered with the kernel and touched at start.
+    /// Direct I/O memory per core in bytes. It is registered with the kernel and faulted in at startup.
     pub buffer_bytes: usize,
-    /// Name of the machine's threads, followed by `-<shard>`. The kernel shows 15 bytes.
+    /// Name of the core threads, to which `-<shard>` is appended. The kernel shows only the first 15 bytes.
     pub name: String,
-    /// Seed of every [`rng::stream`]; drawn from entropy if `None`.
+    /// Seed of every [`rng::stream`]. If `None`, a random seed is used.
     pub seed: Option<u64>,
 }
 
 impl Default for MachineConfig {
-    /// One unpinned core that does not spin, with 16 MiB of buffers: what a test wants.
+    /// Returns a configuration for tests: one unpinned core that does not spin, with 16 MiB of buffers.
     fn default() -> Self {
         Self {
             shards: 1,
@@ -58,39 +58,39 @@ impl Default for MachineConfig {
     }
 }
 
-/// Why a machine did not start.
+/// The reason why the cores could not be started.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StartError {
     /// The number of shards is not in `1..=SHARDS_MAX`.
     Shards {
-        /// What was asked for.
+        /// The requested number of shards.
         found: usize,
     },
-    /// The kernel has no usable `io_uring`: too old, or switched off.
+    /// The kernel has no usable `io_uring`: it is too old, or `io_uring` is disabled.
     IoUring {
-        /// What is missing and what to do.
+        /// A description of the problem and its remedy.
         reason: String,
     },
-    /// `RLIMIT_MEMLOCK` is below what any executor needs and could not be raised.
+    /// `RLIMIT_MEMLOCK` is below the minimum for an executor and could not be raised.
     Memlock {
         /// The limit in bytes.
         found: u64,
-        /// The least that works, in bytes.
+        /// The required minimum in bytes.
         needed: u64,
     },
-    /// The process may not have the memory for the buffers of all cores.
+    /// The process cannot allocate the memory for the buffers of all cores.
     Memory {
-        /// What they take together, in bytes.
+        /// Total size of the buffers in bytes.
         needed: u64,
     },
-    /// The cpus of [`Pin::List`] do not do.
+    /// The CPUs in [`Pin::List`] are invalid or too few.
     Pin(io::Error),
-    /// A core could not be made.
+    /// A core could not be created.
     Core {
-        /// Which.
+        /// The index of the core.
         shard: usize,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -98,17 +98,17 @@ pub enum StartError {
 impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Shards { found } => write!(f, "{found} shards; at least 1, at most {SHARDS_MAX}"),
+            Self::Shards { found } => write!(f, "invalid number of shards {found}: must be between 1 and {SHARDS_MAX}"),
             Self::IoUring { reason } => write!(f, "no usable io_uring: {reason}"),
             Self::Memlock { found, needed } => write!(
                 f,
-                "the limit of locked memory is {found} bytes, at least {needed} are needed: raise it \
-                 with `ulimit -l` or LimitMEMLOCK="
+                "the locked memory limit is {found} bytes, but at least {needed} are needed: \
+                 raise it with `ulimit -l` or LimitMEMLOCK="
             ),
             Self::Memory { needed } => write!(
                 f,
-                "no memory for {} MiB of buffers: raise the limit of the process (`ulimit -v`), or start fewer shards or \
-                 smaller buffers",
+                "cannot allocate {} MiB for buffers: raise the process memory limit (`ulimit \
+                 -v`), or use fewer shards or smaller buffers",
                 needed >> 20
             ),
             Self::Pin(source) => write!(f, "cannot pin the cores: {source}"),
@@ -129,12 +129,12 @@ impl std::error::Error for StartError {
     }
 }
 
-/// A core ended by a panic instead of returning.
+/// The error returned when a core panicked instead of returning.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct JoinError {
-    /// Which; the first of them if there were more.
+    /// The index of the core, or the lowest index if several cores panicked.
     pub shard: usize,
-    /// What the panic said.
+    /// The panic message.
     pub message: String,
 }
 
@@ -146,27 +146,27 @@ impl fmt::Display for JoinError {
 
 impl std::error::Error for JoinError {}
 
-/// The limit of locked memory as found and as it is now.
+/// The locked memory limit before and after the runtime tried to raise it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MemlockReport {
-    /// Soft limit at the start in bytes; `None` is unlimited.
+    /// Soft limit at startup in bytes. `None` means unlimited.
     pub before: Option<u64>,
-    /// Soft limit now.
+    /// Current soft limit in bytes.
     pub after: Option<u64>,
-    /// What the registered buffers of all cores need.
+    /// Locked memory in bytes that the registered buffers of all cores need.
     pub needed: u64,
 }
 
 impl MemlockReport {
-    /// Whether the buffers fit. If not, and the process has no `CAP_IPC_LOCK`, they are used all the
-    /// same but not registered, which costs some speed per write.
+    /// Returns whether the buffers fit within the limit. If they do not and the process lacks `CAP_IPC_LOCK`, the
+    /// buffers are used without being registered, which makes each write slightly slower.
     #[must_use]
     pub fn is_enough(&self) -> bool {
         self.after.is_none_or(|limit| limit >= self.needed)
     }
 }
 
-/// The request to stop, and the bells to ring with it.
+/// The stop flag, and the `Bell` of every core to wake when the flag is set.
 #[derive(Debug)]
 pub(crate) struct Stop {
     requested: AtomicBool,
@@ -186,7 +186,8 @@ impl Stop {
     }
 }
 
-/// Asks a machine to stop. From any thread, also from a signal's thread; clones are the same.
+/// A handle that requests all cores to stop. It can be used from any thread, including a signal handling thread. Clones
+/// share the same state.
 #[derive(Clone, Debug)]
 pub struct Stopper {
     stop: Arc<Stop>,
@@ -197,26 +198,26 @@ impl Stopper {
         Self { stop }
     }
 
-    /// Resolves every core's [`Core::stopping`]. Nothing is stopped by force.
+    /// Completes [`Core::stopping`] on every core. No task is stopped by force.
     pub fn stop(&self) {
         self.stop.request();
     }
 
-    /// Whether it was asked for.
+    /// Returns whether a stop was requested.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.stop.requested.load(Ordering::SeqCst)
     }
 }
 
-/// One core, as its `shard_main` gets to know it.
+/// The description of a core that is passed to its `shard_main`.
 #[derive(Clone, Debug)]
 pub struct Core {
-    /// Which, `0..shards`.
+    /// The index of this core, in `0..shards`.
     pub shard: usize,
-    /// How many there are.
+    /// The total number of cores.
     pub shards: usize,
-    /// The machine's seed.
+    /// The random seed shared by all cores.
     pub seed: u64,
     stopper: Stopper,
     bell: Arc<Bell>,
@@ -233,10 +234,10 @@ impl Core {
         Self { shard, shards, seed, stopper, bell }
     }
 
-    /// Resolves when the machine is asked to stop. On this core only.
+    /// Waits until a stop is requested. Must be called on this core.
     ///
     /// # Panics
-    /// On a thread that is not a core.
+    /// Panics if called outside a core.
     pub async fn stopping(&self) {
         let world = world::current();
         loop {
@@ -248,7 +249,7 @@ impl Core {
         }
     }
 
-    /// The handle that stops the whole machine.
+    /// Returns a handle that stops all cores.
     #[must_use]
     pub fn stopper(&self) -> Stopper {
         self.stopper.clone()
@@ -259,24 +260,24 @@ impl Core {
     }
 }
 
-/// The running cores. Dropping it asks them to stop without waiting.
+/// The running cores of a node. Dropping it requests a stop but does not wait for it.
 #[derive(Debug)]
 pub struct Machine {
     threads: Vec<CoreThread>,
     stopper: Stopper,
     memlock: MemlockReport,
-    /// Outlives the cores: it is what keeps them from sleeping through their own end.
+    /// The pulse thread. It outlives the cores, because a core could otherwise stay parked during its shutdown.
     pulse: Option<Pulse>,
 }
 
 impl Machine {
-    /// The handle that asks it to stop.
+    /// Returns a handle that requests all cores to stop.
     #[must_use]
     pub fn stopper(&self) -> Stopper {
         self.stopper.clone()
     }
 
-    /// What became of the limit of locked memory.
+    /// Returns the result of raising the locked memory limit.
     #[must_use]
     pub fn memlock(&self) -> MemlockReport {
         self.memlock
@@ -285,14 +286,14 @@ impl Machine {
     /// Waits until every core's `shard_main` has returned and its tasks have ended.
     ///
     /// # Errors
-    /// If a `shard_main` panicked; the machine was then asked to stop, and has.
+    /// Fails if a `shard_main` panicked. All other cores have then been stopped as well.
     pub fn join(mut self) -> Result<(), JoinError> {
         let mut first = None;
         for (shard, thread) in self.threads.drain(..).enumerate() {
             let message = match thread.join() {
                 Ok(None) => continue,
                 Ok(Some(panicked)) => panicked.message().to_owned(),
-                Err(_) => "the thread itself panicked".to_owned(),
+                Err(_) => "the core's thread panicked outside a task".to_owned(),
             };
             first.get_or_insert(JoinError { shard, message });
         }
@@ -317,23 +318,24 @@ impl Drop for Machine {
             drop(pulse);
         });
         if janitor.is_err() {
-            tracing::error!("no thread to wait for the cores: their pulse stops now");
+            tracing::error!("cannot start a thread to wait for the cores: the pulse thread stops now");
         }
     }
 }
 
-/// Starts a machine and returns when all its cores run. From an ordinary thread; more than one
-/// machine may live in a process.
+/// Starts the cores of a node and returns when all of them are running. Call this from an ordinary thread. A process
+/// may have more than one `Machine`.
 ///
-/// `shard_main` is called once on every core. When it returns, the tasks that the core still has
-/// are cancelled, youngest first, and the core ends. If it panics, the machine is asked to stop.
+/// `shard_main` is called once on every core. When it returns, the core's remaining tasks are cancelled, newest first,
+/// and the core ends. If it panics, all cores are requested to stop.
 ///
-/// Also raises `RLIMIT_MEMLOCK` and `RLIMIT_NOFILE` as far as it may and takes SIGXFSZ, so that a write beyond the limit
-/// of file sizes is an error ([`IoErrorKind::FileTooLarge`](crate::IoErrorKind::FileTooLarge)) and
-/// not the end of the process; and SIGURG, which it wakes cores with that have not begun.
+/// This also raises `RLIMIT_MEMLOCK` and `RLIMIT_NOFILE` as far as permitted and installs two signal handlers. With the
+/// SIGXFSZ handler, a write beyond the file size limit returns
+/// [`IoErrorKind::FileTooLarge`](crate::IoErrorKind::FileTooLarge) instead of killing the process. SIGURG is used to
+/// wake cores that have not started.
 ///
 /// # Errors
-/// If the kernel, the limits or the cpus do not do; nothing runs then.
+/// Fails if the kernel, the process limits or the CPUs are unsuitable. No core runs in that case.
 pub fn start<M, F>(config: &MachineConfig, shard_main: M) -> Result<Machine, StartError>
 where
     M: Fn(Core) -> F + Clone + Send + 'static,
@@ -345,7 +347,8 @@ where
     })
 }
 
-/// What a core runs. Without its type, so that a core is compiled once and not for each caller of [`start`].
+/// The main function of a core. It is type-erased so that the core's code is compiled once instead of once per caller
+/// of [`start`].
 type ShardMain = Box<dyn FnOnce(Core) -> std::pin::Pin<Box<dyn Future<Output = ()>>> + Send>;
 
 fn start_cores(
@@ -396,7 +399,7 @@ fn start_cores(
     Ok(Machine { threads, stopper, memlock, pulse: Some(pulse) })
 }
 
-/// Makes every core; all of them run, or none.
+/// Creates all cores. Either all of them run or none does.
 fn launch_all(
     cores: Vec<(Launch, Core)>,
     verdict: &Verdict,
@@ -410,7 +413,7 @@ fn launch_all(
         let shard = core.shard;
         let sender = sender.clone();
         let ready = move |made: io::Result<()>| {
-            // Err: start has failed on another core and no longer listens.
+            // The send fails if startup has failed on another core and the receiver was dropped.
             sender.send((shard, made)).ok();
         };
         let main = shard_main();
@@ -425,7 +428,7 @@ fn launch_all(
             Ok((_, Ok(()))) => {}
             Ok((shard, Err(source))) => failure = Some(StartError::Core { shard, source }),
             Err(_) => {
-                let source = io::Error::other("its thread ended without a word");
+                let source = io::Error::other("the core's thread ended without reporting a result");
                 failure = Some(StartError::Core { shard: 0, source });
                 break;
             }
@@ -445,7 +448,7 @@ fn launch_all(
         Some(error) => {
             for thread in threads {
                 if thread.join().is_err() {
-                    tracing::error!("a core's thread panicked at start");
+                    tracing::error!("a core's thread panicked during startup");
                 }
             }
             Err(error)
@@ -453,7 +456,7 @@ fn launch_all(
     }
 }
 
-/// Raises the soft limit of locked memory to the hard one, or both if the process may.
+/// Removes the locked memory limit if the process may. Otherwise raises the soft limit to the hard limit.
 fn raise_memlock(config: &MachineConfig) -> Result<MemlockReport, StartError> {
     let before = rustix::process::getrlimit(Resource::Memlock);
     if before.current.is_some() {
@@ -462,7 +465,7 @@ fn raise_memlock(config: &MachineConfig) -> Result<MemlockReport, StartError> {
         if rustix::process::setrlimit(Resource::Memlock, unlimited).is_err()
             && let Err(error) = rustix::process::setrlimit(Resource::Memlock, hard)
         {
-            tracing::warn!(%error, "cannot raise the limit of locked memory");
+            tracing::warn!(%error, "cannot raise the locked memory limit");
         }
     }
     let after = rustix::process::getrlimit(Resource::Memlock);
@@ -474,43 +477,47 @@ fn raise_memlock(config: &MachineConfig) -> Result<MemlockReport, StartError> {
         return Err(StartError::Memlock { found: limit, needed: MEMLOCK_BYTES_MIN });
     }
     if !report.is_enough() {
-        // `doctor` says so, too; at each start of a server on an ordinary machine it would be noise.
+        // Log at debug level: `doctor` reports this too, and a warning at every start on an ordinary host would be
+        // noise.
         tracing::debug!(
             limit = ?report.after,
             needed,
-            "the limit of locked memory is too low to register all buffers, which makes direct I/O a little slower: \
-             raise it with LimitMEMLOCK= or `ulimit -l`"
+            "the locked memory limit is too low to register all buffers, which makes direct I/O \
+             slightly slower: raise it with LimitMEMLOCK= or `ulimit -l`"
         );
     }
     Ok(report)
 }
 
-/// Asks for the memory of all buffers at once, and gives it back: when a core gets none, glommio panics.
+/// Checks that the memory for all buffers is available by allocating and freeing it. glommio panics if a core cannot
+/// allocate its buffers.
 fn require_memory(needed: u64) -> Result<(), StartError> {
     let mut asked = Vec::<u8>::new();
     let len = usize::try_from(needed).unwrap_or(usize::MAX);
     asked.try_reserve_exact(len).map_err(|_refused| StartError::Memory { needed })
 }
 
-/// Raises the soft limit of open files to the hard one. Returns it.
+/// Raises the soft limit of open files to the hard limit, and returns the resulting limit.
 fn raise_open_files() -> Option<u64> {
     let Rlimit { current, maximum } = rustix::process::getrlimit(Resource::Nofile);
     let hard = Rlimit { current: maximum, maximum };
     if current == maximum || rustix::process::setrlimit(Resource::Nofile, hard).is_ok() {
         return maximum;
     }
-    tracing::warn!(?current, ?maximum, "cannot raise the limit of open files");
+    tracing::warn!(?current, ?maximum, "cannot raise the open files limit");
     current
 }
 
-/// Makes exceeding the limit of file sizes an error of the write; by default it ends the process. [`start`] does it, too; a
-/// process calls it before it writes anything, for standard error may be a file that has reached the limit.
+/// Makes a write that exceeds the file size limit return an error instead of killing the process. [`start`] also does
+/// this, but a process should call it before writing anything, because standard error may be a file that has reached
+/// the limit.
 pub fn take_file_size_signal() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let ignored = Arc::new(AtomicBool::new(false));
         if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, ignored) {
-            tracing::warn!(%error, "cannot take SIGXFSZ: a file-size limit would end the process");
+            tracing::warn!(%error, "cannot install the SIGXFSZ handler: exceeding the file size limit would kill the \
+                 process");
         }
     });
 }

@@ -1,12 +1,13 @@
-//! How much memory this process may use: that of the machine, or of a control group that has less, as a container's.
+//! The memory limit of this process: the host's memory, or a lower cgroup limit such as that of a container.
 //!
-//! A process is in one group for each controller (v1) or in one altogether (v2), and every group above it has a limit as well.
-//! `/proc/self/cgroup` names the group as the host sees it; a container sees its own group as the root. So the limits of all
-//! groups on the way to the root are read, those that are there, and the lowest counts.
+//! A process belongs to one cgroup per controller (v1) or to a single cgroup (v2), and every ancestor cgroup also has a
+//! limit. `/proc/self/cgroup` gives the path as the host sees it, while a container sees its own cgroup as the root.
+//! This module therefore reads every existing limit on the path to the root and uses the lowest.
 
 use std::path::{Path, PathBuf};
 
-/// Bytes that this process may use. Reads some small files of the system: not for a core that serves.
+/// Returns the memory in bytes that this process may use. It reads a few small system files, so do not call it on a
+/// core that serves requests.
 #[must_use]
 pub fn limit_bytes() -> u64 {
     let system = rustix::system::sysinfo();
@@ -16,7 +17,7 @@ pub fn limit_bytes() -> u64 {
     group_limit(&groups, read).map_or(total, |limit| limit.min(total))
 }
 
-/// The lowest limit of the groups that `/proc/self/cgroup` lists in `groups`.
+/// Returns the lowest limit of the cgroups in `groups`, which is the content of `/proc/self/cgroup`.
 fn group_limit(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let limits = groups.lines().flat_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -31,7 +32,7 @@ fn group_limit(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
         groups.map(|group| Path::new(root).join(group).join(file)).collect::<Vec<PathBuf>>()
     });
-    // `max` is no number, and no limit.
+    // The value `max` means unlimited, and is skipped because it does not parse as a number.
     limits.filter_map(|path| read(&path)?.trim().parse().ok()).min()
 }
 
@@ -39,7 +40,7 @@ fn group_limit(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u
 mod tests {
     use super::*;
 
-    /// The limit of a process in `groups` where these files are all there are.
+    /// Returns the limit of a process in `groups` on a system that has only `files`.
     fn found(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
         group_limit(groups, |path| {
             let file = files.iter().find(|(name, _)| Path::new(name) == path);

@@ -1,9 +1,10 @@
-//! Bounded lanes between cores: owned messages, moved, in order per lane, handed back when full.
+//! Bounded lanes between cores. Messages are moved, stay in order within a lane, and are returned to the sender if the
+//! lane is full.
 //!
-//! One lock-free queue per ordered pair of cores, and one per core for everybody else. A message
-//! rings the bell of its core; rings are coalesced, so a burst is one wake-up, and the receiver
-//! takes what there is in batches. Nothing is allocated per message. glommio's own shared channels
-//! panic when the peer is gone and corrupt the heap when an end is cloned; these do neither.
+//! There is one lock-free queue per ordered pair of cores, plus one per core for all other threads. A message wakes the
+//! receiving core through its `Bell`. Wake-ups are coalesced, so a burst causes only one, and the receiver takes
+//! messages in batches. Sending does not allocate. glommio's shared channels are not used, because they panic if the
+//! peer is gone and corrupt the heap if an endpoint is cloned.
 
 use crate::bell::Bell;
 use crate::limits::{RECEIVE_BATCH_MAX, SHARDS_MAX};
@@ -14,24 +15,24 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Why a message was handed back.
+/// The reason why a message was not sent, together with the message.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub enum Refused<M> {
-    /// The lane is at its capacity: the receiver is behind.
+    /// The lane is full because the receiver is not keeping up.
     Full(M),
-    /// The receiver has ended.
+    /// The receiver was dropped.
     Closed(M),
 }
 
 impl<M> Refused<M> {
-    /// The message.
+    /// Returns the unsent message.
     pub fn into_message(self) -> M {
         match self {
             Self::Full(message) | Self::Closed(message) => message,
         }
     }
 
-    /// Whether trying again later may help.
+    /// Returns whether the lane was full, in which case a later retry may succeed.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Full(_))
@@ -46,33 +47,33 @@ impl<M> fmt::Debug for Refused<M> {
 
 impl<M> fmt::Display for Refused<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_full() { "the lane is full" } else { "the receiver has ended" })
+        f.write_str(if self.is_full() { "the lane is full" } else { "the receiver is closed" })
     }
 }
 
 impl<M> std::error::Error for Refused<M> {}
 
-/// Who sent a message.
+/// The sender of a message.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Origin {
-    /// A core, by number; also the receiver itself.
+    /// The core with this index, which may be the receiver itself.
     Shard(usize),
     /// A thread that is not a core.
     Outside,
 }
 
-/// One direction between two parties.
+/// The queue from one sender to one receiver.
 struct Lane<M> {
     queue: ArrayQueue<M>,
-    /// A sender found it full and waits for its bell.
+    /// Whether a sender found the lane full and is waiting to be woken.
     starved: AtomicBool,
 }
 
-/// Where one core receives.
+/// The receiving side of one core.
 struct Port<M> {
-    /// By sending core; the last is everybody else's.
+    /// The lanes, indexed by sending core. The last lane is shared by all threads that are not cores.
     lanes: Vec<Lane<M>>,
-    /// Set when the core joins.
+    /// The handle that wakes the core. It is set when the core joins.
     bell: OnceLock<Arc<Bell>>,
     closed: AtomicBool,
 }
@@ -88,7 +89,7 @@ impl<M> Shared<M> {
             return Err(Refused::Closed(message));
         }
         port.lanes[origin].queue.push(message).map_err(Refused::Full)?;
-        // Before the core has joined there is no bell; it looks at its lanes after it has set it.
+        // A core that has not joined yet has no `Bell`. It checks its lanes after setting one, so no message is missed.
         std::sync::atomic::fence(Ordering::SeqCst);
         if let Some(bell) = port.bell.get() {
             bell.ring();
@@ -97,20 +98,20 @@ impl<M> Shared<M> {
     }
 }
 
-/// The lanes of a machine, made before it starts; clone it into `shard_main`.
+/// The lanes between all cores of a node. Create it before starting the cores, and clone it into `shard_main`.
 pub struct Mesh<M> {
     shared: Arc<Shared<M>>,
 }
 
 impl<M: Send + 'static> Mesh<M> {
-    /// Lanes between `shards` cores, each of at most `capacity` messages.
+    /// Creates lanes between `shards` cores. Each lane holds at most `capacity` messages.
     ///
     /// # Panics
-    /// If either is zero or there are more than [`SHARDS_MAX`] shards.
+    /// Panics if `shards` or `capacity` is zero, or if `shards` exceeds [`SHARDS_MAX`].
     #[must_use]
     pub fn new(shards: usize, capacity: usize) -> Self {
         assert!((1..=SHARDS_MAX).contains(&shards), "{shards} shards");
-        assert!(capacity > 0, "a lane holds at least one message");
+        assert!(capacity > 0, "a lane must hold at least one message");
         let lane = || Lane { queue: ArrayQueue::new(capacity), starved: AtomicBool::new(false) };
         let port = || Port {
             lanes: (0..=shards).map(|_| lane()).collect(),
@@ -120,21 +121,21 @@ impl<M: Send + 'static> Mesh<M> {
         Self { shared: Arc::new(Shared { ports: (0..shards).map(|_| port()).collect() }) }
     }
 
-    /// This core's ends. What was sent to it before is waiting.
+    /// Returns the sending and receiving ends for this core. Messages sent before the call are waiting in the inbox.
     ///
     /// # Panics
-    /// If the core has joined already, or the machine has another number of shards than the mesh.
+    /// Panics if the core has already joined, or if the mesh was created for a different number of shards.
     #[must_use]
     pub fn join(&self, core: &Core) -> (Lanes<M>, Inbox<M>) {
-        assert_eq!(core.shards, self.shared.ports.len(), "mesh and machine differ in shards");
+        assert_eq!(core.shards, self.shared.ports.len(), "the mesh was created for a different number of shards");
         let joined = self.shared.ports[core.shard].bell.set(Arc::clone(core.bell()));
-        assert!(joined.is_ok(), "core {} joins once", core.shard);
+        assert!(joined.is_ok(), "core {} has already joined the mesh", core.shard);
         std::sync::atomic::fence(Ordering::SeqCst);
         let lanes = Lanes { shared: Arc::clone(&self.shared), shard: core.shard };
         (lanes, Inbox { shared: Arc::clone(&self.shared), shard: core.shard, next: 0 })
     }
 
-    /// A handle for threads that are not cores.
+    /// Returns a sending handle for threads that are not cores.
     #[must_use]
     pub fn outside(&self) -> Outside<M> {
         Outside { shared: Arc::clone(&self.shared) }
@@ -153,32 +154,32 @@ impl<M> fmt::Debug for Mesh<M> {
     }
 }
 
-/// What a core sends with. Clones on the same core share its lanes.
+/// The sending end of a core. Clones on the same core share its lanes.
 pub struct Lanes<M> {
     shared: Arc<Shared<M>>,
     shard: usize,
 }
 
 impl<M: Send + 'static> Lanes<M> {
-    /// Sends at once. Messages of this core to one receiver arrive in order.
+    /// Sends `message` without waiting. Messages from this core to one receiver arrive in order.
     ///
     /// # Errors
-    /// Hands the message back if the lane is full or the receiver has ended.
+    /// Returns the message if the lane is full or the receiver was dropped.
     ///
     /// # Panics
-    /// If there is no shard `to`.
+    /// Panics if shard `to` does not exist.
     pub fn try_send(&self, to: usize, message: M) -> Result<(), Refused<M>> {
         self.shared.push(self.shard, to, message)
     }
 
-    /// Sends when there is room; resolves when the message is in the lane. Dropped before that, the
-    /// message is dropped too. Of several waiting senders any may be first.
+    /// Waits for room and completes when the message is in the lane. If the future is dropped earlier, the message is
+    /// dropped too. Waiting senders proceed in no particular order.
     ///
     /// # Errors
-    /// Hands the message back if the receiver has ended.
+    /// Returns the message if the receiver was dropped.
     ///
     /// # Panics
-    /// If there is no shard `to`, or outside this core.
+    /// Panics if shard `to` does not exist, or if called outside this core.
     pub async fn send(&self, to: usize, message: M) -> Result<(), Refused<M>> {
         let mut unsent = match self.try_send(to, message) {
             Err(Refused::Full(message)) => message,
@@ -186,8 +187,8 @@ impl<M: Send + 'static> Lanes<M> {
         };
         let world = world::current();
         loop {
-            // Say that we wait, then look again: the receiver looks for waiting senders after it
-            // has taken messages, so one of the two sees the other.
+            // Set the flag, then retry. The receiver checks the flag after taking messages, so either the retry finds
+            // room or the receiver sees the flag.
             let rung = world.rung.listen();
             self.shared.ports[to].lanes[self.shard].starved.store(true, Ordering::SeqCst);
             match self.try_send(to, unsent) {
@@ -198,13 +199,13 @@ impl<M: Send + 'static> Lanes<M> {
         }
     }
 
-    /// This core.
+    /// Returns the index of this core.
     #[must_use]
     pub fn shard(&self) -> usize {
         self.shard
     }
 
-    /// How many cores there are.
+    /// Returns the number of cores.
     #[must_use]
     pub fn shards(&self) -> usize {
         self.shared.ports.len()
@@ -223,21 +224,21 @@ impl<M> fmt::Debug for Lanes<M> {
     }
 }
 
-/// What a core receives with. Dropping it closes every lane to this core and drops what is in them.
+/// The receiving end of a core. Dropping it closes all lanes to this core and drops their messages.
 pub struct Inbox<M> {
     shared: Arc<Shared<M>>,
     shard: usize,
-    /// The lane to look at first, so that none is always last.
+    /// The lane to check first. It rotates so that no lane is always last.
     next: usize,
 }
 
 impl<M: Send + 'static> Inbox<M> {
-    /// Waits for messages and appends what there is to `messages`: at least one, at most
-    /// [`RECEIVE_BATCH_MAX`], in order per origin. May be dropped at any time without losing one.
-    /// Receive in a task of its own: one that also sends to a full lane would wait for itself.
+    /// Waits for messages and appends them to `messages`: at least one and at most [`RECEIVE_BATCH_MAX`], in order per
+    /// origin. Dropping the future never loses a message. Receive in a dedicated task, because a task that also sends
+    /// to a full lane could deadlock.
     ///
     /// # Panics
-    /// Outside this core.
+    /// Panics if called outside this core.
     pub async fn recv_many(&mut self, messages: &mut Vec<(Origin, M)>) {
         if self.try_recv_many(messages) > 0 {
             return;
@@ -252,7 +253,7 @@ impl<M: Send + 'static> Inbox<M> {
         }
     }
 
-    /// Appends what there is now to `messages`, at most [`RECEIVE_BATCH_MAX`]; returns how many.
+    /// Appends up to [`RECEIVE_BATCH_MAX`] available messages to `messages` without waiting, and returns their number.
     pub fn try_recv_many(&mut self, messages: &mut Vec<(Origin, M)>) -> usize {
         let port = &self.shared.ports[self.shard];
         let lanes = port.lanes.len();
@@ -275,7 +276,7 @@ impl<M: Send + 'static> Inbox<M> {
         taken
     }
 
-    /// Tells the senders of a lane that there is room.
+    /// Wakes the senders that are waiting for room in a lane.
     fn wake_starved(&self, from: usize) {
         let lane = &self.shared.ports[self.shard].lanes[from];
         if lane.starved.swap(false, Ordering::SeqCst)
@@ -293,7 +294,7 @@ impl<M> Drop for Inbox<M> {
         port.closed.store(true, Ordering::SeqCst);
         for (from, lane) in port.lanes.iter().enumerate() {
             while lane.queue.pop().is_some() {}
-            // Waiting senders must learn that they wait for nothing.
+            // Wake the waiting senders so that they see that the lane is closed.
             if lane.starved.swap(false, Ordering::SeqCst)
                 && let Some(bell) = self.shared.ports.get(from).and_then(|sender| sender.bell.get())
             {
@@ -309,24 +310,24 @@ impl<M> fmt::Debug for Inbox<M> {
     }
 }
 
-/// What threads that are not cores send with; they share one lane per core and never block.
+/// The sending end for threads that are not cores. These threads share one lane per core and never block.
 pub struct Outside<M> {
     shared: Arc<Shared<M>>,
 }
 
 impl<M: Send + 'static> Outside<M> {
-    /// Sends at once. From any thread.
+    /// Sends `message` without waiting. Can be called from any thread.
     ///
     /// # Errors
-    /// Hands the message back if the lane is full or the receiver has ended.
+    /// Returns the message if the lane is full or the receiver was dropped.
     ///
     /// # Panics
-    /// If there is no shard `to`.
+    /// Panics if shard `to` does not exist.
     pub fn post(&self, to: usize, message: M) -> Result<(), Refused<M>> {
         self.shared.push(self.shared.ports.len(), to, message)
     }
 
-    /// How many cores there are.
+    /// Returns the number of cores.
     #[must_use]
     pub fn shards(&self) -> usize {
         self.shared.ports.len()

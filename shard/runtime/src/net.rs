@@ -1,5 +1,5 @@
-//! TCP: listeners, streams, and their two halves. Streams between nodes are encrypted: see [`Stream::secure`].
-//! Clients may ask for that too: see [`Stream::accept_tls`].
+//! TCP listeners, streams and stream halves. Streams between nodes are encrypted with [`Stream::secure`]. Clients may
+//! also request encryption; see [`Stream::accept_tls`].
 
 mod identity;
 mod secure;
@@ -19,24 +19,24 @@ pub use identity::{NodeIdentity, PeerKey};
 pub use secure::Peers;
 pub use std::net::Shutdown;
 
-/// Most parts handed to the kernel in one call; it takes 1024, and each is looked at again on a
-/// partial send.
+/// Maximum number of buffers passed to the kernel in one call. The kernel accepts 1024, but each buffer is processed
+/// again after a partial send.
 const PARTS_MAX: usize = 64;
 
-/// How to listen.
+/// Options of a listener.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ListenOptions {
-    /// Let every core listen on one address (`SO_REUSEPORT`); the kernel spreads the connections.
-    /// Without it a second listener on the address is refused.
+    /// Allows every core to listen on the same address (`SO_REUSEPORT`), with the kernel distributing the connections.
+    /// Without it, a second listener on the address is rejected.
     pub reuse_port: bool,
-    /// Connections that may wait to be accepted.
+    /// Maximum number of connections that may wait to be accepted.
     pub backlog: u32,
     /// Options of every accepted stream.
     pub stream: StreamOptions,
 }
 
 impl Default for ListenOptions {
-    /// A port of one's own, 1024 waiting.
+    /// Returns options for an exclusive port with a backlog of 1024.
     fn default() -> Self {
         Self { reuse_port: false, backlog: BACKLOG_DEFAULT, stream: StreamOptions::default() }
     }
@@ -45,54 +45,56 @@ impl Default for ListenOptions {
 /// Options of a stream.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct StreamOptions {
-    /// Send small segments at once (`TCP_NODELAY`).
+    /// Sends small segments immediately (`TCP_NODELAY`).
     pub nodelay: bool,
-    /// Size of the kernel's send buffer in bytes, which it doubles; it adapts by itself if `None`.
+    /// Size of the kernel's send buffer in bytes. The kernel doubles the value. With `None`, it tunes the size
+    /// automatically.
     pub send_buffer: Option<usize>,
-    /// Size of the kernel's receive buffer in bytes, which it doubles; see `send_buffer`.
+    /// Size of the kernel's receive buffer in bytes. The kernel doubles the value; see `send_buffer`.
     pub receive_buffer: Option<usize>,
 }
 
 impl Default for StreamOptions {
-    /// No delay, sizes left to the kernel.
+    /// Returns options with `TCP_NODELAY` set and buffer sizes chosen by the kernel.
     fn default() -> Self {
         Self { nodelay: true, send_buffer: None, receive_buffer: None }
     }
 }
 
-/// Accepts connections on one core.
+/// A TCP listener that accepts connections on one core.
 pub struct Listener {
     body: body::Listener,
     options: ListenOptions,
 }
 
 impl Listener {
-    /// Listens on `address`; port 0 takes a free one.
+    /// Listens on `address`. Port 0 selects a free port.
     ///
     /// # Errors
-    /// `AddressInUse`, `PermissionDenied` (ports below 1024), `AddressNotAvailable` …
+    /// Returns `AddressInUse`, `PermissionDenied` (ports below 1024), `AddressNotAvailable` or another I/O error.
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub fn bind(address: SocketAddr, options: ListenOptions) -> Result<Self, IoError> {
         let body = body::Listener::bind(address, &options)
             .map_err(|error| on_address("listen on", address, &error))?;
         Ok(Self { body, options })
     }
 
-    /// The address it listens on, with its real port.
+    /// Returns the listening address, with the port that was actually bound.
     ///
     /// # Errors
-    /// If the system does not say.
+    /// Fails if the operating system cannot report the address.
     pub fn local_addr(&self) -> Result<SocketAddr, IoError> {
-        self.body.local_addr().map_err(|error| IoError::new("ask for the address", None, error))
+        self.body.local_addr().map_err(|error| IoError::new("get the local address", None, error))
     }
 
-    /// The next connection. May be dropped at any time without losing one; one caller at a time.
+    /// Accepts the next connection. Dropping the future never loses a connection. Only one task may call this at a
+    /// time.
     ///
     /// # Errors
-    /// `TooManyFiles` and its like: wait before trying again. `ConnectionReset`: the peer was gone
-    /// before its turn, try again at once. The listener goes on listening.
+    /// After `TooManyFiles` or a similar error, wait before retrying. `ConnectionReset` means that the peer
+    /// disconnected before it was accepted, so retry immediately. The listener remains usable.
     pub async fn accept(&self) -> Result<Stream, IoError> {
         let fail = |error| IoError::new("accept a connection", None, error);
         let body = self.body.accept().await.map_err(fail)?;
@@ -107,20 +109,20 @@ impl fmt::Debug for Listener {
     }
 }
 
-/// Which end of a connection this is.
+/// The role of this end of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Side {
-    /// It has connected.
+    /// This end initiated the connection.
     Client,
-    /// It was accepted.
+    /// This end accepted the connection.
     Server,
 }
 
-/// What carries the bytes of a stream. Halves share it.
+/// The transport of a stream, shared by its two halves.
 #[derive(Clone)]
 enum Socket {
     Plain(body::Stream),
-    /// Plain, with its first byte taken from the socket. The next read returns that byte.
+    /// A plaintext socket whose first byte was already read. The next read returns that byte.
     Peeked(body::Stream, Cell<Option<u8>>),
     Secure(Rc<secure::Socket>),
 }
@@ -161,21 +163,21 @@ impl Socket {
     }
 }
 
-/// A connection. Closed when it, or both its halves, are dropped.
+/// A TCP connection. It is closed when the stream, or both of its halves, are dropped.
 pub struct Stream {
     socket: Socket,
     side: Side,
 }
 
 impl Stream {
-    /// Connects.
+    /// Connects to `address`.
     ///
     /// # Errors
-    /// `ConnectionRefused`, `TimedOut` (after the kernel's minutes; use
-    /// [`timeout`](crate::time::timeout) for less) …
+    /// Returns `ConnectionRefused`, `TimedOut` or another I/O error. The kernel times out only after minutes; use
+    /// [`timeout`](crate::time::timeout) for a shorter limit.
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub async fn connect(address: SocketAddr, options: StreamOptions) -> Result<Self, IoError> {
         let fail = |error: io::Error| on_address("connect to", address, &error);
         let body = body::Stream::connect(address).await.map_err(fail)?;
@@ -183,78 +185,78 @@ impl Stream {
         Ok(Self { socket: Socket::Plain(body), side: Side::Client })
     }
 
-    /// Reads what there is into `bytes`, waiting for at least one byte; 0 is the end of the stream
-    /// (or an empty `bytes`). May be dropped at any time without losing a byte.
+    /// Waits for at least one byte and reads the available data into `bytes`. Returns 0 at the end of the stream or if
+    /// `bytes` is empty. Dropping the future never loses data.
     ///
     /// # Errors
-    /// If the connection broke.
+    /// Fails if the connection is broken.
     pub async fn read(&mut self, bytes: &mut [u8]) -> Result<usize, IoError> {
         read(&self.socket, bytes).await
     }
 
-    /// Reads until `bytes` is full. Dropped midway, what was read is lost.
+    /// Reads until `bytes` is full. If the future is dropped midway, the bytes read so far are lost.
     ///
     /// # Errors
-    /// `UnexpectedEnd` if the stream ends before, or the connection broke.
+    /// Returns `UnexpectedEnd` if the stream ends first. Also fails if the connection is broken.
     pub async fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), IoError> {
         read_exact(&self.socket, bytes).await
     }
 
-    /// Writes all of `bytes`; resolves when the kernel has taken them. Dropped midway, an unknown
-    /// part was sent: only closing is sensible then.
+    /// Writes all of `bytes` and completes when the kernel has accepted them. If the future is dropped midway, an
+    /// unknown part was sent, and the stream should be closed.
     ///
     /// # Errors
-    /// If the connection broke; an unknown part was sent.
+    /// Fails if the connection is broken. An unknown part of the data was then sent.
     pub async fn write_all(&mut self, bytes: &[u8]) -> Result<(), IoError> {
         write_all(&self.socket, &[bytes]).await
     }
 
-    /// Writes all of `parts`, one after the other, without copying them together; see
-    /// [`write_all`](Self::write_all).
+    /// Writes all of `parts` in order, without copying them into one buffer; see [`write_all`](Self::write_all).
     ///
     /// # Errors
-    /// If the connection broke; an unknown part was sent.
+    /// Fails if the connection is broken. An unknown part of the data was then sent.
     pub async fn write_all_parts(&mut self, parts: &[&[u8]]) -> Result<(), IoError> {
         write_all(&self.socket, parts).await
     }
 
-    /// Parts it in two that may be used by two tasks at once.
+    /// Splits the stream into a read half and a write half, which two tasks can use concurrently.
     #[must_use]
     pub fn split(self) -> (ReadHalf, WriteHalf) {
         (ReadHalf { socket: self.socket.clone() }, WriteHalf { socket: self.socket })
     }
 
-    /// Ends a direction: the peer reads the end of the stream, or our reader does. A peer of an encrypted stream reads an
-    /// error (`UnexpectedEnd`) if the stream is dropped without this, because an attacker could have cut it too.
+    /// Shuts down the given direction, so that the peer or the local reader sees the end of the stream. If an encrypted
+    /// stream is dropped without this call, the peer reads `UnexpectedEnd`, because an attacker could also have
+    /// truncated the stream.
     ///
     /// # Errors
-    /// If the connection is gone already.
+    /// Fails if the connection is already closed.
     pub fn shutdown(&self, how: Shutdown) -> Result<(), IoError> {
         self.socket.shutdown(how)
     }
 
-    /// The peer's address.
+    /// Returns the address of the peer.
     ///
     /// # Errors
-    /// If the connection is gone.
+    /// Fails if the connection is closed.
     pub fn peer_addr(&self) -> Result<SocketAddr, IoError> {
         let peer = match &self.socket {
             Socket::Plain(socket) | Socket::Peeked(socket, _) => socket.peer_addr(),
             Socket::Secure(socket) => socket.peer_addr(),
         };
-        peer.map_err(|error| IoError::new("ask for the peer", None, error))
+        peer.map_err(|error| IoError::new("get the peer address", None, error))
     }
 
-    /// Our address.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// If the connection is gone.
+    /// Fails if the connection is closed.
     pub fn local_addr(&self) -> Result<SocketAddr, IoError> {
         let local = match &self.socket {
             Socket::Plain(socket) | Socket::Peeked(socket, _) => socket.local_addr(),
             Socket::Secure(socket) => socket.local_addr(),
         };
-        local.map_err(|error| IoError::new("ask for the address", None, error))
+        local.map_err(|error| IoError::new("get the local address", None, error))
     }
 }
 
@@ -264,7 +266,7 @@ impl fmt::Debug for Stream {
     }
 }
 
-/// The half that reads.
+/// The read half of a stream.
 pub struct ReadHalf {
     socket: Socket,
 }
@@ -273,7 +275,7 @@ impl ReadHalf {
     /// See [`Stream::read`].
     ///
     /// # Errors
-    /// If the connection broke.
+    /// Fails if the connection is broken.
     pub async fn read(&mut self, bytes: &mut [u8]) -> Result<usize, IoError> {
         read(&self.socket, bytes).await
     }
@@ -281,7 +283,7 @@ impl ReadHalf {
     /// See [`Stream::read_exact`].
     ///
     /// # Errors
-    /// `UnexpectedEnd` if the stream ends before, or the connection broke.
+    /// Returns `UnexpectedEnd` if the stream ends first. Also fails if the connection is broken.
     pub async fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), IoError> {
         read_exact(&self.socket, bytes).await
     }
@@ -293,18 +295,18 @@ impl fmt::Debug for ReadHalf {
     }
 }
 
-/// The half that writes.
+/// The write half of a stream.
 pub struct WriteHalf {
     socket: Socket,
 }
 
 impl WriteHalf {
-    /// Writes what there is room for of `parts`, one after the other, waiting for room for at least
-    /// one byte; returns how many bytes were taken. May be dropped at any time: nothing was sent then. If the stream is
-    /// encrypted, the next write after that must begin with the same bytes.
+    /// Waits for room for at least one byte, writes as much of `parts` as fits, and returns the number of bytes
+    /// written. The future may be dropped at any time, in which case nothing was sent. On an encrypted stream, the next
+    /// write must then start with the same bytes.
     ///
     /// # Errors
-    /// If the connection broke.
+    /// Fails if the connection is broken.
     pub async fn write_some(&mut self, parts: &[IoSlice<'_>]) -> Result<usize, IoError> {
         poll_fn(|context| self.socket.poll_write(context, parts))
             .await
@@ -314,7 +316,7 @@ impl WriteHalf {
     /// See [`Stream::write_all`].
     ///
     /// # Errors
-    /// If the connection broke; an unknown part was sent.
+    /// Fails if the connection is broken. An unknown part of the data was then sent.
     pub async fn write_all(&mut self, bytes: &[u8]) -> Result<(), IoError> {
         write_all(&self.socket, &[bytes]).await
     }
@@ -322,15 +324,15 @@ impl WriteHalf {
     /// See [`Stream::write_all_parts`].
     ///
     /// # Errors
-    /// If the connection broke; an unknown part was sent.
+    /// Fails if the connection is broken. An unknown part of the data was then sent.
     pub async fn write_all_parts(&mut self, parts: &[&[u8]]) -> Result<(), IoError> {
         write_all(&self.socket, parts).await
     }
 
-    /// Ends a direction of the whole stream; see [`Stream::shutdown`].
+    /// Shuts down a direction of the whole stream; see [`Stream::shutdown`].
     ///
     /// # Errors
-    /// If the connection is gone already.
+    /// Fails if the connection is already closed.
     pub fn shutdown(&self, how: Shutdown) -> Result<(), IoError> {
         self.socket.shutdown(how)
     }
@@ -370,7 +372,7 @@ async fn write_all(socket: &Socket, parts: &[&[u8]]) -> Result<(), IoError> {
             *slice = IoSlice::new(part);
         }
         let mut rest = &mut slices[..window.len()];
-        // Skips empty parts: sending nothing would look like a socket that takes nothing.
+        // Skip empty parts, because a zero-byte send would be mistaken for a socket that accepts no data.
         IoSlice::advance_slices(&mut rest, 0);
         while !rest.is_empty() {
             let sent = poll_fn(|context| socket.poll_write(context, rest)).await.map_err(fail)?;
@@ -383,7 +385,7 @@ async fn write_all(socket: &Socket, parts: &[&[u8]]) -> Result<(), IoError> {
     Ok(())
 }
 
-/// An error that names the address.
+/// Creates an error whose message includes `address`.
 fn on_address(operation: &'static str, address: SocketAddr, error: &io::Error) -> IoError {
     let kind = IoError::new(operation, None, io::Error::from(error.kind())).kind();
     IoError::with_kind(kind, operation, None, &format!("{address}: {error}"))

@@ -1,4 +1,4 @@
-//! Facts about this machine that `pyralog doctor` shows and that [`start`](crate::start) needs.
+//! Facts about this host that `pyralog doctor` shows and that [`start`](crate::start) needs.
 
 use crate::limits::RINGS_PER_CORE;
 use io_uring::{IoUring, Probe, opcode};
@@ -10,11 +10,11 @@ use std::io;
 pub struct Kernel {
     /// Release, as `uname -r` prints it.
     pub release: String,
-    /// Machine, as `uname -m` prints it.
+    /// Hardware architecture, as `uname -m` prints it.
     pub machine: String,
 }
 
-/// The kernel's name and version.
+/// Returns the release and architecture of the running kernel.
 #[must_use]
 pub fn kernel() -> Kernel {
     let uname = rustix::system::uname();
@@ -24,25 +24,26 @@ pub fn kernel() -> Kernel {
     }
 }
 
-/// What the kernel's `io_uring` can do.
+/// The `io_uring` features that the kernel supports.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct UringFeatures {
-    /// Names of the operations that a core needs and that are missing; empty if all is well.
+    /// Names of the operations that a core needs but the kernel lacks. Empty if all are supported.
     pub operations_missing: Vec<&'static str>,
-    /// Completions are never dropped (5.5).
+    /// Whether completions are never dropped (Linux 5.5).
     pub no_drop: bool,
-    /// Sockets are polled inside the kernel rather than by a worker (5.7).
+    /// Whether sockets are polled inside the kernel rather than by a worker (Linux 5.7).
     pub fast_poll: bool,
-    /// Workers belong to the process (5.12). Before that they see no `/proc/self`, and a data file cannot be opened.
+    /// Whether workers are threads of the process (Linux 5.12). Older workers cannot see `/proc/self`, so a data file
+    /// cannot be opened.
     pub native_workers: bool,
 }
 
 impl UringFeatures {
-    /// Why a core cannot run on this kernel; `None` if it can.
+    /// Returns the reason why a core cannot run on this kernel, or `None` if it can.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
         let missing = if self.operations_missing.is_empty() {
-            "threads that open files as the process does".to_owned()
+            "native worker threads".to_owned()
         } else {
             self.operations_missing.join(", ")
         };
@@ -53,10 +54,10 @@ impl UringFeatures {
     }
 }
 
-/// The first kernel that the server runs on.
+/// The oldest kernel version that the server supports.
 pub const KERNEL_NEEDED: &str = "5.12";
 
-/// The operations that glommio refuses to run without: with `exit(1)`, which is why we look first.
+/// The operations that glommio requires. It calls `exit(1)` if one is missing, so the runtime checks them first.
 const NEEDED: [(&str, u8); 23] = [
     ("NOP", opcode::Nop::CODE),
     ("READV", opcode::Readv::CODE),
@@ -83,11 +84,11 @@ const NEEDED: [(&str, u8); 23] = [
     ("RECV", opcode::Recv::CODE),
 ];
 
-/// Asks the kernel.
+/// Queries the kernel for its `io_uring` features.
 ///
 /// # Errors
-/// If a ring cannot be made at all: no `io_uring` in the kernel, or it is switched off
-/// (`kernel.io_uring_disabled`, a container's seccomp profile).
+/// Fails if no ring can be created, because the kernel lacks `io_uring` or it is disabled (by
+/// `kernel.io_uring_disabled` or a container's seccomp profile).
 pub fn io_uring_features() -> std::io::Result<UringFeatures> {
     let ring = IoUring::new(8)?;
     let mut probe = Probe::new();
@@ -103,19 +104,19 @@ pub fn io_uring_features() -> std::io::Result<UringFeatures> {
     })
 }
 
-/// An error text if no core could run on this kernel.
+/// Returns an error message if cores cannot run on this kernel.
 pub(crate) fn require_io_uring() -> Result<(), String> {
     let features = io_uring_features().map_err(|error| explain_no_ring(&error))?;
     match features.problem() {
-        Some(problem) => Err(format!("{problem}; this is {}", kernel().release)),
+        Some(problem) => Err(format!("{problem}; the running kernel is {}", kernel().release)),
         None => Ok(()),
     }
 }
 
-/// Explains an `error` of [`io_uring_features`]: what forbids `io_uring`, and what to change.
+/// Explains an `error` of [`io_uring_features`]: the reason why `io_uring` is unavailable, and the remedy.
 #[must_use]
 pub fn explain_no_ring(error: &io::Error) -> String {
-    // A system without these files has neither the switch nor the filter.
+    // A system without these files has neither the sysctl nor a seccomp filter.
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     let status = read("/proc/self/status");
     let is_filtered =
@@ -123,64 +124,67 @@ pub fn explain_no_ring(error: &io::Error) -> String {
     way_out(error, read("/proc/sys/kernel/io_uring_disabled").trim(), is_filtered)
 }
 
-/// See [`explain_no_ring`]: `disabled` is the text of the kernel's switch, empty if it has none.
+/// Implements [`explain_no_ring`]. `disabled` is the value of `kernel.io_uring_disabled`, or empty if the kernel lacks
+/// that setting.
 fn way_out(error: &io::Error, disabled: &str, is_filtered: bool) -> String {
     let is_refused =
         matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported);
     if is_refused && !matches!(disabled, "" | "0") {
         return format!(
-            "{error}: kernel.io_uring_disabled is {disabled}; switch io_uring on with `sysctl -w \
+            "{error}: kernel.io_uring_disabled is {disabled}; enable io_uring with `sysctl -w \
              kernel.io_uring_disabled=0`"
         );
     }
     if is_refused && is_filtered {
         return format!(
-            "{error}: a seccomp filter forbids io_uring, as the default profile of Docker does; start the container \
-             with `--security-opt seccomp=FILE`, where FILE is tools/install/seccomp.json of the sources (under \
-             systemd, look at SystemCallFilter=)"
+            "{error}: a seccomp filter blocks io_uring, as Docker's default profile does; start \
+             the container with `--security-opt seccomp=FILE`, where FILE is \
+             tools/install/seccomp.json in the source tree (under systemd, check \
+             SystemCallFilter=)"
         );
     }
     match error.kind() {
         io::ErrorKind::OutOfMemory => {
-            format!("{error}: raise the limit of locked memory with `ulimit -l` or LimitMEMLOCK=")
+            format!("{error}: raise the locked memory limit with `ulimit -l` or LimitMEMLOCK=")
         }
         io::ErrorKind::Unsupported => {
             format!(
-                "{error}: this kernel has no io_uring; Linux {KERNEL_NEEDED} or later has, unless built without"
+                "{error}: this kernel has no io_uring; use Linux {KERNEL_NEEDED} or later, built with io_uring"
             )
         }
         _ => error.to_string(),
     }
 }
 
-/// A limit of the process; `None` is unlimited.
+/// A resource limit of the process. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ProcessLimit {
-    /// In force now.
+    /// The limit currently in effect.
     pub soft: Option<u64>,
-    /// How far the process may raise it by itself.
+    /// The maximum to which the process may raise the soft limit.
     pub hard: Option<u64>,
 }
 
-/// Most memory the process may lock, in bytes.
+/// Returns the locked memory limit of the process, in bytes.
 #[must_use]
 pub fn memlock_limit() -> ProcessLimit {
     process_limit(Resource::Memlock)
 }
 
-/// Locked memory in bytes that `shards` cores need to register buffers of `buffer_bytes` each with the kernel.
+/// Returns the locked memory in bytes that `shards` cores need to register `buffer_bytes` of buffers each with the
+/// kernel.
 #[must_use]
 pub fn memlock_needed(buffer_bytes: usize, shards: usize) -> u64 {
     (buffer_bytes as u64).saturating_mul(shards as u64).saturating_mul(RINGS_PER_CORE)
 }
 
-/// Largest file the process may write, in bytes.
+/// Returns the file size limit of the process, in bytes.
 #[must_use]
 pub fn file_size_limit() -> ProcessLimit {
     process_limit(Resource::Fsize)
 }
 
-/// Most descriptors the process may have open.
+/// Returns the limit on the number of open file descriptors of the process.
 #[must_use]
 pub fn open_files_limit() -> ProcessLimit {
     process_limit(Resource::Nofile)
@@ -191,7 +195,8 @@ fn process_limit(resource: Resource) -> ProcessLimit {
     ProcessLimit { soft: limit.current, hard: limit.maximum }
 }
 
-/// The cpus the process may use, ascending. Empty if the system does not say.
+/// Returns the CPUs that the process may use, in ascending order, or an empty list if the operating system does not
+/// report them.
 #[must_use]
 pub fn cpus() -> Vec<usize> {
     let ids = core_affinity::get_core_ids().unwrap_or_default();

@@ -1,46 +1,46 @@
-//! Randomness: streams that repeat from a seed, and entropy.
+//! Random numbers: reproducible streams derived from a seed, and entropy.
 //!
-//! A stream depends on the machine's seed, the shard and a name, and on nothing else: two runs with
-//! one seed draw the same numbers, and a new consumer does not shift those of another.
+//! A stream depends only on the node's seed, the shard and a name. Two runs with the same seed produce the same
+//! numbers, and adding a consumer does not change the numbers of other consumers.
 
 use crate::{sim, world};
 
-/// A pseudo-random stream. Not for secrets.
+/// A pseudo-random stream. It is not cryptographically secure.
 #[derive(Clone, Debug)]
 pub struct Rng {
     generator: fastrand::Rng,
 }
 
 impl Rng {
-    /// A stream from a seed of the caller's.
+    /// Creates a stream from `seed`.
     #[must_use]
     pub fn with_seed(seed: u64) -> Self {
         Self { generator: fastrand::Rng::with_seed(seed) }
     }
 
-    /// The next number, uniform over all of `u64`.
+    /// Returns the next number, uniformly distributed over all of `u64`.
     pub fn next_u64(&mut self) -> u64 {
         self.generator.u64(..)
     }
 
-    /// A number uniform in `0..bound`.
+    /// Returns a number that is uniformly distributed in `0..bound`.
     ///
     /// # Panics
-    /// If `bound` is zero.
+    /// Panics if `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "nothing lies below zero");
+        assert!(bound > 0, "the bound must be greater than zero");
         self.generator.u64(..bound)
     }
 
-    /// Fills `bytes`.
+    /// Fills `bytes` with random bytes.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         self.generator.fill(bytes);
     }
 }
 
-/// The stream called `name` of this core. Asking twice gives the same numbers twice.
+/// Returns this core's stream named `name`. Two calls with the same name return streams with the same numbers.
 ///
-/// On a thread that is not a core the machine's part of the seed is entropy.
+/// On a thread that is not a core, entropy replaces the node's seed.
 #[must_use]
 pub fn stream(name: &str) -> Rng {
     let (seed, shard) = world::try_current()
@@ -52,10 +52,10 @@ pub fn stream(name: &str) -> Rng {
     Rng::with_seed(state)
 }
 
-/// A number nobody can guess or repeat: for ids and generations that must never meet their like.
+/// Returns an unpredictable random number, for ids and generations that must be unique.
 ///
 /// # Panics
-/// If the operating system gives no randomness; nothing unique can be made then.
+/// Panics if the operating system provides no randomness, because no unique value can be generated then.
 #[must_use]
 pub fn entropy_u64() -> u64 {
     if let Some(number) = sim::entropy() {
@@ -64,13 +64,13 @@ pub fn entropy_u64() -> u64 {
     getrandom::u64().expect("getrandom works on every kernel that has io_uring")
 }
 
-/// Sixteen such bytes: a salt, or a nonce.
+/// Returns 16 unpredictable random bytes, for a salt or a nonce.
 #[must_use]
 pub fn entropy_bytes() -> [u8; 16] {
     (u128::from(entropy_u64()) << 64 | u128::from(entropy_u64())).to_le_bytes()
 }
 
-/// The finaliser of splitmix64: a bijection whose output bits depend on all input bits.
+/// Applies the splitmix64 finalizer, a bijection in which every output bit depends on all input bits.
 pub(crate) const fn mix(value: u64) -> u64 {
     let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,10 +1,10 @@
-//! The simulated world: many nodes with several cores each, in one thread, from one seed.
+//! Deterministic simulation of many nodes with several cores each, in one thread and from one seed.
 //!
-//! The second body of this crate. Code that runs on cores, opens files and talks over sockets runs here unchanged:
-//! every entry point of the crate looks up the world of its thread, and inside a [`Simulation`] finds this one. Time is
-//! virtual and jumps to the next thing that happens, so an idle hour costs nothing. Which of the runnable tasks is next,
-//! how long a write takes, which sectors survive a loss of power: all is drawn from the seed, and everything that
-//! happens goes into one hash, so two runs with one seed can be compared.
+//! This is the second backend of the crate. Code that runs on cores and uses files and sockets runs here unchanged:
+//! every entry point looks up the context of its thread, and inside a [`Simulation`] that context is simulated. Time is
+//! virtual and jumps to the next event, so an idle hour costs nothing. The seed determines which runnable task runs
+//! next, how long a write takes, and which sectors survive a power failure. All events are fed into one hash, so two
+//! runs with the same seed can be compared.
 //!
 //! ```
 //! use pyralog_runtime::{MachineConfig, sim::Simulation, time};
@@ -17,15 +17,15 @@
 //! assert!(world.now() >= Duration::from_secs(3600));
 //! ```
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `universe` | everything of one simulation: time, tasks, what is due, nodes |
-//! | `body` | what the public types of this crate wrap: core, task, timer, file, socket |
-//! | `simulation` | what tests hold: nodes, faults, time |
-//! | `files` | the calls on names and whole files |
-//! | `disk` | a disk that tears, rots and forgets what was not synced |
-//! | `net` | connections that are late, break, and lose their other end |
-//! | `faults`, `trace` | the names of what goes wrong, and of what happened |
+//! | `universe` | the state of one simulation: time, tasks, scheduled events, nodes |
+//! | `body` | the types that this crate's public types wrap: core, task, timer, file, socket |
+//! | `simulation` | the interface for tests: nodes, faults, time |
+//! | `files` | operations on paths and whole files |
+//! | `disk` | a disk with torn writes, bit rot and loss of unsynced data |
+//! | `net` | connections with delays, resets and lost peers |
+//! | `faults`, `trace` | the types that describe faults and trace events |
 
 mod body;
 mod disk;

@@ -1,8 +1,7 @@
-//! Tasks of a core, their classes, and what a panic in one of them costs.
+//! The tasks of a core, their latency classes, and panic handling.
 //!
-//! A panic ends the task it happened in and nothing else, except in a durable task
-//! ([`spawn_durable`]), whose state on disk would then be unknown to a process that goes on: there
-//! it ends the process.
+//! A panic ends only the task in which it occurs. The exception is a durable task ([`spawn_durable`]): its panic aborts
+//! the process, which could not safely continue with unknown state on disk.
 
 use crate::channel::oneshot;
 use crate::world::{self, World};
@@ -16,19 +15,19 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 
-/// Latency class of a task: which queue of the core it waits in.
+/// The latency class of a task, which selects its queue on the core.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub enum Class {
-    /// Clients wait for it: append, read, admin.
+    /// Work that clients wait for: appends, reads and admin requests.
     #[default]
     Foreground,
-    /// Other nodes wait for it.
+    /// Work that other nodes wait for.
     Replication,
-    /// Nobody waits for it; it gives way to the others.
+    /// Work that no request waits for. It yields to the other classes.
     Background,
 }
 
-/// A task ended without a value: it panicked, or its core ended first.
+/// The error of a task that ended without a value, because it panicked or its core shut down first.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Panicked {
     message: String,
@@ -36,20 +35,20 @@ pub struct Panicked {
 }
 
 impl Panicked {
-    /// What the panic said; for a cancelled task, that it was.
+    /// Returns the panic message, or the reason for the cancellation.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// Whether there was no panic: the core ended before the task did.
+    /// Returns whether the task did not panic but was cancelled because its core shut down.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.cancelled
     }
 
     pub(crate) fn cancelled() -> Self {
-        Self { message: "the core ended first".to_owned(), cancelled: true }
+        Self { message: "the core shut down first".to_owned(), cancelled: true }
     }
 
     pub(crate) fn from_payload(payload: Box<dyn Any + Send>) -> Self {
@@ -58,11 +57,11 @@ impl Panicked {
         } else if let Some(text) = payload.downcast_ref::<String>() {
             text.clone()
         } else {
-            "a panic without text".to_owned()
+            "a panic without a message".to_owned()
         };
-        // A payload may panic when it is dropped; that one is not worth a core either.
+        // Dropping a payload may panic too, and that panic must not end the core either.
         if catch_unwind(AssertUnwindSafe(move || drop(payload))).is_err() {
-            tracing::error!("the payload of a panic panicked when it was dropped");
+            tracing::error!("dropping a panic payload caused another panic");
         }
         Self { message, cancelled: false }
     }
@@ -77,8 +76,8 @@ impl fmt::Display for Panicked {
 
 impl std::error::Error for Panicked {}
 
-/// A spawned task: await it for its value, or [`detach`](Task::detach) it. Dropping it cancels the
-/// task at its current `await`; awaiting it and dropping that future does the same.
+/// A spawned task. Await it for its value, or [`detach`](Task::detach) it. Dropping it, or a future that awaits it,
+/// cancels the task at its current `await`.
 #[must_use = "dropping a task cancels it: await, hold or detach it"]
 pub struct Task<T> {
     outcome: Rc<Outcome<T>>,
@@ -87,7 +86,7 @@ pub struct Task<T> {
     detached: bool,
 }
 
-/// Where a task leaves its value.
+/// The shared slot for the result of a task.
 struct Outcome<T> {
     value: RefCell<Progress<T>>,
     awaiter: RefCell<Option<Waker>>,
@@ -120,12 +119,12 @@ impl<T> Outcome<T> {
 }
 
 impl<T> Task<T> {
-    /// Lets the task run on without anyone waiting for it; its core's end still cancels it.
+    /// Lets the task continue without a handle. It is still cancelled when its core shuts down.
     pub fn detach(mut self) {
         self.detached = true;
     }
 
-    /// Whether the task has ended.
+    /// Returns whether the task has ended.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         !matches!(&*self.outcome.value.borrow(), Progress::Running)
@@ -150,7 +149,7 @@ impl<T> Drop for Task<T> {
             && !self.is_finished()
             && let Some(world) = self.world.upgrade()
         {
-            // Dropping the handle cancels; the future is dropped when the core next runs the task.
+            // Dropping the handle cancels the task. Its future is dropped when the core next schedules it.
             drop(world.tasks.remove(self.number));
         }
     }
@@ -162,15 +161,15 @@ impl<T> fmt::Debug for Task<T> {
     }
 }
 
-/// A future without its type.
+/// A type-erased future.
 type Boxed<T> = Pin<Box<dyn Future<Output = T>>>;
 
-/// What a blocking call returns, without its type.
+/// The type-erased result of a blocking call.
 type AnyValue = Box<dyn Any + Send>;
 
-/// A future in its containment. Invariant: `future` is `None` once the outcome is set.
+/// A wrapper that catches the panics of a task's future. Invariant: `future` is `None` once the outcome is set.
 struct Contained<T> {
-    /// Without its type, so that the executor's code is compiled for each type of value and not for each future.
+    /// The future, type-erased so that the executor's code is compiled once per output type instead of once per future.
     future: Option<Boxed<T>>,
     outcome: Rc<Outcome<T>>,
     world: Rc<World>,
@@ -180,7 +179,7 @@ struct Contained<T> {
 }
 
 impl<T> Contained<T> {
-    /// Drops the future where a panic of a destructor can be caught: glommio would abort.
+    /// Drops the future and catches a panic in its destructor, on which glommio would abort.
     fn discard(&mut self) -> Result<(), Panicked> {
         let future = self.future.take();
         catch_unwind(AssertUnwindSafe(move || drop(future))).map_err(Panicked::from_payload)
@@ -247,8 +246,8 @@ impl<T> Drop for Contained<T> {
     }
 }
 
-/// Ends the process because of a panic where going on would be worse. Returns only in a simulation, where the node's
-/// process ends when the running task gives way.
+/// Aborts the process after a panic that makes it unsafe to continue. Returns only in a simulation, where the node
+/// crashes when the running task yields.
 fn abort(name: &'static str, panicked: &Panicked) {
     if sim::aborts(Some(name), panicked.message()) {
         return;
@@ -281,11 +280,11 @@ fn spawn_contained<T: 'static>(
     Task { outcome, world: Rc::downgrade(&world), number, detached: false }
 }
 
-/// Starts `future` as a task of this core, in the class of the running task. It is queued, never
-/// run inside this call.
+/// Spawns `future` as a task on this core, in the class of the running task. The task is queued and never runs inside
+/// this call.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub fn spawn<F>(future: F) -> Task<F::Output>
 where
     F: Future + 'static,
@@ -293,10 +292,10 @@ where
     spawn_contained(None, None, Box::pin(future))
 }
 
-/// Starts `future` as a task of this core in `class`.
+/// Spawns `future` as a task on this core, in `class`.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub fn spawn_into<F>(class: Class, future: F) -> Task<F::Output>
 where
     F: Future + 'static,
@@ -304,12 +303,12 @@ where
     spawn_contained(Some(class), None, Box::pin(future))
 }
 
-/// Starts a task that owns durable state, in the class of the running task: a panic in it writes
-/// `name` and the message to the log and to standard error and aborts the process. What was
-/// acknowledged is on disk by then, so the process can be started again.
+/// Spawns a task that owns durable state, in the class of the running task. If the task panics, `name` and the message
+/// are logged and written to standard error, and the process aborts. All acknowledged data is on disk at that point, so
+/// the process can be restarted.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub fn spawn_durable<F>(name: &'static str, future: F) -> Task<F::Output>
 where
     F: Future + 'static,
@@ -317,14 +316,13 @@ where
     spawn_contained(None, Some(name), Box::pin(future))
 }
 
-/// Gives way to every other runnable task *and to the reactor*: I/O and timers that are due are
-/// seen before this resolves.
+/// Yields to all other runnable tasks *and to the reactor*, so completed I/O and due timers are processed before this
+/// returns.
 ///
-/// A background task gives way for longer while other classes have work, see
-/// [`limits::BACKGROUND_REST_FACTOR`].
+/// A background task yields for longer while other classes have work; see [`limits::BACKGROUND_REST_FACTOR`].
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn yield_now() {
     let world = world::current();
     let background = world.class.get() == Class::Background;
@@ -333,8 +331,8 @@ pub async fn yield_now() {
     loop {
         let before = world.runs_of_others.get();
         body::yield_to_reactor().await;
-        // The queues' own shares do not do this: a task that waits for the reactor leaves its queue,
-        // and a queue that was empty starts again with a clean account.
+        // Queue shares cannot provide this throttling: a task that waits for the reactor leaves its queue, and the
+        // accounting of an empty queue is reset.
         let others_ran = world.runs_of_others.get() != before;
         if !background || !others_ran || time::now().since(started) >= rest {
             return;
@@ -342,12 +340,12 @@ pub async fn yield_now() {
     }
 }
 
-/// [`yield_now`] if the running task has run for [`limits::RUN_TIME_MAX`] (a background task:
-/// [`limits::BACKGROUND_RUN_TIME_MAX`]). Costs a look at the clock, so call it per batch rather than
-/// per record.
+/// Calls [`yield_now`] if the running task has run for longer than [`limits::RUN_TIME_MAX`], or
+/// [`limits::BACKGROUND_RUN_TIME_MAX`] for a background task. It reads the clock, so call it per batch rather than per
+/// record.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn yield_if_needed() {
     let (started, max) = {
         let world = world::current();
@@ -360,37 +358,37 @@ pub async fn yield_if_needed() {
     }
 }
 
-/// Runs `call` on a thread of this core's small pool for calls that block, and waits for it.
+/// Runs `call` on this core's small blocking thread pool and waits for the result.
 ///
-/// The call starts when this is first polled; dropping the future then does not stop it.
+/// The call starts when the future is first polled. Dropping the future after that does not cancel the call.
 ///
 /// # Errors
-/// If the call panicked, or the core is ending.
+/// Fails if the call panicked or the core is shutting down.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn spawn_blocking<R>(call: impl FnOnce() -> R + Send + 'static) -> Result<R, Panicked>
 where
     R: Send + 'static,
 {
     let call = Box::new(move || -> AnyValue { Box::new(call()) });
     let value = call_elsewhere(call).await?;
-    Ok(*value.downcast().expect("the call has this type"))
+    Ok(*value.downcast().expect("the call returns this type"))
 }
 
-/// The same without types, so that it is compiled once and not for each call.
+/// Implements `spawn_blocking` with erased types, so that the code is compiled once instead of once per call site.
 fn call_elsewhere(call: Box<dyn FnOnce() -> AnyValue + Send>) -> Boxed<Result<AnyValue, Panicked>> {
     Box::pin(async move {
         let world = world::current();
         let Some(pass) = world.blocking.enter() else { return Err(Panicked::cancelled()) };
         let (sender, receiver) = oneshot();
-        // In a task of its own: the pool's thread answers to this core even if the caller is dropped,
-        // and a panic on that thread would leave the caller waiting for ever.
+        // Use a separate task, because the pool thread sends its result to this core even if the caller is dropped.
+        // Catch panics, because a panic on that thread would leave the caller waiting forever.
         let asking = world.body.spawn(world.class.get(), async move {
             let call = move || catch_unwind(AssertUnwindSafe(call)).map_err(Panicked::from_payload);
             let result = body::blocking(call).await;
             drop(pass);
-            // Err: the caller was dropped and nobody wants the result.
+            // The send fails if the caller was dropped, in which case the result is not needed.
             sender.send(result).ok();
         });
         asking.forget();

@@ -8,44 +8,44 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// A point in monotonic time: nanoseconds since the process started to look at the clock.
+/// A point in monotonic time, in nanoseconds since the process first read the clock.
 ///
-/// The same scale on every core and every thread of the process; means nothing in another process.
+/// Values are comparable across all cores and threads of a process, but meaningless in another process.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Monotonic(u64);
 
 impl Monotonic {
     /// The start of the clock.
     pub const ZERO: Self = Self(0);
-    /// A point that never comes.
+    /// A point in time that is never reached.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// The point `nanos` nanoseconds after the start.
+    /// Returns the point `nanos` nanoseconds after the start of the clock.
     #[must_use]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the start.
+    /// Returns the nanoseconds since the start of the clock.
     #[must_use]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// Time since `earlier`, zero if it is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// This point plus `duration`, at most [`Monotonic::MAX`].
+    /// Returns this point plus `duration`, saturating at [`Monotonic::MAX`].
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(nanos(duration)))
     }
 
-    /// The first point behind this one that is a whole number of `steps` after the start: tasks that need no exact time wait for it
-    /// together, because each time that a core wakes up costs it 0.1 ms.
+    /// Returns the first later point that is a multiple of `step` after the start of the clock. Tasks that need no
+    /// exact time use this to wake together, because each wake-up costs a core 0.1 ms.
     #[must_use]
     pub fn next(self, step: Duration) -> Self {
         let step = nanos(step).max(1);
@@ -71,7 +71,7 @@ impl Sub for Monotonic {
     }
 }
 
-/// The deadline passed first.
+/// The error returned when a deadline passes before a future completes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Elapsed;
 
@@ -83,19 +83,20 @@ impl fmt::Display for Elapsed {
 
 impl std::error::Error for Elapsed {}
 
-/// The time now. Works on any thread.
+/// Returns the current monotonic time. Works on any thread.
 #[must_use]
 pub fn now() -> Monotonic {
     Monotonic(nanos(clock::monotonic()))
 }
 
-/// Wall time in microseconds since the Unix epoch. It may jump, also backwards. Works on any thread.
+/// Returns the wall clock time in microseconds since the Unix epoch. It may jump forwards or backwards. Works on any
+/// thread.
 #[must_use]
 pub fn unix_us() -> i64 {
     i64::try_from(clock::wall().as_micros()).unwrap_or(i64::MAX)
 }
 
-/// A future that is ready once its time has come; dropping it forgets the timer.
+/// A future that completes at its deadline. Dropping it cancels the timer.
 #[derive(Debug)]
 #[must_use = "a timer does nothing until it is awaited"]
 pub struct Sleep {
@@ -110,18 +111,18 @@ impl Future for Sleep {
     }
 }
 
-/// Waits for `duration`, never shorter.
+/// Waits for at least `duration`.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub fn sleep(duration: Duration) -> Sleep {
     Sleep { body: body::Timer::after(duration) }
 }
 
-/// Waits until `deadline`; at once if it has passed.
+/// Waits until `deadline`. Completes immediately if the deadline has passed.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub fn sleep_until(deadline: Monotonic) -> Sleep {
     sleep(deadline.since(now()))
 }
@@ -129,10 +130,10 @@ pub fn sleep_until(deadline: Monotonic) -> Sleep {
 /// Runs `future` for at most `duration`.
 ///
 /// # Errors
-/// [`Elapsed`] when the time ran out first; `future` was then dropped where it stood.
+/// Returns [`Elapsed`] if the time runs out first. `future` is then dropped at its current `await`.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn timeout<F: Future>(duration: Duration, future: F) -> Result<F::Output, Elapsed> {
     let mut future = pin!(future);
     let mut timer = sleep(duration);
@@ -145,18 +146,18 @@ pub async fn timeout<F: Future>(duration: Duration, future: F) -> Result<F::Outp
     .await
 }
 
-/// Runs `future` until `deadline` at most; see [`timeout`].
+/// Runs `future` until `deadline` at the latest; see [`timeout`].
 ///
 /// # Errors
-/// [`Elapsed`] when the time ran out first.
+/// Returns [`Elapsed`] if the deadline passes first.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn timeout_at<F: Future>(deadline: Monotonic, future: F) -> Result<F::Output, Elapsed> {
     timeout(deadline.since(now()), future).await
 }
 
-/// Whole nanoseconds, at most `u64::MAX` (584 years).
+/// Converts `duration` to nanoseconds, saturating at `u64::MAX` (584 years).
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

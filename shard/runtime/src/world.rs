@@ -1,4 +1,4 @@
-//! What the free functions of this crate find on the current thread: the core they run on.
+//! The thread-local context through which this crate's free functions find the current core.
 
 use crate::bell::Bell;
 use crate::body;
@@ -15,34 +15,34 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-/// Everything of one core. Lives on its thread from before `shard_main` until after its last task.
+/// The state of one core. It exists on the core's thread from before `shard_main` until after the last task.
 pub(crate) struct World {
     pub(crate) shard: usize,
     pub(crate) seed: u64,
     pub(crate) bell: Arc<Bell>,
-    /// Notified whenever the bell was rung.
+    /// Notified whenever the core is woken through its `Bell`.
     pub(crate) rung: Event,
     pub(crate) stop: Arc<Stop>,
     pub(crate) tasks: Tasks,
-    /// Blocking calls under way.
+    /// The blocking calls in progress.
     pub(crate) blocking: Gate,
-    /// Whose turn it is to have bytes of this core read elsewhere.
+    /// Allows only one task at a time to process this core's buffers on the blocking pool.
     pub(crate) away: Turns,
-    /// Bytes of this core that other threads have.
+    /// The buffers that this core has lent to other threads.
     pub(crate) loans: Loans,
     pub(crate) descriptors: Descriptors,
-    /// The process may use CPUs on which none of its cores sits.
+    /// Whether the process may use CPUs that no core runs on.
     pub(crate) has_spare_cpu: bool,
-    /// When the running task was polled.
+    /// The time at which the current poll of the running task started.
     pub(crate) run_started: Cell<Monotonic>,
     /// Class of the running task.
     pub(crate) class: Cell<Class>,
-    /// How often a task that is not in the background was polled.
+    /// Number of polls of tasks that are not background tasks.
     pub(crate) runs_of_others: Cell<u64>,
     pub(crate) body: body::Core,
 }
 
-/// The unfinished tasks of a core, in the order of their birth.
+/// The unfinished tasks of a core, in spawn order.
 #[derive(Default)]
 pub(crate) struct Tasks {
     next: Cell<u64>,
@@ -50,7 +50,7 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// A number for a new task.
+    /// Allocates the number for a new task.
     pub(crate) fn number(&self) -> u64 {
         let number = self.next.get();
         self.next.set(number + 1);
@@ -61,7 +61,7 @@ impl Tasks {
         self.handles.borrow_mut().insert(number, handle);
     }
 
-    /// Takes the handle of a task out; who drops it cancels the task.
+    /// Removes and returns the handle of a task. Dropping the handle cancels the task.
     pub(crate) fn remove(&self, number: u64) -> Option<body::Handle> {
         self.handles.borrow_mut().remove(&number)
     }
@@ -75,23 +75,23 @@ thread_local! {
     static CURRENT: RefCell<Option<Rc<World>>> = const { RefCell::new(None) };
 }
 
-/// The core of this thread, if it is one.
+/// Returns the context of the current core, or `None` if this thread is not a core.
 pub(crate) fn try_current() -> Option<Rc<World>> {
     CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
 }
 
-/// The core of this thread.
+/// Returns the context of the current core.
 ///
 /// # Panics
-/// On a thread that is not a core.
+/// Panics if called outside a core.
 pub(crate) fn current() -> Rc<World> {
-    try_current().expect("called on a core of a machine that runtime::start made")
+    try_current().expect("must be called on a core that runtime::start created")
 }
 
-/// Makes `world` the world of this thread until the guard is dropped.
+/// Makes `world` the core context of this thread until the guard is dropped.
 pub(crate) fn install(world: Rc<World>) -> Installed {
     let before = CURRENT.with(|current| current.borrow_mut().replace(world));
-    assert!(before.is_none(), "one core per thread");
+    assert!(before.is_none(), "this thread already has a core");
     Installed
 }
 
@@ -99,13 +99,12 @@ pub(crate) struct Installed;
 
 impl Drop for Installed {
     fn drop(&mut self) {
-        // A thread that is going away has no current world any more: nothing to do then.
+        // An exiting thread may already have destroyed the thread-local, so there is nothing to clear.
         CURRENT.try_with(|current| drop(current.borrow_mut().take())).ok();
     }
 }
 
-/// The life of a core whose world is installed, from its first task to its last. Returns the panic of `main`, if there was
-/// one.
+/// Runs a core from its first task to its last. `world` must be installed. Returns the panic of `main`, if any.
 pub(crate) async fn live(
     world: &Rc<World>,
     main: impl Future<Output = ()> + 'static,
@@ -121,7 +120,7 @@ pub(crate) async fn live(
     outcome.err()
 }
 
-/// Starts the bell's task.
+/// Spawns the task that handles wake-ups from the core's `Bell`.
 fn listen(world: &Rc<World>) -> body::Handle {
     let listener = Rc::clone(world);
     world.body.spawn(
@@ -137,7 +136,7 @@ fn listen(world: &Rc<World>) -> body::Handle {
 }
 
 impl World {
-    /// Notes that a task of `class` is about to be polled.
+    /// Records that a task of `class` is about to be polled.
     pub(crate) fn begin_run(&self, class: Class) {
         self.run_started.set(time::now());
         self.class.set(class);
@@ -147,15 +146,15 @@ impl World {
         }
     }
 
-    /// The order of a core's end: cancel what still runs until nothing does, then let the blocking
-    /// calls under way finish, because their threads answer to this core.
+    /// Shuts down the core. First cancels tasks until none remain, then waits for the blocking calls in progress,
+    /// because their threads send their results to this core.
     pub(crate) async fn end(&self) {
         loop {
             let handles = self.tasks.take_all();
             if handles.is_empty() {
                 break;
             }
-            // Youngest first: a task's helpers go before the task that lives on them.
+            // Cancel the newest first, so that helper tasks end before the task that depends on them.
             for handle in handles.into_values().rev() {
                 handle.cancel().await;
             }

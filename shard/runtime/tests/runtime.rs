@@ -1,4 +1,4 @@
-//! The runtime as its users see it, on real cores, files and sockets.
+//! Tests of the runtime's public API on real cores, files and sockets.
 
 #[cfg(test)]
 #[path = "runtime/away.rs"]

@@ -1,4 +1,4 @@
-//! The simulated world, seen from outside: what code on a simulated core can rely on, and what is done to it.
+//! Tests of the simulation's public API: the guarantees for code on a simulated core, and the injected faults.
 #![expect(clippy::unwrap_used, reason = "helpers of tests; an unwrap that fails is a failed test")]
 
 #[path = "sim/descriptors.rs"]
@@ -19,7 +19,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Boots a node of one core that runs `main`.
+/// Boots a single-core node that runs `main`.
 fn boot<F: Future<Output = ()> + 'static>(
     world: &Simulation,
     node: NodeId,
@@ -28,7 +28,7 @@ fn boot<F: Future<Output = ()> + 'static>(
     world.boot(node, &MachineConfig::default(), move |_core| main());
 }
 
-/// Runs `main` on a node of its own to its end and returns what it gave.
+/// Runs `main` to completion on a single-core node and returns its result.
 fn on_core<T: 'static, F: Future<Output = T> + 'static>(
     world: &Simulation,
     node: NodeId,

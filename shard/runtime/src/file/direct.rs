@@ -1,10 +1,10 @@
 //! A file for direct I/O.
 //!
-//! What a device takes or gives in one transfer is the body's business; that a transfer may stop
-//! short is this file's, so every body is judged by the same loops. A write or read that the device
-//! carries out whole is one transfer, without a copy and without an allocation of ours.
+//! The backend performs single transfers. This module retries short transfers, so all backends share the same retry
+//! loops. A write or read that the device completes in full takes one transfer, and this module neither copies nor
+//! allocates for it.
 //!
-//! A file may be without descriptors between its uses, see [`descriptors`].
+//! A file may release its descriptors while it is idle; see [`descriptors`].
 
 use super::descriptors::{self, Counted};
 use crate::body;
@@ -21,50 +21,52 @@ use std::rc::Rc;
 
 const ALIGNMENT: u64 = ALIGNMENT_BYTES as u64;
 
-/// Transfers of one range that get no further, before that is the device's fault. One is cut by a signal or by a file
-/// that grows meanwhile; so many in a row are no accident.
+/// Maximum number of consecutive transfers of one range without progress before the device is considered faulty. A
+/// signal or a growing file can shorten one transfer, but not this many in a row.
 const TRIES_MAX: u32 = 8;
 
-/// What an [`IoError`] says was tried if a file that rested could not be opened again: the operation itself was not begun.
+/// The operation name in an [`IoError`] if a file that had released its descriptors could not be reopened. The
+/// requested operation was not started.
 pub const REOPEN: &str = "reopen";
 
-/// What is true of the bytes when a write resolves.
+/// The durability of the written bytes when a write completes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Sync {
-    /// They are in the file: they survive the process.
+    /// The bytes are in the file and survive a crash of the process.
     No,
-    /// They, and what is needed to find them, are on stable storage: they survive a loss of power.
+    /// The bytes and the metadata needed to read them are on stable storage and survive a power failure.
     Data,
 }
 
-/// A file open for reading and writing past the page cache. Belongs to one core.
+/// A file opened for reads and writes that bypass the page cache. It belongs to one core.
 ///
-/// Operations may overlap; the order of overlapping ones is open. A future of a write that is
-/// dropped midway leaves it unknown whether, and how much, was written. Close it with
-/// [`close`](DirectFile::close); a dropped file is closed later, and errors are not reported.
+/// Operations may overlap, and the order of overlapping operations is unspecified. If the future of a write is dropped
+/// midway, an unknown part of the data was written, possibly none. Close the file with [`close`](DirectFile::close): a
+/// dropped file is closed later, and errors are not reported.
 #[derive(Debug)]
 pub struct DirectFile {
     slot: Rc<Slot>,
 }
 
-/// What is known of a file whether it is open or not.
+/// The state of a direct file that is kept whether or not its descriptors are open.
 #[derive(Debug)]
 pub(super) struct Slot {
-    /// Its name: for errors, and to open it again.
+    /// The path, used in errors and to reopen the file.
     path: RefCell<PathBuf>,
-    /// Device and number, which tell it from another file that has got its name.
+    /// Device and inode number, used to detect that another file now has the same path.
     identity: (u64, u64),
     opened: RefCell<Option<Rc<Opened>>>,
     may_rest: Cell<bool>,
-    /// Since the core last looked for a file to close.
+    /// Whether the file was used since the core last searched for a file to close.
     is_used: Cell<bool>,
-    /// Writes and syncs that are under way, were dropped on the way, or failed. With one of the latter it never rests again.
+    /// Number of writes and syncs that are in flight, were dropped midway, or failed with an unknown result. After a
+    /// dropped or failed one, the file never releases its descriptors again.
     unsettled: Cell<u32>,
-    /// Writes without a sync that were begun.
+    /// Number of writes without a sync that have started.
     plain_writes: Cell<u64>,
-    /// How many of them have ended.
+    /// Number of writes without a sync that have finished.
     plain_writes_ended: Cell<u64>,
-    /// All of them are on stable storage.
+    /// Whether all writes without a sync are on stable storage.
     is_synced: Cell<bool>,
 }
 
@@ -76,7 +78,7 @@ pub(super) struct Opened {
 }
 
 impl Opened {
-    /// Closes it; if it is in use, when that ends.
+    /// Closes the file. If it is still in use, it is closed when the last use ends.
     pub(super) async fn close(self: Rc<Self>) -> io::Result<()> {
         match Rc::try_unwrap(self) {
             Ok(opened) => opened.body.close().await,
@@ -90,7 +92,8 @@ impl Slot {
         self.opened.borrow().is_some()
     }
 
-    /// Takes the open file out, if nothing of it is under way or could still fail, and it was not used since the last call.
+    /// Takes the open file out of the slot if no operation is in flight or could still fail, and the file was not used
+    /// since the last call.
     pub(super) fn take_if_idle(&self) -> Option<Rc<Opened>> {
         let was_used = self.is_used.replace(false);
         let is_settled = self.is_synced.get() && self.unsettled.get() == 0;
@@ -99,26 +102,26 @@ impl Slot {
         if is_idle && is_settled && !was_used { opened.take() } else { None }
     }
 
-    /// A write or a sync has begun.
+    /// Records the start of a write or sync.
     fn begin(&self) {
         self.unsettled.set(self.unsettled.get() + 1);
     }
 
-    /// It has ended, and what is on the disk is known.
+    /// Records that a write or sync has finished and that its effect on the disk is known.
     fn settle(&self) {
         self.unsettled.set(self.unsettled.get() - 1);
     }
 }
 
 impl DirectFile {
-    /// Makes the file and reserves `len` bytes for it, which read as zeros. The name is durable only
-    /// after [`sync_dir`](super::sync_dir) of its directory.
+    /// Creates the file and preallocates `len` bytes, which read as zeros. The directory entry is durable only after
+    /// [`sync_dir`](super::sync_dir) on its directory.
     ///
     /// # Errors
-    /// If it exists, or cannot be made; with `NoSpace` the file may exist and be shorter.
+    /// Fails if the file exists or cannot be created. After `NoSpace`, the file may exist with a shorter length.
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub async fn create_new(path: impl AsRef<Path>, len: u64) -> Result<Self, IoError> {
         let file = Self::take(path.as_ref(), true).await?;
         if len > 0 {
@@ -130,18 +133,18 @@ impl DirectFile {
     /// Opens an existing file.
     ///
     /// # Errors
-    /// If it does not exist or may not be read and written.
+    /// Fails if the file does not exist or the process lacks read and write permission.
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, IoError> {
         Self::take(path.as_ref(), false).await
     }
 
-    /// Opens a file, or makes it and fails if it is there.
+    /// Opens an existing file. With `create`, creates the file instead and fails if it exists.
     async fn take(path: &Path, create: bool) -> Result<Self, IoError> {
         if path.as_os_str().as_bytes().contains(&0) {
-            // glommio would panic.
+            // glommio would panic on such a path.
             let operation = if create { "create" } else { "open" };
             let text = "the path contains a zero byte";
             return Err(IoError::with_kind(IoErrorKind::InvalidInput, operation, Some(path), text));
@@ -157,15 +160,15 @@ impl DirectFile {
             unsettled: Cell::new(0),
             plain_writes: Cell::new(0),
             plain_writes_ended: Cell::new(0),
-            // What earlier processes wrote is settled before the file may rest.
+            // Writes of earlier processes are resolved before the file may release its descriptors.
             is_synced: Cell::new(true),
         };
         Ok(Self { slot: Rc::new(slot) })
     }
 
-    /// Permits that it has no descriptors while nothing of it is under way and all that was written is on stable storage:
-    /// others may need them. Its next use opens it again by its name, so a caller that renames it calls
-    /// [`DirectFile::renamed`]. If that fails, the operation was not begun, and the error's
+    /// Allows the core to close the file's descriptors for other files to use, while no operation is in flight and all
+    /// writes are on stable storage. The next use reopens the file by path, so a caller that renames the file must call
+    /// [`DirectFile::renamed`]. If reopening fails, the operation was not started, and the error's
     /// [`operation`](IoError::operation) is [`REOPEN`].
     pub fn permit_rest(&self) {
         if !self.slot.may_rest.replace(true) {
@@ -173,7 +176,7 @@ impl DirectFile {
         }
     }
 
-    /// Gives up its descriptors at once, if it is permitted to and nothing of it is under way. Its next use opens it again.
+    /// Closes the descriptors now, if that is permitted and no operation is in flight. The next use reopens the file.
     pub async fn rest(&self) {
         self.slot.is_used.set(false);
         let opened = if self.slot.may_rest.get() { self.slot.take_if_idle() } else { None };
@@ -184,12 +187,12 @@ impl DirectFile {
         }
     }
 
-    /// Says that it has another name now.
+    /// Records the new path of the file after a rename.
     pub fn renamed(&self, path: impl AsRef<Path>) {
         self.slot.path.replace(path.as_ref().to_owned());
     }
 
-    /// The open file, opened again if it rested.
+    /// Returns the open file, and first reopens it if its descriptors were released.
     async fn opened(&self) -> Result<Rc<Opened>, IoError> {
         self.slot.is_used.set(true);
         let opened = self.slot.opened.borrow().clone();
@@ -211,7 +214,7 @@ impl DirectFile {
         let opened = Rc::new(Opened { body, _counted: counted });
         let faster = self.slot.opened.borrow().clone();
         if let Some(faster) = faster {
-            // Two uses at a time: one of them was enough.
+            // A concurrent operation has already reopened the file, so this handle is not needed.
             opened.close().await.map_err(|error| IoError::new(REOPEN, Some(&path), error))?;
             return Ok(faster);
         }
@@ -220,18 +223,18 @@ impl DirectFile {
         Ok(opened)
     }
 
-    /// Writes all of `buffer` at `position`. It stays readable through its clones meanwhile.
+    /// Writes all of `buffer` at `position`. Clones of the buffer remain readable during the write.
     ///
     /// # Errors
-    /// If not all of it could be written; what the range then holds is unknown. After an error of a
-    /// write with [`Sync::Data`] the file must not be trusted to become durable any more.
+    /// Fails if the buffer could not be written completely. The content of the range is then unknown. After a failed
+    /// write with [`Sync::Data`], the file can no longer be trusted to become durable.
     ///
     /// # Panics
-    /// If `position` or the length is not a multiple of 4096, or the buffer is empty.
+    /// Panics if `position` or the length is not a multiple of 4096, or if the buffer is empty.
     pub async fn write(&self, position: u64, buffer: &Buffer, sync: Sync) -> Result<(), IoError> {
         assert!(position.is_multiple_of(ALIGNMENT), "position {position}");
         assert!(buffer.len().is_multiple_of(ALIGNMENT_BYTES), "{} bytes", buffer.len());
-        assert!(!buffer.is_empty(), "nothing to write");
+        assert!(!buffer.is_empty(), "the buffer to write is empty");
         let opened = self.opened().await?;
         let slot = &*self.slot;
         if sync == Sync::No {
@@ -261,8 +264,8 @@ impl DirectFile {
         let (memory, total) = (buffer.memory(), buffer.len());
         let (mut done, mut tries) = (0, 0);
         while done < total {
-            // From the last whole block on, so that the position stays aligned. What was cut within a block may be
-            // cut again, and shorter.
+            // Resume after the last complete block to keep the position aligned. A write that stopped inside a block
+            // may stop there again, even earlier.
             let whole = done - done % ALIGNMENT_BYTES;
             let at = position + whole as u64;
             let written = body.write_once(at, memory, whole, sync).await.map_err(fail)?;
@@ -275,19 +278,19 @@ impl DirectFile {
         Ok(())
     }
 
-    /// Reads `len` bytes at `position`, any alignment; fewer, down to none, if the file ends before.
+    /// Reads `len` bytes at `position`, with any alignment. Returns fewer bytes, possibly none, if the file ends first.
     ///
     /// # Errors
-    /// If the device fails.
+    /// Fails if the device reports an error.
     ///
     /// # Panics
-    /// If `len` exceeds [`READ_BYTES_MAX`].
+    /// Panics if `len` exceeds [`READ_BYTES_MAX`].
     pub async fn read(&self, position: u64, len: usize) -> Result<Slice, IoError> {
-        assert!(len <= READ_BYTES_MAX, "a read of {len} bytes, at most {READ_BYTES_MAX}");
+        assert!(len <= READ_BYTES_MAX, "a read of {len} bytes exceeds the maximum of {READ_BYTES_MAX}");
         if len == 0 {
             return Ok(Slice::empty());
         }
-        // The blocks around the range: a body is only ever asked for whole ones.
+        // Extend the range to block boundaries, because backends only read whole blocks.
         let start = position - position % ALIGNMENT;
         let skip = usize::try_from(position - start).expect("less than a block");
         let blocks = (skip + len).next_multiple_of(ALIGNMENT_BYTES);
@@ -297,7 +300,7 @@ impl DirectFile {
         let bytes = loop {
             let bytes = opened.body.read_once(start, blocks).await.map_err(fail)?;
             let found = bytes.bytes().len();
-            // Short at the end of the file, or because a transfer was broken off in the middle.
+            // A read is short either at the end of the file or because the transfer was interrupted.
             if found == blocks || start + found as u64 >= self.len()? {
                 break bytes;
             }
@@ -316,11 +319,11 @@ impl DirectFile {
         Ok(Slice::of_read(bytes, skip.min(end)..end))
     }
 
-    /// Reserves the blocks of `0..len` and makes the file at least that long; the new part reads as
-    /// zeros. On a file system that cannot reserve, it only makes the file longer.
+    /// Allocates the blocks of `0..len` and extends the file to at least that length. The new part reads as zeros. If
+    /// the file system cannot preallocate, the file is only extended.
     ///
     /// # Errors
-    /// `NoSpace` or `FileTooLarge`, then the file may have grown in part.
+    /// Returns `NoSpace` or `FileTooLarge` if the length does not fit. The file may then have grown partially.
     pub async fn preallocate(&self, len: u64) -> Result<(), IoError> {
         let opened = self.opened().await?;
         let reserved = match opened.body.preallocate(len).await {
@@ -335,11 +338,11 @@ impl DirectFile {
         reserved.map_err(|error| self.failed("preallocate", error))
     }
 
-    /// The length in bytes, of the file itself wherever its name has gone.
+    /// Returns the length of the file in bytes, even if the file was renamed.
     ///
     /// # Errors
-    /// If the system does not say.
-    #[expect(clippy::len_without_is_empty, reason = "a length that can fail has no is_empty")]
+    /// Fails if the operating system cannot report the length.
+    #[expect(clippy::len_without_is_empty, reason = "a fallible len has no is_empty counterpart")]
     pub fn len(&self) -> Result<u64, IoError> {
         let opened = self.slot.opened.borrow();
         let len = match &*opened {
@@ -349,19 +352,19 @@ impl DirectFile {
         len.map_err(|error| self.failed("stat", error))
     }
 
-    /// Cuts the file, or extends it with zeros, to `len` bytes.
+    /// Truncates the file, or extends it with zeros, to `len` bytes.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// Fails if the operating system rejects the change.
     pub async fn set_len(&self, len: u64) -> Result<(), IoError> {
         self.opened().await?.body.set_len(len).await.map_err(|error| self.failed("truncate", error))
     }
 
-    /// Puts everything written so far on stable storage (`fdatasync`).
+    /// Flushes all completed writes to stable storage (`fdatasync`).
     ///
     /// # Errors
-    /// If the device fails: what is durable of the unsynced part is then unknown for good, a second
-    /// sync that succeeds proves nothing.
+    /// Fails if the device reports an error. The durability of the unsynced data is then permanently unknown, even if a
+    /// later sync succeeds.
     pub async fn sync_data(&self) -> Result<(), IoError> {
         let opened = self.opened().await?;
         let slot = &*self.slot;
@@ -369,17 +372,17 @@ impl DirectFile {
         slot.begin();
         opened.body.sync_data().await.map_err(|error| self.failed("sync", error))?;
         slot.settle();
-        // It covers the writes that had ended when it began.
+        // The sync covers only the writes that had finished when it started.
         if slot.plain_writes.get() == covered {
             slot.is_synced.set(true);
         }
         Ok(())
     }
 
-    /// Closes it. Does not sync.
+    /// Closes the file without syncing it.
     ///
     /// # Errors
-    /// If the system reports one; the file is closed all the same.
+    /// Fails if the operating system reports an error. The file is closed anyway.
     pub async fn close(self) -> Result<(), IoError> {
         let opened = self.slot.opened.take();
         match opened {
@@ -397,7 +400,7 @@ impl DirectFile {
     }
 }
 
-/// NFS before 4.2, ext2 and ext3 have no `fallocate`.
+/// Returns whether `error` means that `fallocate` is unsupported, as on NFS before 4.2, ext2 and ext3.
 fn is_unsupported(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw_os_error);
     matches!(errno, Some(Errno::OPNOTSUPP | Errno::NOSYS))

@@ -1,8 +1,8 @@
-//! The calls on names and on whole files, one function per call of the system.
+//! Operations on paths and whole files, with one function per system call.
 //!
-//! Inside a simulation the disk of the node carries them out. They block. What takes more than one
-//! of them (stage, sync, rename, sync the directory) is put together in
-//! [`blocking`](super::blocking), so that its order is the same whoever carries it out.
+//! All functions block. In a simulation, the node's simulated disk executes them. Sequences of calls (stage, sync,
+//! rename, sync the directory) are composed in [`blocking`](super::blocking), so their order is the same on real and
+//! simulated disks.
 
 use crate::file::Entry;
 use crate::sim::{self, files};
@@ -12,42 +12,42 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::SystemTime;
 
-/// What `st_blocks` counts, whatever the blocks of the file system are.
+/// Size in bytes of the unit that `st_blocks` counts, independent of the file system's block size.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// What a file is opened for.
+/// The mode in which a file is opened.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Access {
-    /// To be read; it must be there.
+    /// Read only. The file must exist.
     Read,
-    /// To be read, cut and appended to; it is made if it is not there.
+    /// Read, truncate and append. The file is created if it does not exist.
     Append,
-    /// To be read and changed; it must be there.
+    /// Read and write. The file must exist.
     Write,
-    /// To be read and changed; it must not be there.
+    /// Read and write. The file must not exist.
     CreateNew,
-    /// As [`Access::CreateNew`], to be appended to, and no other user may read it.
+    /// Like [`Access::CreateNew`], but for appending, and no other user may read the file.
     CreatePrivate,
 }
 
-/// What has a name.
+/// Metadata of a file or directory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Found {
-    /// Length in bytes; of a directory, whatever its file system says.
+    /// Length in bytes. For a directory, the value depends on the file system.
     pub(crate) len: u64,
     pub(crate) is_dir: bool,
-    /// What group and others may do with it; nothing on a simulated disk, which has no users.
+    /// Permission bits for group and others. Zero on a simulated disk, which has no users.
     pub(crate) mode_of_others: u32,
-    /// When it was made, in nanoseconds since 1970, if its file system keeps that; a simulated disk does not.
+    /// Creation time in nanoseconds since 1970, if the file system records it. A simulated disk does not.
     pub(crate) created_ns: Option<u64>,
 }
 
-/// An open file. Dropping it closes it and lets go of its lock.
+/// An open file. Dropping it closes the file and releases its lock.
 #[derive(Debug)]
 pub(crate) enum HostFile {
-    /// Of the operating system.
+    /// A file of the operating system.
     System(File),
-    /// Of a simulated disk.
+    /// A file on a simulated disk.
     Simulated(files::File),
 }
 
@@ -68,7 +68,7 @@ impl HostFile {
         options.open(path).map(Self::System)
     }
 
-    /// The first `max` bytes of a file that was just opened, or all if it is shorter.
+    /// Reads the first `max` bytes of a newly opened file, or the whole file if it is shorter.
     pub(crate) fn read_start(&self, max: usize) -> io::Result<Vec<u8>> {
         match self {
             Self::System(file) => {
@@ -80,7 +80,7 @@ impl HostFile {
         }
     }
 
-    /// Puts some of `bytes` at the end; returns how many.
+    /// Appends a prefix of `bytes` and returns the number of bytes written.
     pub(crate) fn append_once(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::System(file) => (&mut &*file).write(bytes),
@@ -88,7 +88,7 @@ impl HostFile {
         }
     }
 
-    /// Puts some of `bytes` at `position`; returns how many.
+    /// Writes a prefix of `bytes` at `position` and returns the number of bytes written.
     pub(crate) fn write_once(&self, position: u64, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::System(file) => file.write_at(bytes, position),
@@ -104,7 +104,7 @@ impl HostFile {
         }
     }
 
-    /// Bytes of the device that it takes.
+    /// Returns the disk space allocated to the file, in bytes.
     pub(crate) fn allocated(&self) -> io::Result<u64> {
         match self {
             Self::System(file) => file.metadata().map(|meta| meta.blocks() * STAT_BLOCK_BYTES),
@@ -112,7 +112,7 @@ impl HostFile {
         }
     }
 
-    /// Cuts the file, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     pub(crate) fn set_len(&self, len: u64) -> io::Result<()> {
         match self {
             Self::System(file) => file.set_len(len),
@@ -120,7 +120,7 @@ impl HostFile {
         }
     }
 
-    /// Content, length and attributes are on stable storage then; the name is not.
+    /// Flushes content, length and attributes to stable storage, but not the directory entry.
     pub(crate) fn sync_all(&self) -> io::Result<()> {
         match self {
             Self::System(file) => file.sync_all(),
@@ -128,7 +128,7 @@ impl HostFile {
         }
     }
 
-    /// Content and length are on stable storage then.
+    /// Flushes content and length to stable storage.
     pub(crate) fn sync_data(&self) -> io::Result<()> {
         match self {
             Self::System(file) => file.sync_data(),
@@ -136,7 +136,7 @@ impl HostFile {
         }
     }
 
-    /// Locks it against every other opener; `false` if one of them holds the lock.
+    /// Locks the file exclusively. Returns `false` if another open handle holds the lock.
     pub(crate) fn try_lock(&self) -> io::Result<bool> {
         match self {
             Self::System(file) => match file.try_lock() {
@@ -149,7 +149,7 @@ impl HostFile {
     }
 }
 
-/// What has the name `path`.
+/// Returns the metadata of the file or directory at `path`.
 pub(crate) fn metadata(path: &Path) -> io::Result<Found> {
     if let Some(found) = files::metadata(path) {
         return found.map(|(len, is_dir)| Found {
@@ -163,7 +163,7 @@ pub(crate) fn metadata(path: &Path) -> io::Result<Found> {
         len: meta.len(),
         is_dir: meta.is_dir(),
         mode_of_others: meta.mode() & 0o077,
-        // Err: the file system does not keep it.
+        // `created` fails if the file system does not record the creation time.
         created_ns: meta.created().ok().and_then(since_1970),
     })
 }
@@ -173,7 +173,7 @@ fn since_1970(time: SystemTime) -> Option<u64> {
     u64::try_from(since.as_nanos()).ok()
 }
 
-/// What is in a directory, by name.
+/// Returns the entries of a directory, sorted by name.
 pub(crate) fn list(path: &Path) -> io::Result<Vec<Entry>> {
     if let Some(listed) = files::list(path) {
         let entry = |(name, len, is_dir)| Entry { name, len, is_dir };
@@ -184,7 +184,7 @@ pub(crate) fn list(path: &Path) -> io::Result<Vec<Entry>> {
         let entry = entry?;
         let meta = match entry.metadata() {
             Ok(meta) => meta,
-            // Removed since the directory was read.
+            // The entry was removed after the directory was read.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
@@ -195,17 +195,17 @@ pub(crate) fn list(path: &Path) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Makes one directory for its owner alone. It must not be there.
+/// Creates one directory that only its owner can access. The directory must not exist.
 pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     files::create_dir(path).unwrap_or_else(|| DirBuilder::new().mode(0o700).create(path))
 }
 
-/// Leaves a directory of the real file system to its owner alone.
+/// Restricts a directory on the real file system so that only its owner can access it.
 pub(crate) fn restrict_dir(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700))
 }
 
-/// Renames, replacing what has the new name.
+/// Renames `from` to `to`, replacing `to` if it exists.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     files::rename(from, to).unwrap_or_else(|| fs::rename(from, to))
 }
@@ -214,12 +214,12 @@ pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     files::remove_file(path).unwrap_or_else(|| fs::remove_file(path))
 }
 
-/// Removes a directory with everything in it.
+/// Removes a directory and all of its contents.
 pub(crate) fn remove_dir_all(path: &Path) -> io::Result<()> {
     files::remove_dir_all(path).unwrap_or_else(|| fs::remove_dir_all(path))
 }
 
-/// Makes the names in a directory durable.
+/// Makes the entries of a directory durable.
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     if let Some(synced) = files::sync_dir(path) {
         return synced;
@@ -227,7 +227,7 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     OpenOptions::new().read(true).open(path)?.sync_all()
 }
 
-/// Bytes that this process may still write to the file system of `directory`.
+/// Returns the number of bytes that this process may still write to the file system of `directory`.
 pub(crate) fn free_space(directory: &Path) -> io::Result<u64> {
     if let Some(bytes) = files::free_space() {
         return Ok(bytes);
@@ -236,7 +236,7 @@ pub(crate) fn free_space(directory: &Path) -> io::Result<u64> {
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// The number of this process; the same for all of a simulation.
+/// Returns the process id, which is the same for all nodes in a simulation.
 pub(crate) fn process_id() -> u32 {
     if sim::is_simulated() { 1 } else { std::process::id() }
 }

@@ -1,14 +1,14 @@
-//! A lock on a file that says who owns a directory.
+//! A file lock that marks the owner of a directory.
 
 use crate::file::blocking::append_all;
 use crate::file::host::HostFile;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Held until dropped or until the process ends, however it ends.
+/// A file lock, held until it is dropped or the process ends for any reason.
 #[derive(Debug)]
 pub struct FileLock {
-    /// The lock belongs to this open file.
+    /// The open file that holds the lock.
     file: HostFile,
     path: PathBuf,
 }
@@ -18,18 +18,18 @@ impl FileLock {
         Self { file, path: path.to_owned() }
     }
 
-    /// The locked file.
+    /// Returns the path of the locked file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Makes `content` the content of the locked file, for those who find it locked: the number of
-    /// this process, for example. It is not synced: it means nothing after a loss of power. From any
-    /// thread: two system calls that do not wait for a device.
+    /// Replaces the content of the locked file with `content`, such as the process id, for processes that find the file
+    /// locked. The content is not synced, because it is meaningless after a power failure. Any thread may call this:
+    /// its two system calls do not wait for a device.
     ///
     /// # Errors
-    /// As the system reports it. The lock is held all the same; the content may be cut short.
+    /// Returns the operating system's error. The lock is still held, but the content may be incomplete.
     pub fn write(&self, content: &[u8]) -> io::Result<()> {
         self.file.set_len(0)?;
         append_all(&self.file, content)

@@ -1,7 +1,7 @@
-//! Whole-file and directory calls of a core, on the pool for calls that block.
+//! Async whole-file and directory operations, which run on the core's blocking thread pool.
 //!
-//! The steps themselves are [`blocking`]'s and [`host`]'s.
-//! All of them start when first polled, and a dropped future does not stop them.
+//! [`blocking`] and [`host`] implement the steps. Each operation starts when it is first polled, and dropping its
+//! future does not cancel it.
 
 use crate::error::{IoError, IoErrorKind};
 use crate::file::descriptors::Patience;
@@ -13,19 +13,19 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// One name in a directory.
+/// A directory entry.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Entry {
     /// File name, without its directory.
     pub name: String,
-    /// Length in bytes; of a directory, whatever its file system says.
+    /// Length in bytes. For a directory, the value depends on the file system.
     pub len: u64,
-    /// Whether it is a directory.
+    /// Whether the entry is a directory.
     pub is_dir: bool,
 }
 
-/// Runs `call` with `path` off the core and puts operation and path to its error. If the process has too many files open, `call`
-/// runs again: each can run twice, for a file that is appended to is opened first.
+/// Runs `call` with `path` on the blocking pool and adds the operation and path to its error. Retries `call` if the
+/// process has too many open files. Every call is safe to repeat, because an append opens its file before it writes.
 async fn on_path<R: Send + 'static>(
     operation: &'static str,
     path: impl AsRef<Path>,
@@ -44,15 +44,15 @@ async fn on_path<R: Send + 'static>(
     }
 }
 
-/// The content of a file of at most `max` bytes.
+/// Reads a whole file of at most `max` bytes.
 ///
 /// # Errors
-/// `TooLarge` if it is longer, `NotFound` if it is not there, and so on.
+/// Returns `TooLarge` if the file is longer, `NotFound` if it does not exist, or another I/O error.
 ///
 /// # Panics
-/// If `max` exceeds [`SMALL_FILE_BYTES_MAX`]; outside a core.
+/// Panics if `max` exceeds [`SMALL_FILE_BYTES_MAX`], or if called outside a core.
 pub async fn read_small(path: impl AsRef<Path>, max: usize) -> Result<Vec<u8>, IoError> {
-    assert!(max <= SMALL_FILE_BYTES_MAX, "{max} bytes are not a small file");
+    assert!(max <= SMALL_FILE_BYTES_MAX, "a limit of {max} bytes exceeds SMALL_FILE_BYTES_MAX");
     let path = path.as_ref();
     let content = on_path("read", path, move |path| blocking::read_start(path, max + 1)).await?;
     if content.len() > max {
@@ -62,16 +62,16 @@ pub async fn read_small(path: impl AsRef<Path>, max: usize) -> Result<Vec<u8>, I
     Ok(content)
 }
 
-/// Replaces a file, durably and at once: after a crash it has its old content or this one, whole.
-/// Resolves when the new content is on stable storage under its name. A process that ends meanwhile
-/// may leave a file behind that [`is_temporary`](super::is_temporary) knows.
+/// Replaces a file atomically and durably: after a crash it has either the complete old or the complete new content.
+/// Completes when the new content is on stable storage under `path`. If the process ends first, it may leave a file
+/// that [`is_temporary`](super::is_temporary) recognizes.
 ///
 /// # Errors
-/// The old content is then still there, except if only the sync of the directory failed: then either
-/// may be found after a loss of power.
+/// On failure the file keeps its old content. The exception is a failed directory sync, after which a power failure may
+/// leave either content.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn write_small_atomic(path: impl AsRef<Path>, bytes: Vec<u8>) -> Result<(), IoError> {
     let number = rng::entropy_u64();
     on_path("write", path, move |path| {
@@ -82,14 +82,14 @@ pub async fn write_small_atomic(path: impl AsRef<Path>, bytes: Vec<u8>) -> Resul
     .await
 }
 
-/// Writes `bytes` over those at `position` of a small file that is there. Durable when it resolves. One call of the pool, where a
-/// [`DirectFile`](super::DirectFile) would cost ten.
+/// Overwrites the range at `position` of an existing small file with `bytes`, and completes when the write is durable.
+/// Takes one call on the blocking pool, where a [`DirectFile`](super::DirectFile) would take ten.
 ///
 /// # Errors
-/// If not all of it was written or is durable; what the file then holds there is unknown.
+/// Fails if the bytes could not all be written and synced. The content of the range is then unknown.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn write_over(
     path: impl AsRef<Path>,
     position: u64,
@@ -98,103 +98,103 @@ pub async fn write_over(
     on_path("write", path, move |path| blocking::write_over(path, position, &bytes)).await
 }
 
-/// Appends `bytes` to a file, making it if needed. For journals of rare events, not for data.
+/// Appends `bytes` to a file, creating the file if needed. Intended for journals of rare events, not for data.
 ///
 /// # Errors
-/// If not all of it was written; part of it may have been.
+/// Fails if the bytes could not all be written. Some of them may have been written.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn append(path: impl AsRef<Path>, bytes: Vec<u8>, sync: Sync) -> Result<(), IoError> {
     on_path("append to", path, move |path| blocking::append(path, &bytes, sync)).await
 }
 
-/// Makes a directory and those above it, durably. Nothing happens to one that is there, see
+/// Durably creates a directory and its parents. Existing directories are left unchanged; see
 /// [`blocking::create_dir_all`].
 ///
 /// # Errors
-/// If one of them cannot be made.
+/// Fails if one of the directories cannot be created.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn create_dir_all(path: impl AsRef<Path>) -> Result<(), IoError> {
     on_path("create the directory", path, blocking::create_dir_all).await
 }
 
-/// What is in a directory, by name. Names that are not UTF-8 are shown with replacement characters.
+/// Returns the entries of a directory, sorted by name. Names that are not valid UTF-8 contain replacement characters.
 ///
 /// # Errors
-/// If it cannot be read.
+/// Fails if the directory cannot be read.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn list_dir(path: impl AsRef<Path>) -> Result<Vec<Entry>, IoError> {
     on_path("list", path, blocking::list_dir).await
 }
 
-/// Removes a file; durable after [`sync_dir`].
+/// Removes a file. The removal is durable after [`sync_dir`].
 ///
 /// # Errors
-/// If it is not there or may not be removed.
+/// Fails if the file does not exist or may not be removed.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn remove_file(path: impl AsRef<Path>) -> Result<(), IoError> {
     on_path("remove", path, host::remove_file).await
 }
 
-/// Removes a directory with everything in it; durable after [`sync_dir`] of the one above.
+/// Removes a directory and all of its contents. The removal is durable after [`sync_dir`] on the parent.
 ///
 /// # Errors
-/// If something in it may not be removed; the rest may be gone.
+/// Fails if an entry may not be removed. Other entries may already have been removed.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn remove_dir_all(path: impl AsRef<Path>) -> Result<(), IoError> {
     on_path("remove the directory", path, host::remove_dir_all).await
 }
 
-/// Renames, replacing what has the new name; durable after [`sync_dir`] of both directories.
+/// Renames `from` to `to`, replacing `to` if it exists. The rename is durable after [`sync_dir`] on both directories.
 ///
 /// # Errors
-/// If it cannot; nothing has changed then.
+/// Fails if the rename is not possible. Nothing has changed in that case.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<(), IoError> {
     let to = to.as_ref().to_owned();
     on_path("rename", from, move |from| host::rename(from, &to)).await
 }
 
-/// Makes the names in a directory durable.
+/// Makes the entries of a directory durable.
 ///
 /// # Errors
-/// If the device fails.
+/// Fails if the device reports an error.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn sync_dir(path: impl AsRef<Path>) -> Result<(), IoError> {
     on_path("sync the directory", path, blocking::sync_dir).await
 }
 
-/// Whether there is something of that name.
+/// Returns whether a file or directory exists at `path`.
 ///
 /// # Errors
-/// If the system does not say.
+/// Fails if the operating system cannot determine whether the path exists.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn exists(path: impl AsRef<Path>) -> Result<bool, IoError> {
     on_path("look for", path, blocking::exists).await
 }
 
-/// Bytes that this process may still write to the file system of `directory`.
+/// Returns the number of bytes that this process may still write to the file system of `directory`.
 ///
 /// # Errors
-/// If the system does not say.
+/// Fails if the operating system cannot report the free space.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn free_space(directory: impl AsRef<Path>) -> Result<u64, IoError> {
-    on_path("ask for the free space of", directory, host::free_space).await
+    on_path("get the free space of", directory, host::free_space).await
 }

@@ -1,13 +1,14 @@
-//! A file whose length is all that it says: what it holds is one hole. It becomes longer; its owner may cut it once, when it
-//! closes the file.
+//! A sparse file whose only information is its length: its content is a single hole. The file only grows, except that
+//! its owner may truncate it once when closing it.
 //!
-//! `ftruncate` makes a file longer without giving it blocks, so 2^43 bytes take no more room than none. `fdatasync` makes
-//! a length durable that has grown: POSIX counts it among what is needed to find the data, and ext4, XFS, Btrfs and tmpfs
-//! do so for a length that `ftruncate` has made. Writing a byte at the end instead would take a block.
+//! `ftruncate` extends a file without allocating blocks, so 2^43 bytes use no more disk space than an empty file.
+//! `fdatasync` makes an increased length durable: POSIX counts the length among the metadata needed to read the data,
+//! and ext4, XFS, Btrfs and tmpfs apply this to a length set by `ftruncate`. Writing a byte at the end instead would
+//! allocate a block.
 //!
-//! Both are calls that wait, and the second waits for a device. So the functions here are for the pool
-//! ([`spawn_blocking`](crate::spawn_blocking)) or for a thread that is no core: whoever extends hands over once for both,
-//! and for whatever else belongs to the step.
+//! Both calls block, and `fdatasync` waits for the device. Call these functions on the blocking pool
+//! ([`spawn_blocking`](crate::spawn_blocking)) or on a thread that is not a core. One handoff to the pool then covers
+//! both calls and any other work of the same step.
 
 use crate::error::{IoError, IoErrorKind};
 use crate::file::host::{self, Access, HostFile};
@@ -17,25 +18,26 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A file that grows, locked against every other opener, in this process too. Dropping it closes it and lets go.
+/// A growing file, locked exclusively against all other handles, including handles of this process. Dropping it closes
+/// the file and releases the lock.
 ///
-/// Invariant: only [`SparseFile::shorten`] decreases `len`, and [`SparseFile::extend`] refuses to cut a file that another
-/// program has made longer.
+/// Invariant: only [`SparseFile::shorten`] decreases `len`, and [`SparseFile::extend`] refuses to truncate a file that
+/// another program has extended.
 #[derive(Debug)]
 pub struct SparseFile {
     file: HostFile,
     path: PathBuf,
-    /// What it was found to be when it was opened, or asked to be since.
+    /// Length in bytes, as found when the file was opened or as last set.
     len: u64,
 }
 
-/// Why a file did not become longer, by what is known of it afterwards.
+/// A failure to extend a file, classified by the state of the file afterwards.
 #[derive(Debug)]
 pub enum ExtendError {
-    /// The system said no: nothing has changed, and it may be tried again.
+    /// The operating system rejected the request. Nothing has changed, and the caller may retry.
     Refused(IoError),
-    /// It is longer, but whether that outlives a loss of power is unknown for good: a second sync that succeeds proves
-    /// nothing.
+    /// The file was extended, but it is permanently unknown whether the new length survives a power failure, even if a
+    /// later sync succeeds.
     Unsynced(IoError),
 }
 
@@ -57,19 +59,19 @@ impl std::error::Error for ExtendError {
 }
 
 impl SparseFile {
-    /// Opens and locks a file that is there.
+    /// Opens and locks an existing file.
     ///
     /// # Errors
-    /// `NotFound` if it is not; `Locked` if somebody else has it open as this.
+    /// Returns `NotFound` if the file does not exist, or `Locked` if it is already open as a `SparseFile`.
     pub fn open(path: &Path) -> Result<Self, IoError> {
         Self::take(path, Access::Write, "open")
     }
 
-    /// Makes a file that must not be there, empty, and locks it. The name is durable only after
-    /// [`sync_dir`](super::blocking::sync_dir) of its directory.
+    /// Creates and locks an empty file, which must not exist yet. The directory entry is durable only after
+    /// [`sync_dir`](super::blocking::sync_dir) on its directory.
     ///
     /// # Errors
-    /// `AlreadyExists`; `Locked` if somebody opened it within the same moment.
+    /// Returns `AlreadyExists` if the file exists, or `Locked` if another caller opened and locked the new file first.
     pub fn create_new(path: &Path) -> Result<Self, IoError> {
         Self::take(path, Access::CreateNew, "create")
     }
@@ -78,41 +80,41 @@ impl SparseFile {
         let fail = |error| IoError::new(operation, Some(path), error);
         let file = HostFile::open(path, access).map_err(fail)?;
         if !file.try_lock().map_err(fail)? {
-            let text = "somebody else has it open";
+            let text = "the file is already open and locked";
             return Err(IoError::with_kind(IoErrorKind::Locked, operation, Some(path), text));
         }
         let len = file.len().map_err(fail)?;
         Ok(Self { file, path: path.to_owned(), len })
     }
 
-    /// Its name when it was opened.
+    /// Returns the path with which the file was opened.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The length in bytes that it was found with or asked to have since. Durable if the last [`extend`](Self::extend)
-    /// or [`sync`](Self::sync) succeeded; of a file that was just opened nobody knows.
+    /// Returns the length in bytes, as found when the file was opened or as last set. The length is durable if the last
+    /// [`extend`](Self::extend) or [`sync`](Self::sync) succeeded. Its durability is unknown for a newly opened file.
     #[must_use]
-    #[expect(clippy::len_without_is_empty, reason = "the length is a number, not a content")]
+    #[expect(clippy::len_without_is_empty, reason = "the length stores a number; the file has no content")]
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Makes the file `len` bytes long, durably: `ftruncate` and `fdatasync`. For a thread that may wait.
+    /// Durably extends the file to `len` bytes with `ftruncate` and `fdatasync`. Blocks the calling thread.
     ///
     /// # Errors
-    /// See [`ExtendError`]. A full file system, a quota, the largest file of the file system and that of the process are
-    /// all `Refused`; so is a file that is longer than `len`, which somebody else has made so.
+    /// See [`ExtendError`]. Returns `Refused` if the file system is full, if a quota or the file size limit of the file
+    /// system or process is exceeded, or if another program has extended the file beyond `len`.
     ///
     /// # Panics
-    /// If `len` is less than [`len`](Self::len): that would be another file.
+    /// Panics if `len` is less than [`len`](Self::len), because the file must not shrink.
     pub fn extend(&mut self, len: u64) -> Result<(), ExtendError> {
-        assert!(len >= self.len, "{} shall shrink from {} to {len}", self.path.display(), self.len);
+        assert!(len >= self.len, "invalid length change of {} from {} to {len}", self.path.display(), self.len);
         let failed = |operation, error| IoError::new(operation, Some(&self.path), error);
         let found = self.file.len().map_err(|error| ExtendError::Refused(failed("stat", error)))?;
         if found > len {
-            let text = format!("somebody else has made it {found} bytes long, more than {len}");
+            let text = format!("another program has extended the file to {found} bytes, more than {len}");
             let error = failed("lengthen", io::Error::other(text));
             return Err(ExtendError::Refused(error));
         }
@@ -122,47 +124,47 @@ impl SparseFile {
         self.file.sync_data().map_err(|error| ExtendError::Unsynced(failed("sync", error)))
     }
 
-    /// Makes the file `len` bytes long, durably, and lets go of it. After a failure, or a loss of power on the way, it has
-    /// either length. For a thread that may wait.
+    /// Durably truncates the file to `len` bytes and closes it. After an error, or a power failure during the call, the
+    /// file has either the old or the new length. Blocks the calling thread.
     ///
     /// # Errors
-    /// If the file could not be cut, or that not be synced.
+    /// Fails if the file could not be truncated or synced.
     ///
     /// # Panics
-    /// If `len` is more than [`len`](Self::len).
+    /// Panics if `len` is greater than [`len`](Self::len).
     pub fn shorten(self, len: u64) -> Result<(), IoError> {
-        assert!(len <= self.len, "{} shall shrink from {} to {len}", self.path.display(), self.len);
+        assert!(len <= self.len, "invalid length change of {} from {} to {len}", self.path.display(), self.len);
         let cut = self.file.set_len(len).and_then(|()| self.file.sync_data());
         cut.map_err(|error| IoError::new("shorten", Some(&self.path), error))
     }
 
-    /// Makes the length that it was found with durable: somebody else, or an earlier life, may have died before its sync.
-    /// For a thread that may wait.
+    /// Makes the length found at open durable, because another program or an earlier run of this process may have
+    /// crashed before syncing it. Blocks the calling thread.
     ///
     /// # Errors
-    /// If the sync failed; what is durable is then unknown.
+    /// Fails if the sync fails. The durable length is then unknown.
     pub fn sync(&mut self) -> Result<(), IoError> {
         self.file.sync_data().map_err(|error| IoError::new("sync", Some(&self.path), error))
     }
 
-    /// Bytes of the device that the file takes.
+    /// Returns the disk space allocated to the file, in bytes.
     ///
     /// # Errors
-    /// If the system does not say.
+    /// Fails if the operating system cannot report the allocation.
     pub fn allocated_bytes(&self) -> Result<u64, IoError> {
         self.file.allocated().map_err(|error| IoError::new("stat", Some(&self.path), error))
     }
 
-    /// The largest power of two, `most` at most, that a file in `directory` may be long: as the file system and the limit
-    /// of this process have it, found out with a file that is gone afterwards.
+    /// Returns the largest power of two, up to `most`, that the file system and the process limit allow as the length
+    /// of a file in `directory`. Finds it with a temporary file that is deleted afterwards.
     ///
     /// # Errors
-    /// `FileTooLarge` if there is none; anything else that keeps a file from being made there.
+    /// Returns `FileTooLarge` if no length is allowed, or the error that prevents creating a file in `directory`.
     ///
     /// # Panics
-    /// If `most` is no power of two.
+    /// Panics if `most` is not a power of two.
     pub fn len_max(directory: &Path, most: u64) -> Result<u64, IoError> {
-        assert!(most.is_power_of_two(), "{most} is no power of two");
+        assert!(most.is_power_of_two(), "{most} is not a power of two");
         let path = directory.join(temporary::probe(rng::entropy_u64()));
         let fail = |error| IoError::new("probe", Some(&path), error);
         let file = HostFile::open(&path, Access::CreateNew).map_err(fail)?;
@@ -172,7 +174,7 @@ impl SparseFile {
     }
 }
 
-/// Down from `most`: nearly every file system takes the first.
+/// Halves the length, starting at `most`, until the file system accepts it. Nearly all accept the first try.
 fn longest(file: &HostFile, most: u64) -> io::Result<u64> {
     let mut len = most;
     loop {

@@ -1,29 +1,29 @@
-//! Names of files that are gone at once, unless the process ends meanwhile: whoever opens a directory
-//! knows by them what an earlier process left there.
+//! Names of temporary files, which remain only if the process ends while using them. A process that opens a directory
+//! recognizes the leftovers of an earlier process by these names.
 
 use std::ffi::{OsStr, OsString};
 
-/// Ends the name of a file whose content is on its way to another name.
+/// Name suffix of a staging file, which is later renamed to its target.
 const STAGED_SUFFIX: &str = ".tmp";
 
-/// Begins the name of a file that a device is probed with.
+/// Name prefix of a file that is used to probe a device.
 const PROBE_PREFIX: &str = ".pyralog-probe-";
 
-/// The name under which the next content of the file `name` is made. `number` tells apart who does
-/// so at a time.
+/// Returns the name of the staging file for the next content of the file `name`. `number` distinguishes concurrent
+/// writers.
 pub(crate) fn staged(name: &OsStr, number: u64) -> OsString {
     let mut staged = name.to_owned();
     staged.push(format!(".{number:016x}{STAGED_SUFFIX}"));
     staged
 }
 
-/// The name of a file to probe a device with.
+/// Returns the name of a file for probing a device.
 pub(crate) fn probe(number: u64) -> String {
     format!("{PROBE_PREFIX}{number:016x}")
 }
 
-/// Whether a file of that name is one that nobody misses once the process that made it has ended:
-/// staged by [`write_small_atomic`](super::write_small_atomic), or made to probe a device.
+/// Returns whether `name` is the name of a file that is not needed after the process that created it has ended: a
+/// staging file of [`write_small_atomic`](super::write_small_atomic) or a device probe.
 #[must_use]
 pub fn is_temporary(name: &str) -> bool {
     if let Some(number) = name.strip_prefix(PROBE_PREFIX) {
@@ -33,7 +33,7 @@ pub fn is_temporary(name: &str) -> bool {
     staged.is_some_and(|(name, number)| !name.is_empty() && is_number(number))
 }
 
-/// Whether it is a number as these names have it.
+/// Returns whether `text` is 16 lowercase hexadecimal digits, as used in temporary file names.
 fn is_number(text: &str) -> bool {
     text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

@@ -1,5 +1,5 @@
-//! Direct-I/O files: two handles of one file, sized by descriptor, probed first. One transfer per
-//! call; what it leaves undone is seen to by [`file::direct`](crate::file).
+//! Direct I/O files on glommio. Each file has two handles, its size is read by descriptor, and its device is probed
+//! first. Each call performs one transfer; [`file::direct`](crate::file) completes short transfers.
 
 use super::descriptor::lend;
 use super::memory::{Frozen, Memory, ReadBytes};
@@ -21,23 +21,23 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 thread_local! {
-    /// Devices whose first direct file on this thread's executor was a probe file.
+    /// Devices on which this thread's executor has opened a probe file as its first direct file.
     static PROBED: RefCell<BTreeSet<u64>> = const { RefCell::new(BTreeSet::new()) };
 }
 
 /// A file open for direct I/O.
 #[derive(Debug)]
 pub(crate) struct DirectFile {
-    /// Writes through it are in the file when they resolve.
+    /// Handle for unsynced writes, which are in the file when they complete.
     plain: DmaFile,
-    /// Writes through it are on stable storage when they resolve (`O_DSYNC`): one operation where
-    /// write and `fdatasync` are two, and the second runs on a worker that a spinning core starves.
+    /// Handle with `O_DSYNC`, whose writes are on stable storage when they complete. A write plus `fdatasync` would be
+    /// two operations, and the second runs on a kernel worker that a spinning core starves.
     synced: DmaFile,
 }
 
 impl DirectFile {
-    /// Opens a file, or makes it and fails if it is there. The path has no zero byte: glommio would
-    /// panic. If a file that was made cannot be opened, it is removed again.
+    /// Opens an existing file. With `create`, creates the file instead and fails if it exists. The path must not
+    /// contain a zero byte, or glommio panics. A newly created file that cannot be opened is removed.
     pub(crate) async fn open(path: &Path, create: bool) -> Result<Self, IoError> {
         let operation = if create { "create" } else { "open" };
         probe_device(path, create).await?;
@@ -63,8 +63,8 @@ impl DirectFile {
         }
     }
 
-    /// Writes what of `frozen` lies behind `skip` bytes at `position`, all multiples of 4 KiB, in one
-    /// transfer. Returns how many bytes it took: a short write is a success to glommio.
+    /// Writes the bytes of `frozen` after the first `skip` at `position`, in one transfer. All values are multiples of
+    /// 4 KiB. Returns the number of bytes written, because glommio treats a short write as a success.
     pub(crate) async fn write_once(
         &self,
         position: u64,
@@ -76,7 +76,7 @@ impl DirectFile {
         let piece = if skip == 0 {
             Rc::clone(&frozen.piece)
         } else {
-            // glommio takes whole pieces only, and this is the rest of a write that was cut short.
+            // glommio only writes whole buffers, so the remainder of a short write must be copied.
             let rest = &frozen.bytes()[skip..];
             let mut copy = Memory::heap(rest.len());
             copy.bytes_mut().copy_from_slice(rest);
@@ -87,18 +87,18 @@ impl DirectFile {
 
     /// Reads at most `len` bytes at `position`, both multiples of 4 KiB, in one transfer.
     pub(crate) async fn read_once(&self, position: u64, len: usize) -> io::Result<ReadBytes> {
-        // glommio's own unaligned read takes the length it was asked for for the length it got.
+        // glommio's unaligned read returns the requested length instead of the length actually read.
         let result = self.plain.read_at_aligned(position, len).await.map_err(error_of)?;
         Ok(ReadBytes { result })
     }
 
-    /// Length in bytes. By descriptor: glommio asks by path, which is wrong after a rename.
+    /// Returns the length in bytes. Uses the descriptor, because glommio uses the path, which is stale after a rename.
     pub(crate) fn len(&self) -> io::Result<u64> {
         let stat = rustix::fs::fstat(lend(&self.plain))?;
         Ok(u64::try_from(stat.st_size).unwrap_or(0))
     }
 
-    /// Device and number.
+    /// Returns the device and inode number.
     pub(crate) fn identity(&self) -> io::Result<(u64, u64)> {
         let stat = rustix::fs::fstat(lend(&self.plain))?;
         Ok((stat.st_dev, stat.st_ino))
@@ -115,9 +115,9 @@ impl DirectFile {
         self.off_core(move |file| rustix::fs::ftruncate(file, len)).await
     }
 
-    /// Puts what was written through either handle on stable storage.
+    /// Flushes the writes of both handles to stable storage.
     pub(crate) async fn sync_data(&self) -> io::Result<()> {
-        // Not through the ring: the kernel runs it on a worker bound to this core's cpu, measured
+        // Avoid the ring: the kernel would run the sync on a worker bound to this core's CPU, which was measured to be
         // three times slower than the write while the core spins.
         self.off_core(|file| rustix::fs::fdatasync(file)).await
     }
@@ -129,7 +129,7 @@ impl DirectFile {
         plain.and(synced)
     }
 
-    /// Runs a system call that may block on the pool, on a descriptor of its own.
+    /// Runs a system call that may block on the blocking pool, with a duplicate of the descriptor.
     async fn off_core(
         &self,
         call: impl FnOnce(&OwnedFd) -> rustix::io::Result<()> + Send + 'static,
@@ -143,30 +143,30 @@ async fn close(file: DmaFile) -> io::Result<()> {
     file.close().await.map_err(error_of)
 }
 
-/// Opens a file as everybody does, to hold on to it whatever becomes of its name.
+/// Opens a file without direct I/O, to keep a reference that survives a rename or removal.
 fn hold(path: &Path, create: bool) -> io::Result<File> {
     std::fs::OpenOptions::new().read(true).write(true).create_new(create).mode(0o600).open(path)
 }
 
-/// Another handle of a file that is held open.
+/// Opens a direct I/O handle for the already open file `held`.
 ///
-/// glommio opens a path and then asks that path again for its file system and its device, and panics if the first of
-/// these fails: so whoever opens a file while somebody else removes or renames it would end the core. The name below
-/// leads to the file itself for as long as it is held.
+/// After opening a path, glommio looks up the path again for its file system and its device, and panics if the first
+/// lookup fails. A concurrent removal or rename would therefore crash the core. The `/proc/self/fd` path refers to the
+/// file itself for as long as `held` is open.
 async fn open_held(held: &File, flags: OFlags) -> io::Result<DmaFile> {
     let name = PathBuf::from(format!("/proc/self/fd/{}", held.as_raw_fd()));
     let mut options = OpenOptions::new();
     options.read(true).write(true).custom_flags(flag_bits(flags));
     match options.dma_open(&name).await.map_err(error_of) {
-        // Of a file that is there. What is not there must not be taken for the file.
+        // The file exists, so `NotFound` refers to `/proc`. The caller must not conclude that the file is missing.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(io::Error::other("files are opened through /proc, and it is not there: mount it"))
+            Err(io::Error::other("files are opened through /proc, which is not available: mount /proc"))
         }
         result => result,
     }
 }
 
-/// The system's error inside glommio's.
+/// Extracts the operating system error from a glommio error.
 pub(super) fn error_of(error: GlommioError<()>) -> io::Error {
     match error.raw_os_error() {
         Some(number) => io::Error::from_raw_os_error(number),
@@ -174,17 +174,17 @@ pub(super) fn error_of(error: GlommioError<()>) -> io::Error {
     }
 }
 
-/// The bits of `flags` as glommio takes them.
+/// Converts `flags` to the integer that glommio expects.
 fn flag_bits(flags: OFlags) -> i32 {
-    i32::try_from(flags.bits()).expect("open flags fit an int, it is what open(2) takes")
+    i32::try_from(flags.bits()).expect("open flags fit in an int, the type that open(2) accepts")
 }
 
-/// Makes the first direct file of a device, on this executor, one with data.
+/// Ensures that the first direct file that this executor opens on a device contains data.
 ///
-/// glommio reads from the first file it opens on a device to learn whether polled I/O works. A read
-/// of an empty file, of a hole or of a preallocated block reaches no device and "works"; then every
-/// later read fails with EOPNOTSUPP. So: one block, written and synced, next to the file, and gone
-/// at once.
+/// glommio reads from the first file that it opens on a device to detect whether polled I/O works. A read of an empty
+/// file, a hole or a preallocated block never reaches the device and appears to work, after which every read fails with
+/// `EOPNOTSUPP`. This function therefore writes and syncs a one-block file in the same directory, opens it, and deletes
+/// it.
 async fn probe_device(path: &Path, create: bool) -> Result<(), IoError> {
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
@@ -214,8 +214,8 @@ async fn probe_device(path: &Path, create: bool) -> Result<(), IoError> {
             PROBED.with_borrow_mut(|probed| probed.insert(device));
             Ok(())
         }
-        // A full or read-only device must still be readable. An existing file of ours starts with a
-        // block of data, which probes as well; the device stays unprobed for the next.
+        // A full or read-only device must remain readable. Our existing files start with a block of data, which also
+        // works as a probe. The device is not marked as probed, so the next open tries again.
         Err(error) if !create && is_out_of_room(&error) => {
             tracing::warn!(path = %path.display(), %error, "device could not be probed");
             Ok(())
@@ -241,7 +241,7 @@ fn write_probe(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Runs `call` on the pool, a panic being an error.
+/// Runs `call` on the blocking pool and converts a panic into an error.
 async fn off_core<R: Send + 'static>(
     call: impl FnOnce() -> io::Result<R> + Send + 'static,
 ) -> io::Result<R> {

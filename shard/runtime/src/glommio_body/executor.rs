@@ -1,4 +1,4 @@
-//! An executor and its queues: spawning, timers, yielding, blocking calls, and a core's thread.
+//! The executor and its task queues: spawning, timers, yielding, blocking calls, and the thread of a core.
 
 use super::placement::Seat;
 use crate::bell::Bell;
@@ -31,10 +31,10 @@ use std::task::{Context, Poll};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The queues of one executor, one per class. The foreground is glommio's own default queue.
+/// The task queues of one executor, one per class. The foreground class uses glommio's default queue.
 ///
-/// All have the same shares: what makes the background give way is its rest after every run, see
-/// `task::yield_now`. The queues bound what tasks that never reach the reactor can do to the others.
+/// All queues have equal shares. Background tasks get lower priority by pausing after every run; see `task::yield_now`.
+/// Separate queues limit how much tasks that never yield to the reactor can delay other tasks.
 pub(crate) struct Core {
     replication: TaskQueueHandle,
     background: TaskQueueHandle,
@@ -42,7 +42,7 @@ pub(crate) struct Core {
 
 impl Core {
     fn new() -> Self {
-        // Latency::Matters would shorten the preemption timer below its safe length.
+        // `Latency::Matters` would shorten the preemption timer below its safe length.
         let queue = |name| {
             let shares = Shares::default();
             glommio::executor().create_task_queue(shares, Latency::NotImportant, name)
@@ -50,7 +50,7 @@ impl Core {
         Self { replication: queue("replication"), background: queue("background") }
     }
 
-    /// Queues `future`; glommio's own `spawn_local` would run it inside this call.
+    /// Queues `future`. glommio's `spawn_local` would instead run it inside this call.
     pub(crate) fn spawn(&self, class: Class, future: impl Future<Output = ()> + 'static) -> Handle {
         let queue = match class {
             Class::Foreground => TaskQueueHandle::default(),
@@ -62,7 +62,7 @@ impl Core {
     }
 }
 
-/// A spawned task of glommio. Dropping it cancels.
+/// A spawned glommio task. Dropping the handle cancels the task.
 pub(crate) struct Handle {
     task: glommio::Task<()>,
 }
@@ -79,7 +79,7 @@ impl Handle {
     }
 }
 
-/// A timer of the reactor.
+/// A reactor timer.
 #[derive(Debug)]
 pub(crate) struct Timer {
     timer: glommio::timer::Timer,
@@ -87,7 +87,7 @@ pub(crate) struct Timer {
 
 impl Timer {
     pub(crate) fn after(duration: Duration) -> Self {
-        // A deadline in centuries would overflow the clock's arithmetic.
+        // A deadline centuries away would overflow the clock arithmetic.
         let duration = duration.min(Duration::from_secs(u32::MAX.into()));
         Self { timer: glommio::timer::Timer::new(duration) }
     }
@@ -101,10 +101,10 @@ impl Future for Timer {
     }
 }
 
-/// Waits for a timer that has already expired. Only the reactor wakes timers, and it runs only when
-/// no task is runnable (or the preemption timer fired); re-queueing the task, as glommio's own yields
-/// do, keeps the reactor from running. A new timer of zero would be ready at its first poll, so a
-/// long one is registered and then moved to now.
+/// Yields to the reactor by waiting for an expired timer. Only the reactor wakes timers, and it runs only when no task
+/// is runnable or the preemption timer has fired. Requeuing the task, as glommio's yield functions do, keeps the
+/// reactor from running. A new zero-length timer would be ready at its first poll, so this registers a long timer and
+/// then resets it to zero.
 pub(crate) async fn yield_to_reactor() {
     let mut timer = glommio::timer::Timer::new(Duration::from_hours(1));
     let mut registered = false;
@@ -120,12 +120,12 @@ pub(crate) async fn yield_to_reactor() {
     .await;
 }
 
-/// Runs `call` on the pool for blocking calls. The call must not panic: nobody would answer.
+/// Runs `call` on the blocking pool. `call` must not panic, or the caller waits forever.
 pub(crate) async fn blocking<R: Send + 'static>(call: impl FnOnce() -> R + Send + 'static) -> R {
     glommio::executor().spawn_blocking(call).await
 }
 
-/// Everything a core's thread needs to start.
+/// The parameters for starting the thread of a core.
 pub(crate) struct Launch {
     pub(crate) name: String,
     pub(crate) shard: usize,
@@ -133,17 +133,17 @@ pub(crate) struct Launch {
     pub(crate) seat: Seat,
     pub(crate) spin: Duration,
     pub(crate) buffer_bytes: usize,
-    /// Direct files that may be open before others are closed that rest.
+    /// Number of open direct files at which the core starts to close idle ones.
     pub(crate) open_files_max: usize,
     pub(crate) bell: Arc<Bell>,
     pub(crate) stop: Arc<Stop>,
-    /// CPUs on which no core sits; empty if cores have no CPUs of their own.
+    /// CPUs that no core is pinned to. Empty if the cores do not have dedicated CPUs.
     pub(crate) spare_cpus: Vec<usize>,
     pub(crate) has_spare_cpu: bool,
     pub(crate) verdict: Arc<Verdict>,
 }
 
-/// Whether the cores that are made may run: all of them could be made, or not.
+/// The decision whether the created cores may run. They run only if all cores could be created.
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
     state: AtomicU8,
@@ -153,7 +153,7 @@ impl Verdict {
     const RUN: u8 = 1;
     const LEAVE: u8 = 2;
 
-    /// Decides; the caller unparks the threads.
+    /// Sets the decision. The caller must then unpark the threads.
     pub(crate) fn set(&self, run: bool) {
         self.state.store(if run { Self::RUN } else { Self::LEAVE }, Ordering::Release);
     }
@@ -169,11 +169,11 @@ impl Verdict {
     }
 }
 
-/// A core's thread: returns the panic of its `shard_main`, if there was one.
+/// The thread of a core. Joining it returns the panic of its `shard_main`, if any.
 pub(crate) type CoreThread = std::thread::JoinHandle<Option<Panicked>>;
 
-/// Starts a core's thread, which makes its executor, calls `ready` and runs what `main` gives once
-/// the verdict allows it. If glommio panics, that is an error of the start, or ends the machine.
+/// Starts the thread of a core. The thread creates its executor, calls `ready`, and runs the future from `main` once
+/// all cores may run. A glommio panic becomes a startup error or, after startup, stops all cores.
 pub(crate) fn launch<F>(
     launch: Launch,
     ready: impl FnOnce(io::Result<()>) + Send + 'static,
@@ -183,7 +183,7 @@ where
     F: Future<Output = ()> + 'static,
 {
     std::thread::Builder::new().name(launch.name.clone()).spawn(move || {
-        // A panic leaves nothing behind that anybody uses.
+        // Unwind safety: no state is used after a panic.
         let made = catch_unwind(AssertUnwindSafe(|| make(&launch)));
         let executor = match made.unwrap_or_else(|payload| Err(no_executor(payload))) {
             Ok(executor) => executor,
@@ -205,26 +205,28 @@ where
     })
 }
 
-/// glommio panics when it gets no memory or no thread.
+/// Converts a glommio panic into an error. glommio panics if it cannot allocate memory or start a thread.
 fn no_executor(payload: Box<dyn Any + Send>) -> io::Error {
     let panicked = Panicked::from_payload(payload);
     io::Error::other(format!(
-        "{}; does a limit of the process forbid memory (`ulimit -v`), threads (`ulimit -u`) or files (`ulimit -n`)?",
+        "{}; check the process limits for memory (`ulimit -v`), threads (`ulimit -u`) and open \
+         files (`ulimit -n`)",
         panicked.message()
     ))
 }
 
-/// Waits until the executor of `thread` has begun, and wakes it as often as it takes.
+/// Waits until the executor of `thread` has started, and wakes it repeatedly until then.
 ///
-/// A thread that gets no CPU for as long as the preemption timer, between setting it and running its first task, takes that
-/// for "nothing to run" and sleeps (see `pulse`). The pulse wakes a task, and none has run yet. A signal ends every sleep.
+/// If a thread gets no CPU for a whole preemption interval between setting the timer and running its first task,
+/// glommio concludes that nothing is runnable and sleeps (see `pulse`). The pulse thread cannot help, because it wakes
+/// a task and no task has run yet. A signal interrupts any sleep.
 pub(crate) fn see_begun<T>(thread: &JoinHandle<T>, has_begun: impl Fn() -> bool) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let unused = Arc::new(AtomicBool::new(false));
-        // Unlike a signal that nobody takes, it ends a system call.
+        // A signal interrupts a system call only if it has a handler.
         if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGURG, unused) {
-            tracing::warn!(%error, "cannot take SIGURG: a core that gets no CPU may not begin");
+            tracing::warn!(%error, "cannot install the SIGURG handler: a core that gets no CPU time may fail to start");
         }
     });
     while !has_begun() && !thread.is_finished() {
@@ -232,7 +234,7 @@ pub(crate) fn see_begun<T>(thread: &JoinHandle<T>, has_begun: impl Fn() -> bool)
         if !has_begun()
             && let Err(error) = pthread_kill(thread.as_pthread_t(), Signal::SIGURG)
         {
-            tracing::debug!(%error, "a core that has not begun cannot be woken");
+            tracing::debug!(%error, "cannot wake a core that has not started");
         }
     }
 }
@@ -241,7 +243,8 @@ fn make(launch: &Launch) -> io::Result<LocalExecutor> {
     if !launch.spare_cpus.is_empty() {
         let mut spare = CpuSet::new();
         launch.spare_cpus.iter().for_each(|cpu| spare.set(*cpu));
-        // The pool's threads inherit it: they keep off the cores. The core binds itself when it is made.
+        // The blocking pool's threads inherit this affinity, which keeps them off the cores' CPUs. The core pins itself
+        // when its executor is created.
         sched_setaffinity(None, &spare)?;
     }
     let mut builder = LocalExecutorBuilder::new(launch.seat.placement())
@@ -249,8 +252,8 @@ fn make(launch: &Launch) -> io::Result<LocalExecutor> {
         .io_memory(launch.buffer_bytes)
         .ring_depth(limits::RING_DEPTH)
         .preempt_timer(limits::PREEMPT_TIMER)
-        // Made before the thread is bound to its cpu, so these float over the spare cpus, or all that are
-        // allowed: on the core's own cpu they would starve while it spins.
+        // The pool is created before this thread is pinned, so its threads run on the spare CPUs or on all allowed
+        // CPUs. On the core's own CPU they would starve while the core spins.
         .blocking_thread_pool_placement(PoolPlacement::Unbound(limits::BLOCKING_THREADS));
     if !launch.spin.is_zero() {
         builder = builder.spin_before_park(launch.spin);
@@ -258,7 +261,7 @@ fn make(launch: &Launch) -> io::Result<LocalExecutor> {
     Ok(builder.make()?)
 }
 
-/// The life of a core, from its first task to its last.
+/// Runs a core from its first task to its last.
 async fn live<F: Future<Output = ()> + 'static>(
     launch: Launch,
     main: impl FnOnce() -> F,
@@ -281,10 +284,10 @@ async fn live<F: Future<Output = ()> + 'static>(
         body: body::Core::Glommio(Core::new()),
     });
     let _installed = world::install(Rc::clone(&world));
-    // The first timer of a process is tens of milliseconds late; let it be one nobody waits for.
+    // The first timer of a process fires tens of milliseconds late, so spend it before any work waits for a timer.
     Timer::after(Duration::from_micros(100)).await;
     let panicked = world::live(&world, main()).await;
-    // Descriptors that were dropped rather than closed are closed by the reactor's next rounds.
+    // The next reactor iterations close the descriptors that were dropped instead of closed.
     yield_to_reactor().await;
     yield_to_reactor().await;
     panicked
@@ -300,7 +303,7 @@ mod tests {
             let has_begun = Arc::new(AtomicBool::new(false));
             let begun = Arc::clone(&has_begun);
             let thread = std::thread::spawn(move || {
-                // So short that it often fires before the first task has run.
+                // The timer is so short that it often fires before the first task has run.
                 let timer = Duration::from_micros(10);
                 let builder = LocalExecutorBuilder::new(glommio::Placement::Unbound);
                 let executor = builder.preempt_timer(timer).make().unwrap();

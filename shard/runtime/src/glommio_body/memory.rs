@@ -1,7 +1,7 @@
-//! Memory for direct I/O: pieces of the core's registered region, or of the heap when it is used up.
+//! Memory for direct I/O, allocated from the core's registered region, or from the heap if the region is exhausted.
 //!
-//! glommio's region *is* the pool: a buddy allocator over memory that is registered with the rings
-//! once, so it is touched at start and reused for good. Outside a core the same aligned pieces come
+//! glommio's region serves as the buffer pool. It is a buddy allocator over memory that is registered with the rings
+//! once, so the memory is faulted in at startup and then reused. Outside a core, buffers with the same alignment come
 //! from the heap.
 
 use crate::world;
@@ -9,14 +9,14 @@ use glommio::io::DmaBuffer;
 use glommio::io::ReadResult;
 use std::rc::Rc;
 
-/// A piece that is being filled. Its bytes beyond what was written are whatever was there before.
+/// A buffer that is being filled. Bytes beyond the written part contain stale data.
 #[derive(Debug)]
 pub(crate) struct Memory {
     piece: DmaBuffer,
 }
 
 impl Memory {
-    /// A piece of the core's region if there is a core with one, else of the heap.
+    /// Allocates from the core's registered region, or from the heap if this thread has no such region.
     pub(crate) fn pooled(bytes: usize) -> Self {
         if world::try_current().is_some_and(|world| world.body.node().is_none()) {
             Self { piece: glommio::allocate_dma_buffer(bytes) }
@@ -25,7 +25,7 @@ impl Memory {
         }
     }
 
-    /// A piece of the heap, equally aligned.
+    /// Allocates from the heap, with the same alignment as the registered region.
     pub(crate) fn heap(bytes: usize) -> Self {
         Self { piece: glommio::allocate_dma_buffer_global(bytes) }
     }
@@ -38,15 +38,15 @@ impl Memory {
         self.piece.as_bytes_mut()
     }
 
-    /// Ends the filling: the first `len` bytes, for good.
+    /// Converts the first `len` bytes into an immutable buffer.
     pub(crate) fn freeze(mut self, len: usize) -> Frozen {
-        // Destructive, which is why the length is kept beside the piece until here.
+        // Trimming is irreversible, so the length is tracked separately until this point.
         self.piece.trim_to_size(len);
         Frozen { piece: Rc::new(self.piece) }
     }
 }
 
-/// A piece that no longer changes: it may be in flight to the disk and served to readers at once.
+/// An immutable buffer. It can be written to disk and served to readers at the same time.
 #[derive(Clone, Debug)]
 pub(crate) struct Frozen {
     pub(super) piece: Rc<DmaBuffer>,
@@ -58,7 +58,7 @@ impl Frozen {
     }
 }
 
-/// What a read of a direct file brought.
+/// The bytes returned by a read of a direct file.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadBytes {
     pub(super) result: ReadResult,

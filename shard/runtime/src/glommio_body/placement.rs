@@ -1,19 +1,19 @@
-//! Which cpu a core sits on.
+//! Assignment of cores to CPUs.
 
 use crate::machine::Pin;
 use glommio::{CpuSet, Placement};
 use std::io;
 use std::time::Duration;
 
-/// Where one core's thread may run.
+/// The CPU affinity of one core's thread.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Seat {
-    /// On this cpu only.
+    /// The thread runs on this CPU only.
     Fixed(usize),
-    /// Wherever the process may.
+    /// The thread runs on any CPU that the process may use.
     Free,
-    /// On all cpus the process may use, said explicitly: glommio drops the spinning of an executor
-    /// that is not bound to anything.
+    /// The thread runs on all CPUs that the process may use, listed explicitly because glommio disables spinning for an
+    /// unbound executor.
     Fenced(Vec<usize>),
 }
 
@@ -24,14 +24,14 @@ impl Seat {
             Self::Free => Placement::Unbound,
             Self::Fenced(cpus) => match CpuSet::online() {
                 Ok(online) => Placement::Fenced(online.filter(|place| cpus.contains(&place.cpu))),
-                // Without a readable topology the core only loses its spinning.
+                // If the CPU topology is unreadable, the core still runs but does not spin.
                 Err(_) => Placement::Unbound,
             },
         }
     }
 }
 
-/// The CPUs on which no core sits, if every core has one of its own.
+/// Returns the CPUs that no core is pinned to, or an empty list unless every core is pinned.
 pub(crate) fn spare(seats: &[Seat], cpus: &[usize]) -> Vec<usize> {
     if !seats.iter().all(|seat| matches!(seat, Seat::Fixed(_))) {
         return Vec::new();
@@ -39,10 +39,11 @@ pub(crate) fn spare(seats: &[Seat], cpus: &[usize]) -> Vec<usize> {
     cpus.iter().copied().filter(|cpu| !seats.contains(&Seat::Fixed(*cpu))).collect()
 }
 
-/// The seats of `shards` cores on `cpus`, the cpus that the process may use, in ascending order.
+/// Returns the CPU affinity of each of `shards` cores. `cpus` lists the CPUs that the process may use, in ascending
+/// order.
 ///
 /// # Errors
-/// If a listed cpu is not allowed, or the list is shorter than the shards.
+/// Fails if a listed CPU is not allowed, or if the list has fewer CPUs than there are shards.
 pub(crate) fn seats(
     pin: &Pin,
     shards: usize,
@@ -54,7 +55,7 @@ pub(crate) fn seats(
         Pin::Auto if shards <= cpus.len() => {
             Ok(cpus[..shards].iter().map(|cpu| Seat::Fixed(*cpu)).collect())
         }
-        // Cores that share a cpu would spin in each other's way.
+        // Spinning cores that share a CPU would slow each other down.
         Pin::Auto => Ok(vec![Seat::Free; shards]),
         Pin::None if spin.is_zero() || cpus.is_empty() => Ok(vec![Seat::Free; shards]),
         Pin::None => Ok(vec![Seat::Fenced(cpus.to_vec()); shards]),
@@ -62,7 +63,7 @@ pub(crate) fn seats(
             Err(invalid(format!("{} cpus listed for {shards} shards", list.len())))
         }
         Pin::List(list) => match list.iter().find(|cpu| !cpus.contains(cpu)) {
-            Some(cpu) => Err(invalid(format!("cpu {cpu} is not one of those allowed: {cpus:?}"))),
+            Some(cpu) => Err(invalid(format!("cpu {cpu} is not among the cpus that this process may use: {cpus:?}"))),
             None => Ok(list[..shards].iter().map(|cpu| Seat::Fixed(*cpu)).collect()),
         },
     }

@@ -1,9 +1,9 @@
-//! The pulse: a plain thread that wakes an executor of which no task ran for two hundredths of a second, and one at rest ten times
-//! a second.
+//! The pulse thread, a plain thread that wakes an executor after 20 ms in which none of its tasks ran. It wakes a
+//! long-idle executor ten times per second.
 //!
-//! glommio 0.9 takes "the preemption timer fired before I ran anything" for "there is nothing to
-//! run" and sleeps with runnable tasks (glommio/glommio#53). A timer of the same executor does not
-//! help, its task may itself be among the runnable ones; a wake-up from another thread does.
+//! If the preemption timer fires before any task has run, glommio 0.9 concludes that nothing is runnable and sleeps
+//! despite runnable tasks (glommio/glommio#53). A timer on the same executor does not help, because its task may be one
+//! of those runnable tasks. A wake-up from another thread does help.
 
 use crate::bell::Bell;
 use crate::limits::{PULSE_PERIOD, PULSES_AT_REST};
@@ -12,23 +12,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-/// Periods since a task of a core ran.
+/// Number of pulse periods since a task of the core last ran.
 #[derive(Clone, Copy, Debug, Default)]
 struct Quiet(u32);
 
 impl Quiet {
-    /// Whether the core is to be woken after this period, in which a task of it ran or none.
+    /// Returns whether to wake the core after this period. `stirred` is whether one of its tasks ran in the period.
     fn is_due(&mut self, stirred: bool) -> bool {
         self.0 = if stirred { 0 } else { self.0.wrapping_add(1) };
         match self.0 {
-            0 | 1 => false, // most tasks that wait have something to do soon
+            0 | 1 => false, // most waiting tasks become runnable soon
             ..PULSES_AT_REST => self.0.is_power_of_two(),
             _ => self.0.is_multiple_of(PULSES_AT_REST),
         }
     }
 }
 
-/// The running thread; stops when told to or dropped.
+/// Handle of the pulse thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub(crate) struct Pulse {
     stop: Arc<AtomicBool>,
@@ -73,7 +73,7 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
     use std::task::{Context, Wake, Waker};
 
-    /// A core's bell task that is woken and never run: the state that the pulse is there for.
+    /// Simulates a core's wake-up task that is woken but never run, which is the state that the pulse thread resolves.
     struct Woken {
         count: AtomicUsize,
         waiting: std::thread::Thread,

@@ -1,4 +1,4 @@
-//! TCP sockets: glommio's readiness, our options, and an accept that can be dropped.
+//! TCP sockets that use glommio's readiness polling, our socket options, and a cancel-safe accept.
 
 use super::descriptor::{adopt_listener, lend};
 use super::direct::error_of;
@@ -16,9 +16,9 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-/// `MSG_DONTWAIT` of Linux, the same on every architecture.
+/// Linux's `MSG_DONTWAIT`, which has the same value on every architecture.
 const MSG_DONTWAIT: i32 = 0x40;
-/// `MSG_NOSIGNAL` of Linux: a peer that is gone is an error, not a signal.
+/// Linux's `MSG_NOSIGNAL`: sending to a disconnected peer returns an error instead of raising a signal.
 const MSG_NOSIGNAL: i32 = 0x4000;
 
 type Accepting = LocalBoxFuture<'static, Result<TcpStream, io::Error>>;
@@ -26,20 +26,20 @@ type Accepting = LocalBoxFuture<'static, Result<TcpStream, io::Error>>;
 /// A listening socket.
 pub(crate) struct Listener {
     listener: Rc<TcpListener>,
-    /// The accept under way. It lives here and not in the caller's future, because the kernel may
-    /// have accepted a connection for it by the time the caller is dropped: glommio would lose it.
+    /// The pending accept. It is stored here instead of in the caller's future, because the kernel may already have
+    /// accepted a connection when that future is dropped, and glommio would lose the connection.
     accepting: RefCell<Option<Accepting>>,
 }
 
 impl Listener {
     pub(crate) fn bind(address: SocketAddr, options: &ListenOptions) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-        // So that a restart does not wait for the connections of the former life to time out. Two
-        // listeners of one address still exclude each other, unless both ask for SO_REUSEPORT.
+        // This lets a restart bind without waiting for the previous process's connections to time out. Two listeners on
+        // one address still conflict unless both set `SO_REUSEPORT`.
         socket.set_reuse_address(true)?;
         socket.set_reuse_port(options.reuse_port)?;
         if let Some(bytes) = options.stream.receive_buffer {
-            // Before `listen`: the window scale is agreed in the handshake.
+            // Set this before `listen`, because the window scale is negotiated in the handshake.
             socket.set_recv_buffer_size(bytes)?;
         }
         socket.bind(&address.into())?;
@@ -54,7 +54,7 @@ impl Listener {
 
     pub(crate) async fn accept(&self) -> io::Result<Stream> {
         let stream = poll_fn(|context| {
-            // Taken out while it is polled: a second caller would find its own then.
+            // Take the future out while polling it, so that a second caller would create its own.
             let mut accepting = self.accepting.borrow_mut().take().unwrap_or_else(|| {
                 let listener = Rc::clone(&self.listener);
                 async move { listener.accept().await.map_err(error_of) }.boxed_local()
@@ -70,7 +70,7 @@ impl Listener {
     }
 }
 
-/// A connection. Halves share it; reading and writing wait independently.
+/// A TCP connection, shared by its two halves. Reads and writes wait independently.
 #[derive(Clone)]
 pub(crate) struct Stream {
     stream: Rc<RefCell<TcpStream>>,
@@ -126,7 +126,7 @@ impl Stream {
                 done => return Poll::Ready(done),
             }
         }
-        // glommio tries once more and, if it must, waits until the socket is writable.
+        // glommio retries the write and, if necessary, waits until the socket is writable.
         let first = parts.first().map_or(&[][..], |part| part);
         retry(|| Pin::new(&mut *stream).poll_write(context, first))
     }
@@ -146,7 +146,7 @@ impl Stream {
     }
 }
 
-/// Repeats a call that a signal interrupted.
+/// Retries a call that was interrupted by a signal.
 fn retry(mut call: impl FnMut() -> Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
     loop {
         match call() {

@@ -1,4 +1,4 @@
-//! The key by which other nodes know a node: an Ed25519 key in a file of its own.
+//! The identity of a node towards other nodes: an Ed25519 key stored in a dedicated file.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -13,27 +13,27 @@ use crate::error::{IoError, IoErrorKind};
 use crate::file::blocking;
 use crate::rng;
 
-/// Length of a public key and of the seed of a secret one in bytes.
+/// Length in bytes of a public key and of the seed of a secret key.
 const KEY_BYTES: usize = 32;
 
-/// What precedes a public key in its `SubjectPublicKeyInfo` (RFC 8410, section 4).
+/// The bytes that precede a public key in its `SubjectPublicKeyInfo` (RFC 8410, section 4).
 const PUBLIC_HEAD: [u8; 12] =
     [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// What precedes the seed in a secret key without its public one (RFC 8410, section 7).
+/// The bytes that precede the seed in a secret key that has no public key attached (RFC 8410, section 7).
 const SECRET_HEAD: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// Length of the file in bytes: the secret key with its public one.
+/// Length in bytes of the key file, which contains the secret key and its public key.
 const FILE_BYTES: usize = SECRET_HEAD.len() + KEY_BYTES + 3 + KEY_BYTES;
 
-/// The Ed25519 key that a node proves to its peers.
+/// The Ed25519 public key with which a node authenticates to its peers.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct PeerKey(pub [u8; KEY_BYTES]);
 
 impl PeerKey {
-    /// Reads it as it is displayed: 64 hexadecimal digits.
+    /// Parses a key from its display format of 64 hexadecimal digits.
     #[must_use]
     pub fn from_hex(text: &str) -> Option<Self> {
         let mut key = [0; KEY_BYTES];
@@ -46,9 +46,9 @@ impl PeerKey {
         Some(Self(key))
     }
 
-    /// Reads it as TLS shows it; `None` if it is none.
+    /// Parses a key that was presented in a TLS handshake. Returns `None` if it is not an Ed25519 key.
     pub(super) fn from_tls(certificate: &CertificateDer<'_>) -> Option<Self> {
-        certificate.strip_prefix(&PUBLIC_HEAD)?.try_into().ok().map(Self) // another length is another key
+        certificate.strip_prefix(&PUBLIC_HEAD)?.try_into().ok().map(Self) // a different length means another key type
     }
 }
 
@@ -58,7 +58,7 @@ impl fmt::Display for PeerKey {
     }
 }
 
-/// The secret that a node proves its [`PeerKey`] with. All cores may share it.
+/// The secret key with which a node proves that it owns its [`PeerKey`]. All cores may share it.
 #[derive(Clone)]
 pub struct NodeIdentity {
     pub(super) key: Arc<CertifiedKey>,
@@ -66,24 +66,25 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// Makes one of entropy and keeps it in the file `path`, which only its owner may read. Blocks, as
-    /// [`open`](Self::open) does.
+    /// Generates a random identity and stores it in the file `path`, readable only by its owner. Blocks, like
+    /// [`open`](Self::open).
     ///
     /// # Errors
-    /// `AlreadyExists` if there is such a file, or it cannot be written.
+    /// Returns `AlreadyExists` if the file exists. Also fails if the file cannot be written.
     pub fn create(path: &Path) -> Result<Self, IoError> {
         let (identity, secret) = draw();
         let mut staged = path.file_name().unwrap_or(OsStr::new("key")).to_owned();
         staged.push(".new");
         blocking::create_private(path, staged, &secret)
-            .map_err(|source| IoError::new("make the key", Some(path), source))?;
+            .map_err(|source| IoError::new("create the key", Some(path), source))?;
         Ok(identity)
     }
 
-    /// The one in the file `path`.
+    /// Loads the identity from the file `path`.
     ///
     /// # Errors
-    /// `PermissionDenied` if other users may read it, `InvalidInput` if it is damaged, or it cannot be read.
+    /// Returns `PermissionDenied` if other users may read the file, or `InvalidInput` if the file is corrupt. Also
+    /// fails if the file cannot be read.
     pub fn open(path: &Path) -> Result<Self, IoError> {
         let failed = |source| IoError::new("read the key", Some(path), source);
         let refused =
@@ -91,37 +92,38 @@ impl NodeIdentity {
         let mode = blocking::mode_of_others(path).map_err(failed)?;
         if mode != 0 {
             let text = format!(
-                "other users may use it (mode bits {mode:03o}): run chmod 600 on it. If one of them may have read it, \
-                 remove this node from the cluster and let it join again"
+                "other users can access the file (mode bits {mode:03o}): run chmod 600 on it. If \
+                 another user may have read it, remove this node from the cluster and let it join \
+                 again"
             );
             return refused(IoErrorKind::PermissionDenied, &text);
         }
         let secret = blocking::read_start(path, FILE_BYTES + 1).map_err(failed)?;
         Self::decode(&secret).map_or_else(
             || {
-                let text = "it is damaged: restore it from a backup. Without one, remove this node from the cluster and \
-                            let it join again";
+                let text = "the file is corrupt: restore it from a backup. Without a backup, remove this \
+                     node from the cluster and let it join again";
                 refused(IoErrorKind::InvalidInput, text)
             },
             Ok,
         )
     }
 
-    /// One of entropy that is kept nowhere.
+    /// Generates a random identity that is not stored.
     #[must_use]
     pub fn ephemeral() -> Self {
         draw().0
     }
 
-    /// What peers know it by.
+    /// Returns the public key by which peers identify this node.
     #[must_use]
     pub fn public(&self) -> PeerKey {
         self.public
     }
 
-    /// Reads a secret key in PKCS#8. If the public key is beside it, both are compared.
+    /// Decodes a PKCS#8 secret key. If the public key is included, checks that the two match.
     fn decode(secret: &[u8]) -> Option<Self> {
-        let key = any_eddsa_type(&PrivatePkcs8KeyDer::from(secret)).ok()?; // what is wrong with it does not help anybody
+        let key = any_eddsa_type(&PrivatePkcs8KeyDer::from(secret)).ok()?; // the exact cause is of no use to the caller
         let public = CertificateDer::from(key.public_key()?.to_vec());
         let known = PeerKey::from_tls(&public)?;
         Some(Self { key: Arc::new(CertifiedKey::new(vec![public], key)), public: known })
@@ -134,14 +136,14 @@ impl fmt::Debug for NodeIdentity {
     }
 }
 
-/// A new identity and its secret key in PKCS#8, with the public key behind it: so a damaged file is told from a good one.
+/// Generates an identity and its PKCS#8 secret key. The public key is appended so that a corrupt file can be detected.
 fn draw() -> (NodeIdentity, Vec<u8>) {
     let mut secret = SECRET_HEAD.to_vec();
     for _ in 0..KEY_BYTES / size_of::<u64>() {
         secret.extend_from_slice(&rng::entropy_u64().to_le_bytes());
     }
-    let identity = NodeIdentity::decode(&secret).expect("every seed makes a key");
-    // Now it is version 2 of the format (RFC 5958), and longer.
+    let identity = NodeIdentity::decode(&secret).expect("every seed yields a valid key");
+    // Update the header to version 2 of the format (RFC 5958) and to the new length.
     (secret[1], secret[4]) = (0x51, 0x01);
     secret.extend_from_slice(&[0x81, 0x21, 0x00]);
     secret.extend_from_slice(&identity.public.0);

@@ -1,10 +1,11 @@
 //! Encrypted streams: TLS 1.3 with raw public keys (RFC 7250) between nodes, and with certificates for [`clients`].
 //!
-//! Between nodes, each side proves an Ed25519 key and says which keys it takes from the other one. So the list of a cluster's members is
-//! all that a node has to trust: there is no authority, no expiry and no revocation.
+//! Between nodes, each side authenticates with an Ed25519 key and specifies which peer keys it accepts. A node
+//! therefore only has to trust the cluster's member list. There is no certificate authority, expiry or revocation.
 //!
-//! In TLS 1.3 a client is done before the server has looked at its key. So that it does not send requests to a server which
-//! refuses it, the server says with one byte that it has accepted the client, and [`Stream::secure`] waits for that.
+//! In TLS 1.3, a client finishes its handshake before the server has checked the client's key. To keep a client from
+//! sending requests to a server that rejects it, the server confirms acceptance with one byte, and [`Stream::secure`]
+//! waits for that byte.
 
 mod clients;
 mod handshake;
@@ -30,20 +31,21 @@ use crate::{body, spawn, time};
 
 pub use self::handshake::Peers;
 
-/// What is read from the socket at once for a caller with little room: some records of the largest size.
+/// Bytes read from the socket at once if the caller's buffer is small. This holds a few records of maximum size.
 const RECEIVE_BYTES: usize = 64 << 10;
 
-/// A caller with so much room gets its data without a copy: the rest of one record and another one fit.
+/// Minimum size in bytes of a caller's buffer for decrypting into it without a copy. It holds the rest of one record
+/// plus another record.
 const ROOM_BYTES_MIN: usize = 2 * RECORD_BYTES_MAX;
 
-/// What is encrypted before the socket has to take it.
+/// Bytes that a write encrypts before it flushes them to the socket.
 const SEND_BYTES: usize = 128 << 10;
 
-/// Most bytes that a peer may send to agree on keys. Nodes need a few hundred, post-quantum key shares take 2 KiB each, and a
-/// chain of client certificates some more.
+/// Maximum number of bytes that a peer may send during the handshake. Nodes need a few hundred, post-quantum key shares
+/// take 2 KiB each, and a client certificate chain takes some more.
 const HANDSHAKE_BYTES_MAX: usize = 48 << 10;
 
-/// By which a server says that it has accepted the client.
+/// The byte with which a server confirms that it has accepted the client.
 const ACCEPTED: [u8; 1] = [1];
 
 const OPERATION: &str = "encrypt a connection";
@@ -52,21 +54,21 @@ const _: () = assert!(RECEIVE_BYTES >= RECORD_BYTES_MAX);
 const _: () = assert!(RECEIVE_BYTES >= HANDSHAKE_BYTES_MAX);
 
 impl Stream {
-    /// Encrypts the connection. Both sides must do this before anything else is sent; it resolves when each has accepted the
-    /// key of the other. Dropped midway, the connection is closed.
+    /// Encrypts the connection. Both sides must call this before sending anything else. Completes when each side has
+    /// accepted the other's key. If the future is dropped midway, the connection is closed.
     ///
     /// # Errors
-    /// `Untrusted` if one side does not accept the other's key, `TimedOut` after [`SECURE_TIME_MAX`], `Other` if the peer
-    /// does not speak TLS 1.3, or the connection broke.
+    /// Returns `Untrusted` if either side rejects the other's key, `TimedOut` after [`SECURE_TIME_MAX`], or `Other` if
+    /// the peer does not speak TLS 1.3. Also fails if the connection is broken.
     ///
     /// # Panics
-    /// If it is encrypted already.
+    /// Panics if the stream is already encrypted.
     pub async fn secure(self, identity: &NodeIdentity, accepted: Peers) -> Result<Self, IoError> {
         let address = self.peer_addr()?;
         let super::Socket::Plain(stream) = self.socket else {
-            panic!("the connection is encrypted already");
+            panic!("the connection is already encrypted");
         };
-        // On the heap: rustls keeps kilobytes until there are keys.
+        // Box the future, because rustls holds kilobytes of state during the handshake.
         let agreeing = Box::pin(async {
             let tls = Handshake::new(self.side, identity, accepted).map_err(io::Error::other)?;
             let socket = agree(stream, tls, Vec::new()).await?;
@@ -79,13 +81,13 @@ impl Stream {
             }
             Ok(Err(error)) => Err(explain(address, identity, &error)),
             Err(_elapsed) => {
-                let text = format!("{address} has not agreed on keys within {SECURE_TIME_MAX:?}");
+                let text = format!("{address} did not complete the TLS handshake within {SECURE_TIME_MAX:?}");
                 Err(IoError::with_kind(IoErrorKind::TimedOut, OPERATION, None, &text))
             }
         }
     }
 
-    /// The key that the peer has proven; `None` if the stream is not encrypted.
+    /// Returns the key with which the peer authenticated, or `None` if the stream is not encrypted.
     #[must_use]
     pub fn peer_key(&self) -> Option<PeerKey> {
         match &self.socket {
@@ -95,16 +97,16 @@ impl Stream {
     }
 }
 
-/// An encrypted connection. The tasks of both halves use it; no borrow outlasts a poll.
+/// An encrypted connection, shared by the tasks of both halves. No borrow is held across polls.
 pub(super) struct Socket {
     stream: body::Stream,
-    /// The key or the certificate that the peer has proven.
+    /// The key or certificate with which the peer authenticated.
     shown: Option<CertificateDer<'static>>,
     reading: RefCell<Reading>,
     writing: RefCell<Writing>,
 }
 
-/// Has rustls and the peer agree on keys. `received` is what was read from the stream already.
+/// Performs the TLS handshake with the peer. `received` holds the bytes already read from the stream.
 async fn agree(
     stream: body::Stream,
     mut tls: Handshake,
@@ -115,7 +117,7 @@ async fn agree(
     loop {
         let advanced = tls.advance(&mut received, &mut out.bytes);
         let sent = poll_fn(|context| out.poll_flush(&stream, context)).await;
-        // An error that the peer was told is the one to return, even if it is gone.
+        // A handshake error takes precedence over a failure to send its alert to a disconnected peer.
         if !advanced.map_err(io::Error::other)? {
             sent?;
             break;
@@ -128,7 +130,7 @@ async fn agree(
         received.extend_from_slice(&piece[..count]);
         total += count;
         if total > HANDSHAKE_BYTES_MAX {
-            return Err(io::Error::other("it sends too much before it has agreed on keys"));
+            return Err(io::Error::other("the peer sent too much data during the TLS handshake"));
         }
     }
     let Agreed { shown, sealer, opener } = tls.finish().map_err(io::Error::other)?;
@@ -150,40 +152,40 @@ async fn agree(
     })
 }
 
-/// The half that decrypts.
+/// The state of the decrypting half.
 struct Reading {
     opener: Opener,
-    /// What the socket has given. `start..end` is still to be decrypted.
+    /// Bytes received from the socket. The range `start..end` is not decrypted yet.
     received: Vec<u8>,
     start: usize,
     end: usize,
-    /// Where the rest of the last record's data lies, decrypted, in `received`.
+    /// The range in `received` that holds the decrypted but unread data of the last record.
     data: Range<usize>,
-    /// The peer has told the end, or this side reads no more.
+    /// Whether the peer has sent `close_notify` or this side has shut down reading.
     is_over: bool,
-    /// Whether a stream that ends without the peer telling so is an error.
+    /// Whether it is an error if the stream ends without `close_notify`.
     must_close: bool,
 }
 
-/// The half that encrypts.
+/// The state of the encrypting half.
 struct Writing {
-    /// `None` once the end was told.
+    /// The encryptor, or `None` after `close_notify` was queued.
     sealer: Option<Sealer>,
     out: Outgoing,
-    /// Bytes of a write that are in `out`, and that it has not returned yet.
+    /// Number of plaintext bytes that a pending write has encrypted into `out` but not yet reported as written.
     sealed: usize,
 }
 
-/// Bytes for the socket.
+/// Bytes waiting to be written to the socket.
 #[derive(Default)]
 struct Outgoing {
     bytes: Vec<u8>,
-    /// How many of them it has taken.
+    /// Number of bytes that the socket has accepted.
     sent: usize,
 }
 
 impl Socket {
-    /// Lets the client know that the server has accepted it.
+    /// Sends the acceptance byte on the server, or waits for it on the client.
     async fn confirm(&self, side: Side) -> io::Result<()> {
         let told = match side {
             Side::Client => poll_fn(|context| self.poll_read(context, &mut [0])).await?,
@@ -221,8 +223,8 @@ impl Socket {
         Poll::Ready(Ok(filled))
     }
 
-    /// Encrypts some of `parts` and resolves when the socket has taken them. A call after one that was pending resolves with
-    /// what that one has encrypted.
+    /// Encrypts a prefix of `parts` and completes when the socket has accepted it. If the previous call returned
+    /// `Pending`, this call completes with the bytes that the previous call encrypted.
     pub(super) fn poll_write(
         &self,
         context: &mut Context<'_>,
@@ -252,8 +254,8 @@ impl Socket {
     }
 }
 
-/// Ends a direction, while no write is under way. The peer is told that the stream ends here; if the socket has no room for
-/// that, a task of its own sends it.
+/// Shuts down a direction. No write may be in progress. Shutting down writing sends `close_notify`, from a separate
+/// task if the socket has no room for it.
 pub(super) fn shutdown(socket: &Rc<Socket>, how: Shutdown) -> io::Result<()> {
     if how != Shutdown::Write {
         socket.reading.borrow_mut().is_over = true;
@@ -271,17 +273,17 @@ pub(super) fn shutdown(socket: &Rc<Socket>, how: Shutdown) -> io::Result<()> {
     }
     let socket = Rc::clone(socket);
     spawn(async move {
-        // Whatever comes first: the peer makes room, has gone, or takes too long.
+        // Wait until the peer makes room, the peer disconnects, or the timeout expires.
         let told = poll_fn(|context| socket.poll_flush(context));
         time::timeout(SECURE_TIME_MAX, told).await.ok();
         socket.stream.shutdown(how).ok();
     })
-    .detach(); // ends after SECURE_TIME_MAX
+    .detach(); // the task ends within SECURE_TIME_MAX
     Ok(())
 }
 
 impl Reading {
-    /// Moves decrypted data into `bytes`. Returns how much.
+    /// Moves decrypted data into `bytes` and returns the number of bytes moved.
     fn take(&mut self, bytes: &mut [u8]) -> usize {
         let count = self.data.len().min(bytes.len());
         bytes[..count].copy_from_slice(&self.received[self.data.start..][..count]);
@@ -289,7 +291,7 @@ impl Reading {
         count
     }
 
-    /// Decrypts the next record, if it is there. All data of the last one was taken.
+    /// Decrypts the next record if it was received completely. All data of the previous record must have been consumed.
     fn open(&mut self, writing: &RefCell<Writing>) -> io::Result<bool> {
         let received = &mut self.received[self.start..self.end];
         let Some((len, content)) = self.opener.open(received, 0).map_err(io::Error::other)? else {
@@ -300,14 +302,14 @@ impl Reading {
         Ok(true)
     }
 
-    /// Does what a record says. Returns how much data it has.
+    /// Handles a decrypted record and returns the length of its application data.
     fn obey(&mut self, content: &Content, writing: &RefCell<Writing>) -> io::Result<usize> {
         match content {
             Content::Data(count) => return Ok(*count),
             Content::KeyChanged { wants_ours: true } => {
                 let Writing { sealer, out, .. } = &mut *writing.borrow_mut();
                 if let Some(sealer) = sealer {
-                    // Sent with the next write.
+                    // The key update is sent with the next write.
                     sealer.renew_key(&mut out.bytes).map_err(io::Error::other)?;
                 }
             }
@@ -317,8 +319,8 @@ impl Reading {
         Ok(0)
     }
 
-    /// Receives into `bytes` and decrypts there. Returns how much data that is: maybe none yet. What is left, less than a record,
-    /// waits in `received`.
+    /// Receives into `bytes` and decrypts in place. Returns the number of plaintext bytes, which may be zero. An
+    /// incomplete trailing record is kept in `received`.
     fn poll_receive_into(
         &mut self,
         bytes: &mut [u8],
@@ -331,7 +333,7 @@ impl Reading {
         if count == 0 {
             return Poll::Ready(self.ended().map(|()| 0));
         }
-        // An error leaves a record behind that is none, so that each further call fails as well.
+        // Store an invalid record header first, so that all further calls also fail after an error.
         self.received[..HEADER_BYTES].fill(0);
         (self.start, self.end) = (0, HEADER_BYTES);
         let (mut filled, mut next, end) = (0, 0, rest + count);
@@ -346,17 +348,17 @@ impl Reading {
         Poll::Ready(Ok(filled))
     }
 
-    /// The socket gives nothing more.
+    /// Handles the end of the underlying TCP stream.
     fn ended(&mut self) -> io::Result<()> {
         self.is_over |= !self.must_close;
         if self.is_over {
             return Ok(());
         }
-        let text = "the connection was cut: the peer has not closed it";
+        let text = "the connection ended unexpectedly: the peer did not close the TLS session";
         Err(io::Error::new(io::ErrorKind::UnexpectedEof, text))
     }
 
-    /// Receives more of a record that is not there to its end.
+    /// Receives more bytes of an incomplete record.
     fn poll_receive(
         &mut self,
         socket: &body::Stream,
@@ -375,7 +377,7 @@ impl Reading {
 }
 
 impl Outgoing {
-    /// Has the socket take everything.
+    /// Writes all pending bytes to the socket.
     fn poll_flush(
         &mut self,
         socket: &body::Stream,
@@ -394,7 +396,7 @@ impl Outgoing {
     }
 }
 
-/// The error of a connection that could not be encrypted, in terms of the two nodes.
+/// Converts a handshake failure into an error that describes the problem between the two nodes.
 fn explain(address: SocketAddr, identity: &NodeIdentity, error: &io::Error) -> IoError {
     let failed =
         |kind, text: &str| IoError::with_kind(kind, OPERATION, None, &format!("{address} {text}"));
@@ -408,8 +410,8 @@ fn explain(address: SocketAddr, identity: &NodeIdentity, error: &io::Error) -> I
             failed(IoErrorKind::Untrusted, &text)
         }
         Some(Error::InvalidMessage(_)) => {
-            failed(IoErrorKind::Other, "does not speak TLS: is it the port for nodes?")
+            failed(IoErrorKind::Other, "does not speak TLS: is this the port for traffic between nodes?")
         }
-        Some(error) => failed(IoErrorKind::Other, &format!("and this node do not agree: {error}")),
+        Some(error) => failed(IoErrorKind::Other, &format!("failed the TLS handshake with this node: {error}")),
     }
 }

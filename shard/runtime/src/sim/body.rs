@@ -1,4 +1,4 @@
-//! What the public types of this crate wrap inside a simulation.
+//! The simulation backend: the types that this crate's public types wrap inside a simulation.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -21,27 +21,27 @@ use crate::limits::ALIGNMENT_BYTES;
 use crate::net::{ListenOptions, StreamOptions};
 use crate::world;
 
-/// Nanoseconds that a timer is late at most, as those of a reactor are.
+/// Maximum lateness of a timer in nanoseconds, which models the lateness of reactor timers.
 const TIMER_LATE_MAX: u64 = 50_000;
-/// Nanoseconds of one access to the disk, shortest and longest.
+/// Minimum and maximum duration of one disk access in nanoseconds.
 const ACCESS: (u64, u64) = (40_000, 400_000);
-/// Nanoseconds of a sync, shortest and longest.
+/// Minimum and maximum duration of a sync in nanoseconds.
 const SYNC: (u64, u64) = (100_000, 1_500_000);
-/// Bytes that a disk moves in a microsecond.
+/// Disk throughput in bytes per microsecond.
 const BYTES_PER_MICROSECOND: u64 = 1_000;
-/// By how much a slow operation takes longer.
+/// Factor by which a slow operation takes longer.
 const SLOW_FACTOR: u64 = 1_000;
-/// Nanoseconds of a call on the pool for calls that block, shortest and longest.
+/// Minimum and maximum duration in nanoseconds of a call on the blocking pool.
 const BLOCKING: (u64, u64) = (10_000, 200_000);
-/// The same for one that waits for the disk, as those do that sync.
+/// Minimum and maximum duration in nanoseconds of a blocking call that waits for the disk, such as a sync.
 const BLOCKING_LONG: (u64, u64) = (200_000, 4_500_000);
-/// One call in so many waits for the disk.
+/// One in this many blocking calls waits for the disk.
 const BLOCKING_LONG_ONE_IN: u64 = 4;
 
-/// What a core of a simulated node is.
+/// A core of a simulated node.
 pub(crate) struct Core {
     pub(super) node: usize,
-    /// The life of the node that it belongs to.
+    /// The incarnation of the node that this core belongs to.
     pub(super) life: u64,
 }
 
@@ -57,20 +57,20 @@ impl Core {
     /// Queues `future` as a task of the current core.
     pub(crate) fn spawn(future: impl Future<Output = ()> + 'static) -> Handle {
         let world = world::current();
-        let node = world.body.node().expect("a simulated core spawns simulated tasks");
+        let node = world.body.node().expect("simulated tasks are spawned on a simulated core");
         let number = universe::current().spawn(world, node, future);
         Handle { number, armed: true }
     }
 }
 
-/// A spawned task. Dropping it cancels.
+/// A spawned task. Dropping the handle cancels the task.
 pub(crate) struct Handle {
     number: u64,
     armed: bool,
 }
 
 impl Handle {
-    /// Cancels and waits until the future is dropped.
+    /// Cancels the task and waits until its future is dropped.
     pub(crate) async fn cancel(mut self) {
         self.armed = false;
         let universe = universe::current();
@@ -85,7 +85,7 @@ impl Handle {
         .await;
     }
 
-    /// Lets it run.
+    /// Detaches the task, which keeps running.
     pub(crate) fn forget(mut self) {
         self.armed = false;
     }
@@ -101,7 +101,7 @@ impl Drop for Handle {
     }
 }
 
-/// A point in virtual time.
+/// A timer that fires at a point in virtual time.
 #[derive(Debug)]
 pub(crate) struct Timer {
     deadline: u64,
@@ -145,7 +145,7 @@ impl Drop for Timer {
     }
 }
 
-/// Waits until what is due by now has happened.
+/// Waits until all events that are currently due have been processed.
 pub(crate) async fn yield_to_reactor() {
     let mut yielded = false;
     poll_fn(|context| {
@@ -160,7 +160,7 @@ pub(crate) async fn yield_to_reactor() {
     .await;
 }
 
-/// Runs `call` here, after a while.
+/// Runs `call` on the current thread after a simulated delay.
 pub(crate) async fn blocking<R>(call: impl FnOnce() -> R) -> R {
     let universe = universe::current();
     let (least, most) =
@@ -170,14 +170,14 @@ pub(crate) async fn blocking<R>(call: impl FnOnce() -> R) -> R {
     call()
 }
 
-/// What a device answers, and who waits for it.
+/// The result of a device operation, and the waker of the task that waits for it.
 struct Answer<T> {
     value: Cell<Option<T>>,
     waker: RefCell<Option<Waker>>,
 }
 
-/// Has `act` happen on the device of `node` after `nanos`, whether or not somebody still waits for it. What it traces
-/// belongs to the core that asked.
+/// Runs `act` on the device of `node` after `nanos`, even if the caller no longer waits. Its trace events are
+/// attributed to the requesting core.
 async fn operate<T: 'static>(
     node: usize,
     nanos: u64,
@@ -222,10 +222,10 @@ impl std::fmt::Debug for DirectFile {
 }
 
 impl DirectFile {
-    /// Opens a file, or makes it and fails if it is there.
+    /// Opens an existing file. With `create`, creates the file instead and fails if it exists.
     pub(crate) async fn open(path: &Path, create: bool) -> Result<Self, IoError> {
         let universe = universe::current();
-        let index = universe.here_index().expect("files are opened on a core");
+        let index = universe.here_index().expect("files must be opened on a core");
         let nanos = universe.between(BLOCKING.0, BLOCKING.1);
         Timer::after(Duration::from_nanos(nanos)).await;
         let node = universe.node(index);
@@ -242,7 +242,7 @@ impl DirectFile {
         universe::current().node(self.node)
     }
 
-    /// How long an operation of `len` bytes takes.
+    /// Returns a random duration in nanoseconds for an operation of `len` bytes.
     fn nanos(&self, (least, most): (u64, u64), len: usize) -> u64 {
         let universe = universe::current();
         let nanos = universe.between(least, most) + len as u64 * 1000 / BYTES_PER_MICROSECOND;
@@ -251,7 +251,7 @@ impl DirectFile {
         if slow { nanos * SLOW_FACTOR } else { nanos }
     }
 
-    /// Writes what of `frozen` lies behind `skip` bytes at `position`. Returns how many bytes were taken.
+    /// Writes the bytes of `frozen` after the first `skip` at `position`. Returns the number of bytes written.
     pub(crate) async fn write_once(
         &self,
         position: u64,
@@ -291,7 +291,7 @@ impl DirectFile {
         self.node().disk.borrow_mut().len(self.file)
     }
 
-    /// Reserves the blocks of `0..len`.
+    /// Allocates the blocks of `0..len`.
     pub(crate) async fn preallocate(&self, len: u64) -> io::Result<()> {
         let (node, file) = (self.node, self.file);
         operate(node, self.nanos(BLOCKING, 0), move |universe| {
@@ -300,7 +300,7 @@ impl DirectFile {
         .await
     }
 
-    /// The node whose disk it is on, and its number there.
+    /// Returns the index of the file's node and the file's inode number.
     pub(crate) fn identity(&self) -> io::Result<(u64, u64)> {
         let number = self.node().disk.borrow().number(self.file)?;
         Ok((self.node as u64, number))
@@ -332,7 +332,8 @@ impl DirectFile {
 impl Drop for DirectFile {
     fn drop(&mut self) {
         if let Some(universe) = universe::try_current() {
-            // Nothing if the node has died since: it was closed then, and handles are never dealt twice.
+            // This has no effect if the node has crashed since: the crash closed the file, and handles are never
+            // reused.
             universe.node(self.node).disk.borrow_mut().close(self.file);
         }
     }
@@ -350,7 +351,7 @@ fn finish_sync(universe: &Universe, node: usize, id: SyncId) -> io::Result<()> {
     result
 }
 
-/// What a read of a simulated file brought.
+/// The bytes returned by a read of a simulated file.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadBytes {
     bytes: Frozen,
@@ -358,7 +359,7 @@ pub(crate) struct ReadBytes {
 }
 
 impl ReadBytes {
-    /// Aligned as direct I/O gives them.
+    /// Copies `bytes` into a buffer with the alignment of direct I/O.
     fn of(bytes: &[u8]) -> Self {
         let mut memory = Memory::heap(bytes.len().max(1).next_multiple_of(ALIGNMENT_BYTES));
         memory.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
@@ -379,7 +380,7 @@ pub(crate) struct Listener {
 impl Listener {
     pub(crate) fn bind(address: SocketAddr, options: &ListenOptions) -> io::Result<Self> {
         let universe = universe::current();
-        let node = NodeId(universe.here_index().expect("sockets are made on a core"));
+        let node = NodeId(universe.here_index().expect("sockets must be created on a core"));
         let backlog = usize::try_from(options.backlog).unwrap_or(usize::MAX);
         let bound = universe.net.borrow_mut().bind(node, address, options.reuse_port, backlog);
         bound.map(|id| Self { id })
@@ -404,7 +405,7 @@ impl Drop for Listener {
     }
 }
 
-/// A connection. Halves share it; the last of them closes it.
+/// A connection, shared by its two halves. It is closed when the last half is dropped.
 #[derive(Clone)]
 pub(crate) struct Stream {
     end: Rc<End>,
@@ -431,7 +432,7 @@ impl Stream {
 
     pub(crate) async fn connect(address: SocketAddr) -> io::Result<Self> {
         let universe = universe::current();
-        let node = NodeId(universe.here_index().expect("sockets are made on a core"));
+        let node = NodeId(universe.here_index().expect("sockets must be created on a core"));
         let now = universe.now.get();
         let id = universe.net.borrow_mut().connect(now, node, address);
         universe.trace_net();

@@ -1,32 +1,33 @@
-//! A disk of the simulated world: what one node has stored, what of it is sure to stay, and how it fails.
+//! A simulated disk: the data of one node, its durability, and the ways in which the disk fails.
 //!
-//! A plain value without time, wakers or executor: an operation that takes time has a beginning and an end, and
-//! whoever drives the disk decides how far they are apart. Errors are what the kernel gives, with its numbers.
+//! The disk is a plain value without a clock, wakers or an executor. An operation that takes time has a begin call and
+//! a finish call, and the caller decides how much time passes between them. Errors use the kernel's error numbers.
 //!
-//! What the model promises, and what it takes back:
+//! The model gives these guarantees:
 //!
-//! | event | what is there afterwards |
+//! | event | state afterwards |
 //! |---|---|
-//! | a write ends | it is seen; a loss of power may keep any of its sectors |
-//! | a write that syncs ends | its pages are durable, with the length needed to find them; others stay as they were |
-//! | a sync ends | what had ended before it began is durable, length included; names are not |
-//! | a directory is synced | the names in it are durable; a rename between two needs both |
-//! | the process dies | all that had ended is there; writes in flight are there in part; handles and locks are gone |
-//! | the power fails | each sector, length and name is the durable one or one that came later |
-//! | a sync fails | what it covered is seen, but no later sync makes it durable |
-//! | a directory's sync fails | nothing has happened; a later one makes the names durable |
+//! | a write completes | reads see it; a power failure may keep any subset of its sectors |
+//! | a synced write completes | its pages and the length needed to read them are durable; other pages are unaffected |
+//! | a sync completes | writes that completed before it began are durable, including the length; directory entries are not |
+//! | a directory is synced | its entries are durable; a rename between two directories needs a sync of both |
+//! | the process crashes | completed writes remain; writes in flight remain partially; handles and locks are released |
+//! | the power fails | each sector, length and directory entry has its durable version or a later one |
+//! | a sync fails | reads see the writes that it covered, but no later sync makes them durable |
+//! | a directory sync fails | nothing changes; a later sync makes the entries durable |
 //!
-//! A rename is one change: never is neither name there. Which later versions stay is drawn in [`fate`].
+//! A rename is atomic: the old or the new name always exists. [`fate`] randomly chooses which unsynced versions
+//! survive.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `content` | the bytes of one file and their versions |
-//! | `names` | the tree of directories and what of it is durable |
-//! | `extents` | which pages of a file take space |
-//! | `fate` | what a loss of power keeps |
-//! | `dice` | when faults strike |
+//! | `content` | the content of one file and its versions |
+//! | `names` | the directory tree and its durable state |
+//! | `extents` | the allocated pages of a file |
+//! | `fate` | the choice of changes that survive a power failure |
+//! | `dice` | random fault injection |
 //! | `transfer` | writes, reads and syncs |
-//! | `calls` | calls on names |
+//! | `calls` | operations on paths |
 
 mod calls;
 mod content;
@@ -56,51 +57,51 @@ use extents::Extents;
 use fate::{Fates, Keep};
 use names::{Inode, Kind, Names};
 
-/// What a disk without a capacity says is free.
+/// Free space in bytes that a disk without a capacity limit reports.
 const FREE_UNLIMITED: u64 = 1 << 50;
 
-/// Says which paths something is about.
+/// A predicate that selects paths.
 pub(crate) type Aim = Rc<dyn Fn(&Path) -> bool>;
 
-/// How a node dies.
+/// The kind of crash of a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Crash {
-    /// The process ends: the system lives, and what it was given stays.
+    /// The process crashes. The operating system keeps running and retains all completed writes.
     Process,
-    /// The power fails: what was not synced may be gone.
+    /// The power fails. Unsynced changes may be lost.
     Power,
 }
 
-/// How a file is opened.
+/// The mode in which a file is opened.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum How {
-    /// It must be there.
+    /// Opening fails unless the target already exists.
     Existing,
-    /// It must not be there.
+    /// The file is created and must not exist yet.
     CreateNew,
-    /// It is made if it is not there.
+    /// The file is created if it does not exist.
     OpenOrCreate,
 }
 
-/// An open file.
+/// The handle of an open file.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Handle(u64);
 
-/// A write in flight.
+/// The id of a write in flight.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct WriteId(u64);
 
-/// A sync in flight.
+/// The id of a sync in flight.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct SyncId(u64);
 
-/// A file that a name, a handle or an operation leads to, or a name may lead to again after a loss of power.
+/// A file that a directory entry, handle or operation refers to, or whose entry a power failure may restore.
 struct File {
     content: Content,
     extents: Extents,
-    /// Handles and operations in flight.
+    /// Number of open handles and operations in flight.
     users: u32,
-    /// A name it was opened by: what to call it when it has none.
+    /// The path with which the file was last opened, used to identify it once it is unlinked.
     opened_as: PathBuf,
 }
 
@@ -109,7 +110,7 @@ struct Open {
     path: PathBuf,
 }
 
-/// A write that has begun.
+/// A write in flight.
 struct Write {
     inode: Inode,
     position: u64,
@@ -118,45 +119,45 @@ struct Write {
     sync: bool,
 }
 
-/// A sync that has begun.
+/// A sync in flight.
 struct Flush {
     inode: Inode,
-    /// The last change that it covers.
+    /// Sequence number of the last change that the sync covers.
     seq: u64,
 }
 
-/// One node's disk.
+/// The disk of one node.
 pub(crate) struct Disk {
     names: Names,
     files: BTreeMap<Inode, File>,
     handles: BTreeMap<Handle, Open>,
-    /// Who holds the lock of a file.
+    /// The handle that holds the lock of each locked file.
     locks: BTreeMap<Inode, Handle>,
-    /// In flight; those that could not even begin say so at their end, as the kernel does.
+    /// Writes in flight. A write that could not start reports its error on completion, as in the kernel.
     writes: BTreeMap<WriteId, Result<Write, Errno>>,
     flushes: BTreeMap<SyncId, Result<Flush, Errno>>,
     dice: Dice,
-    /// For what crashes do.
+    /// Random source for the effects of crashes.
     rng: Rng,
     capacity: Option<u64>,
     file_size_limit: Option<u64>,
     open_files_limit: Option<usize>,
-    /// Its file system can reserve space.
+    /// Whether the file system supports preallocation.
     has_fallocate: bool,
-    /// Changing calls until the power fails in the middle of something.
+    /// Number of mutating calls left before a scheduled crash.
     calls_left: Option<u64>,
-    /// Which call is the first of them; `None` for any.
+    /// Selects, by path, the call that starts the countdown of `calls_left`. With `None`, any call starts it.
     aim: Option<Aim>,
-    /// What the last changing call was about.
+    /// The path of the last mutating call.
     changed: PathBuf,
-    /// The last change.
+    /// Sequence number of the last change.
     seq: u64,
-    /// The last handle or operation.
+    /// The last id allocated to a handle or operation.
     last_id: u64,
 }
 
 impl Disk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             names: Names::new(),
@@ -179,48 +180,48 @@ impl Disk {
         }
     }
 
-    /// How often faults strike from now on.
+    /// Sets the fault rates for subsequent operations.
     pub(crate) fn set_faults(&mut self, faults: DiskFaults) {
         self.dice.set_rates(faults);
     }
 
-    /// Which faults may strike which files, by their names at that moment; `None` lets all strike. What a crash does is
-    /// not asked for: that is no fault but what a disk is.
+    /// Restricts which faults may affect which files, by their path at the time of the fault. `None` allows all faults.
+    /// The filter does not apply to data loss in a crash, which is normal disk behavior.
     pub(crate) fn set_shield(&mut self, shield: Option<Shield>) {
         self.dice.set_shield(shield);
     }
 
-    /// Bytes that fit; `None` is unlimited. What is there stays.
+    /// Sets the capacity in bytes. `None` means unlimited. Existing data is kept.
     pub(crate) fn set_capacity(&mut self, bytes: Option<u64>) {
         self.capacity = bytes;
     }
 
-    /// Largest file in bytes, rounded down to sectors; `None` is unlimited.
+    /// Sets the maximum file size in bytes, rounded down to whole sectors. `None` means unlimited.
     pub(crate) fn set_file_size_limit(&mut self, bytes: Option<u64>) {
         self.file_size_limit = bytes;
     }
 
-    /// Most files that may be open at a time; `None` is unlimited.
+    /// Sets the maximum number of open files. `None` means unlimited.
     pub(crate) fn set_open_files_limit(&mut self, files: Option<usize>) {
         self.open_files_limit = files;
     }
 
-    /// Whether its file system can reserve space.
+    /// Sets whether the file system supports preallocation.
     pub(crate) fn set_fallocate(&mut self, has_fallocate: bool) {
         self.has_fallocate = has_fallocate;
     }
 
-    /// How often each fault has struck.
+    /// Returns how often each fault was injected.
     pub(crate) fn struck(&self) -> &BTreeMap<DiskFault, u64> {
         self.dice.struck()
     }
 
-    /// The faults that have struck since the last call.
+    /// Returns the faults injected since the last call.
     pub(crate) fn drain_events(&mut self) -> Vec<TraceKind> {
         self.dice.take_events()
     }
 
-    /// Whether the operation at hand takes very long. Draws once per call.
+    /// Returns whether the current operation is very slow. Each call makes a new random choice.
     pub(crate) fn is_slow(&mut self) -> bool {
         self.dice.is_slow()
     }
@@ -254,7 +255,7 @@ impl Disk {
         Ok(handle)
     }
 
-    /// Closes a file and lets go of its lock. Nothing if the handle was closed by a crash.
+    /// Closes a file and releases its lock. Does nothing if a crash has already closed the handle.
     pub(crate) fn close(&mut self, handle: Handle) {
         if let Some(open) = self.handles.remove(&handle) {
             self.locks.retain(|_, holder| *holder != handle);
@@ -262,48 +263,48 @@ impl Disk {
         }
     }
 
-    /// The name that a file was opened by; empty if the handle is closed.
+    /// Returns the path with which a file was opened, or an empty path if the handle is closed.
     pub(crate) fn path_of(&self, handle: Handle) -> PathBuf {
         self.handles.get(&handle).map(|open| open.path.clone()).unwrap_or_default()
     }
 
-    /// What tells a file from all others of this disk.
+    /// Returns the inode number of a file, which is unique on this disk.
     pub(crate) fn number(&self, handle: Handle) -> io::Result<u64> {
         Ok(self.inode(handle)?)
     }
 
-    /// Locks a file against all other handles until this one is closed; `false` if one of them holds the lock.
+    /// Locks a file exclusively until `handle` is closed. Returns `false` if another handle holds the lock.
     pub(crate) fn lock(&mut self, handle: Handle) -> bool {
         self.inode(handle).is_ok_and(|inode| *self.locks.entry(inode).or_insert(handle) == handle)
     }
 
-    /// Bytes that may still be reserved or written.
+    /// Returns the number of bytes that can still be preallocated or written.
     pub(crate) fn free_space(&self) -> u64 {
         self.capacity.map_or(FREE_UNLIMITED, |capacity| capacity.saturating_sub(self.used()))
     }
 
-    /// Has every call fail, without effect, after so many further changing ones, until [`Disk::crash`]: a death in the
-    /// middle of a sequence of calls that the caller makes in one go.
+    /// Makes every call fail without effect after `calls` more mutating calls, until [`Disk::crash`]. This simulates a
+    /// crash in the middle of a sequence of calls that the caller makes without yielding.
     pub(crate) fn crash_after(&mut self, calls: u64) {
         (self.calls_left, self.aim) = (Some(calls), None);
     }
 
-    /// The same, counting from the first call on that is about a path that `aim` is for.
+    /// Like `crash_after`, but starts counting at the first call whose path matches `aim`.
     pub(crate) fn crash_after_calls_to(&mut self, aim: Aim, calls: u64) {
         (self.calls_left, self.aim) = (Some(calls), Some(aim));
     }
 
-    /// What the last changing call was about.
+    /// Returns the path of the last mutating call.
     pub(crate) fn last_changed(&self) -> &Path {
         &self.changed
     }
 
-    /// Whether calls fail because a crash is due.
+    /// Returns whether calls are failing because a scheduled crash is due.
     pub(crate) fn is_dying(&self) -> bool {
         self.calls_left == Some(0)
     }
 
-    /// The process or the system ends at this moment.
+    /// Simulates an immediate process crash or power failure.
     pub(crate) fn crash(&mut self, crash: Crash) {
         (self.calls_left, self.aim) = (None, None);
         self.handles.clear();
@@ -321,15 +322,16 @@ impl Disk {
         self.files.retain(|inode, _| self.names.knows(*inode));
     }
 
-    /// Replaces the disk by an empty one that fails in the same way.
+    /// Replaces the disk with an empty one that has the same fault settings.
     pub(crate) fn wipe(&mut self) {
         self.crash(Crash::Process);
         self.names = Names::new();
         self.files.clear();
     }
 
-    /// Bits rot at rest, in a file that `may` allows: what and where, or `None` if nothing is stored. One bit, a sector or
-    /// a whole page; anywhere, or at the end of a file, where it is hardest to tell from what never was.
+    /// Injects bit rot into a file that `may` allows. Returns the path and byte range, or `None` if nothing is stored.
+    /// The corruption covers one bit, one sector or one page. It is placed anywhere, or at the end of a file, where it
+    /// is hardest to distinguish from data that was never written.
     pub(crate) fn corrupt(&mut self, may: &dyn Fn(&Path) -> bool) -> Option<(PathBuf, Range<u64>)> {
         let mut allowed = self.written(may);
         if allowed.is_empty() {
@@ -371,8 +373,9 @@ impl Disk {
         Some((path, range))
     }
 
-    /// Some pages of a file that `may` allows lie over others as well, as after a write that went there first and was made
-    /// again where it belongs. `choose` looks at the file and says which pages, and over which they begin. Returns the file.
+    /// Simulates a misdirected write that was then repeated at the right position, by copying pages over other pages of
+    /// a file that `may` allows. `choose` receives the file's content and returns the source pages and the first target
+    /// page. Returns the file's path.
     pub(crate) fn misplace(
         &mut self,
         may: &dyn Fn(&Path) -> bool,
@@ -389,24 +392,25 @@ impl Disk {
         Some(path)
     }
 
-    /// The files that hold something and that `may` allows.
+    /// Returns the files that contain data and that `may` allows.
     fn written(&self, may: &dyn Fn(&Path) -> bool) -> Vec<(Inode, PathBuf)> {
         let written = self.files.iter().filter(|(_, file)| file.content.written() > 0);
         let named = written.filter_map(|(inode, _)| Some((*inode, self.names.path_of(*inode)?)));
         named.filter(|(_, path)| may(path)).collect()
     }
 
-    /// What becomes of the writes in flight: to a process all or part of them are there; of those that lose their power
-    /// too, it is decided with the others.
+    /// Resolves the writes in flight at a crash. A process crash applies each write fully, partially or not at all. For
+    /// a power failure, the writes are applied as unsynced, and their survival is decided with the other unsynced
+    /// writes.
     fn end_writes(&mut self, crash: Crash) {
         let mut writes: Vec<Write> =
             std::mem::take(&mut self.writes).into_values().flatten().collect();
         while !writes.is_empty() {
-            // The order of writes that overlap is open.
+            // The order of overlapping writes is unspecified.
             let nth = content::index(self.rng.below(writes.len() as u64));
             let write = writes.swap_remove(nth);
             let seq = self.next_seq();
-            let file = self.files.get_mut(&write.inode).expect("operations keep their file");
+            let file = self.files.get_mut(&write.inode).expect("a file exists while an operation on it is in flight");
             match crash {
                 Crash::Process => file.scatter(write, seq, &mut self.rng),
                 Crash::Power => file.take(&write, seq),
@@ -433,14 +437,14 @@ impl Disk {
         }
     }
 
-    /// Bytes that take space: reserved or written, in files that a name or a user leads to.
+    /// Returns the bytes preallocated or written in files that are linked or in use.
     pub(crate) fn used(&self) -> u64 {
         let files = self.files.iter();
         let taken = files.filter(|(inode, file)| file.users > 0 || self.names.is_linked(**inode));
         taken.map(|(_, file)| file.extents.count() * PAGE).sum()
     }
 
-    /// The next place in the order of changes.
+    /// Allocates the next sequence number in the order of changes.
     fn next_seq(&mut self) -> u64 {
         self.seq += 1;
         self.seq
@@ -455,7 +459,7 @@ impl Disk {
         if self.is_dying() { Err(Errno::IO) } else { Ok(()) }
     }
 
-    /// Counts a call that changes something against [`Disk::crash_after`].
+    /// Counts a mutating call towards the limit set by [`Disk::crash_after`].
     fn mutate(&mut self, path: impl FnOnce(&Self) -> PathBuf) -> Result<(), Errno> {
         self.alive()?;
         let path = path(self);
@@ -477,10 +481,10 @@ impl Disk {
     }
 
     fn file(&mut self, inode: Inode) -> &mut File {
-        self.files.get_mut(&inode).expect("what has a name or a user is there")
+        self.files.get_mut(&inode).expect("a file exists while it is linked or in use")
     }
 
-    /// A handle or an operation ends.
+    /// Releases the reference that a handle or operation holds on a file.
     fn unuse(&mut self, inode: Inode) {
         let file = self.file(inode);
         file.users -= 1;
@@ -489,7 +493,7 @@ impl Disk {
         }
     }
 
-    /// Lets go of files that no name will lead to again, unless they are in use.
+    /// Deletes the files that can never be linked again, unless they are in use.
     fn bury(&mut self) {
         for inode in self.names.take_gone() {
             if self.files.get(&inode).is_some_and(|file| file.users == 0) {
@@ -506,14 +510,14 @@ impl File {
         let len = self.content.len();
         self.extents.cut(len.div_ceil(PAGE));
         if len > before {
-            // It was cut, and that has never been.
+            // The power failure undid a truncation, so the restored pages are allocated again.
             let pages = before / PAGE..len.div_ceil(PAGE);
             self.content.written_in(pages).for_each(|page| self.extents.insert(page..page + 1));
         }
         losses
     }
 
-    /// What to call it.
+    /// Returns the file's current path or, if it is unlinked, the path with which it was opened.
     fn path(&self, names: &Names, inode: Inode) -> PathBuf {
         names.path_of(inode).unwrap_or_else(|| self.opened_as.clone())
     }

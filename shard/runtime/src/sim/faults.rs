@@ -1,45 +1,46 @@
-//! The faults of a simulated world: their names, and how often each strikes.
+//! The kinds of faults in a simulation, and their rates.
 
 use std::fmt;
 use std::ops::Range;
 
-/// A fault of a disk, struck at random or by name.
+/// A disk fault, injected randomly or explicitly.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum DiskFault {
-    /// A write took fewer bytes than it was given, and said so.
+    /// A write stored fewer bytes than requested, and reported the shorter length.
     ShortWrite,
-    /// A read gave fewer bytes than the file has, and said so.
+    /// A read returned fewer bytes than were available, and reported the shorter length.
     ShortRead,
-    /// A write failed with EIO; an arbitrary part of it is on the disk.
+    /// A write failed with EIO. An arbitrary part of it is on the disk.
     WriteError,
     /// A read failed with EIO.
     ReadError,
-    /// A sync failed with EIO. What was not synced is forgotten at the next loss of power, whatever later syncs say.
+    /// A sync failed with EIO. The unsynced data is usually lost at the next power failure, even if later syncs
+    /// succeed.
     SyncError,
     /// The disk is full (ENOSPC).
     NoSpace,
     /// The file would be too large (EFBIG).
     FileTooLarge,
-    /// A bit of what is stored has flipped.
+    /// A stored bit has flipped.
     BitRot,
-    /// A write went to another place of the same file, and said that it succeeded.
+    /// A write was stored at the wrong position in the same file, but reported success.
     Misdirected,
-    /// A write did nothing, and said that it succeeded.
+    /// A write stored nothing, but reported success.
     LostWrite,
     /// An operation took a thousand times as long as usual.
     Slow,
-    /// At a crash: a write that nobody had synced was kept in part, sector by sector.
+    /// In a crash, only some sectors of an unsynced write were kept.
     Torn,
-    /// At a crash: a write that nobody had synced was lost although a later one was kept.
+    /// In a crash, an unsynced write was lost although a later write was kept.
     Reordered,
-    /// At a crash: everything that nobody had synced was lost.
+    /// In a crash, all unsynced writes to a file were lost.
     Forgotten,
-    /// At a crash: a change of a directory that nobody had synced was lost.
+    /// In a crash, an unsynced directory change was lost.
     NameLost,
-    /// At a crash: a change of a file's length that nobody had synced was lost.
+    /// In a crash, an unsynced change of a file's length was lost.
     LengthLost,
-    /// The power failed between two calls of one sequence, see `Simulation::crash_after_calls`.
+    /// The node crashed between two calls of one sequence; see `Simulation::crash_after_calls`.
     CrashBetweenCalls,
 }
 
@@ -49,23 +50,23 @@ impl fmt::Display for DiskFault {
     }
 }
 
-/// A fault of the network.
+/// A network fault.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum NetFault {
-    /// A segment took much longer than usual.
+    /// A TCP segment took much longer than usual.
     Delayed,
-    /// A connection was reset, after an arbitrary part of what was in flight had arrived.
+    /// A connection was reset after an arbitrary prefix of the data in flight had arrived.
     Reset,
-    /// A connection could not be made: refused or reset on the way.
+    /// A connection attempt was refused or reset.
     ConnectFailed,
-    /// A segment met a network that was cut and waited for it.
+    /// A TCP segment was held back by a network partition.
     Held,
-    /// A peer lost its power and could not say so: the connection is half open.
+    /// A peer lost power without closing the connection, which is now half-open.
     HalfOpen,
-    /// A read gave fewer bytes than had arrived.
+    /// A read returned fewer bytes than had arrived.
     ShortRead,
-    /// A write took fewer bytes than there was room for.
+    /// A write accepted fewer bytes than there was room for.
     ShortWrite,
 }
 
@@ -75,48 +76,48 @@ impl fmt::Display for NetFault {
     }
 }
 
-/// How often a disk fails, in strikes per million operations of the kind concerned. All zero by default: a disk that
-/// only forgets what was not synced when the power fails.
+/// Disk fault rates, in faults per million operations of the relevant kind. All rates default to zero, which gives a
+/// disk that only loses unsynced data in a power failure.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct DiskFaults {
-    /// [`DiskFault::ShortWrite`] per write.
+    /// Rate of [`DiskFault::ShortWrite`] per million writes.
     pub short_write: u32,
-    /// [`DiskFault::ShortRead`] per read.
+    /// Rate of [`DiskFault::ShortRead`] per million reads.
     pub short_read: u32,
-    /// [`DiskFault::WriteError`] per write.
+    /// Rate of [`DiskFault::WriteError`] per million writes.
     pub write_error: u32,
-    /// [`DiskFault::ReadError`] per read.
+    /// Rate of [`DiskFault::ReadError`] per million reads.
     pub read_error: u32,
-    /// [`DiskFault::SyncError`] per sync, and per write that syncs.
+    /// Rate of [`DiskFault::SyncError`] per million syncs and synced writes.
     pub sync_error: u32,
-    /// [`DiskFault::BitRot`] per read: the flip stays.
+    /// Rate of [`DiskFault::BitRot`] per million reads. The flipped bit is permanent.
     pub bit_rot: u32,
-    /// [`DiskFault::Misdirected`] per write.
+    /// Rate of [`DiskFault::Misdirected`] per million writes.
     pub misdirected: u32,
-    /// [`DiskFault::LostWrite`] per write.
+    /// Rate of [`DiskFault::LostWrite`] per million writes.
     pub lost_write: u32,
-    /// [`DiskFault::Slow`] per operation.
+    /// Rate of [`DiskFault::Slow`] per million operations.
     pub slow: u32,
 }
 
-/// How the network behaves. The default delays every segment by 20 to 200 us and does nothing worse.
+/// Network delays and fault rates. The default delays every TCP segment by 20 to 200 us and injects no faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct NetFaults {
-    /// Shortest delay of a segment in nanoseconds.
+    /// Minimum delay of a TCP segment in nanoseconds.
     pub delay_min: u64,
-    /// Longest usual delay in nanoseconds.
+    /// Maximum normal delay of a TCP segment in nanoseconds.
     pub delay_max: u64,
-    /// [`NetFault::Delayed`] per million segments.
+    /// Rate of [`NetFault::Delayed`] per million TCP segments.
     pub delayed: u32,
-    /// Longest delay of those in nanoseconds.
+    /// Maximum delay in nanoseconds of a TCP segment that is affected by `NetFault::Delayed`.
     pub delayed_max: u64,
-    /// [`NetFault::Reset`] per million segments.
+    /// Rate of [`NetFault::Reset`] per million TCP segments.
     pub reset: u32,
-    /// [`NetFault::ConnectFailed`] per million connections.
+    /// Rate of [`NetFault::ConnectFailed`] per million connections.
     pub connect_failed: u32,
-    /// [`NetFault::ShortRead`] per million reads.
+    /// Rate of [`NetFault::ShortRead`] per million reads.
     pub short_read: u32,
-    /// [`NetFault::ShortWrite`] per million writes.
+    /// Rate of [`NetFault::ShortWrite`] per million writes.
     pub short_write: u32,
 }
 
@@ -135,11 +136,11 @@ impl Default for NetFaults {
     }
 }
 
-/// Pages of a file that lie over others of it as well.
+/// A range of pages to copy over other pages of the same file, as a misdirected write does.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Misplaced {
-    /// Which.
+    /// The source pages.
     pub pages: Range<u64>,
-    /// The page over which the first of them lies.
+    /// The first page to overwrite.
     pub over: u64,
 }

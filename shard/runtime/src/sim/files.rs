@@ -1,6 +1,7 @@
-//! The calls on names and on whole files, carried out by the disk of the node that the thread acts for.
+//! Operations on paths and whole files, executed by the simulated disk of the current node.
 //!
-//! The counterpart of [`file::host`](crate::file), which asks here first. Every function is `None` outside a simulation.
+//! This is the counterpart of [`file::host`](crate::file), which calls these functions first. Every function returns
+//! `None` outside a simulation.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,14 +11,14 @@ use super::trace::TraceKind;
 use super::universe;
 use crate::file::host::Access;
 
-/// Runs `call` on the disk and notes it under its name.
+/// Runs `act` on the disk and records a trace event named `call`.
 fn noted<R>(
     call: &'static str,
     path: &Path,
     act: impl FnOnce(&mut Disk) -> io::Result<R>,
 ) -> Option<io::Result<R>> {
     let universe = universe::try_current()?;
-    let index = universe.here_index().expect("files belong to a node: see Simulation::on_node");
+    let index = universe.here_index().expect("file operations need a current node: see Simulation::on_node");
     let result = act(&mut universe.node(index).disk.borrow_mut());
     universe.trace_disk(index);
     let kind = match call {
@@ -28,25 +29,25 @@ fn noted<R>(
     Some(result)
 }
 
-/// Asks the disk what need not be noted.
+/// Runs a read-only query on the disk without recording a trace event.
 fn asked<R>(act: impl FnOnce(&Disk) -> R) -> Option<R> {
     let universe = universe::try_current()?;
-    let index = universe.here_index().expect("files belong to a node: see Simulation::on_node");
+    let index = universe.here_index().expect("file operations need a current node: see Simulation::on_node");
     let result = act(&universe.node(index).disk.borrow());
     Some(result)
 }
 
-/// Length, and whether it is a directory.
+/// Returns the length of the entry at `path` and whether it is a directory.
 pub(crate) fn metadata(path: &Path) -> Option<io::Result<(u64, bool)>> {
     asked(|disk| disk.metadata(path))
 }
 
-/// Name, length and whether it is a directory, of all that is in a directory, by name.
+/// Returns the entries of a directory, sorted by name, as `(name, length, is a directory)`.
 pub(crate) fn list(path: &Path) -> Option<io::Result<Vec<(String, u64, bool)>>> {
     asked(|disk| disk.list(path))
 }
 
-/// Bytes that may still be written.
+/// Returns the number of bytes that can still be written.
 pub(crate) fn free_space() -> Option<u64> {
     asked(Disk::free_space)
 }
@@ -71,7 +72,7 @@ pub(crate) fn sync_dir(path: &Path) -> Option<io::Result<()>> {
     noted("sync", path, |disk| disk.sync_dir(path))
 }
 
-/// A file opened by whole-file calls. Dropping it closes it and lets go of its lock.
+/// A file opened for whole-file operations. Dropping it closes the file and releases its lock.
 #[derive(Debug)]
 pub(crate) struct File {
     node: usize,
@@ -80,7 +81,7 @@ pub(crate) struct File {
 }
 
 impl File {
-    /// Opens a file, or makes it, as `access` says.
+    /// Opens or creates a file according to `access`.
     pub(crate) fn open(path: &Path, access: Access) -> Option<io::Result<Self>> {
         let universe = universe::try_current()?;
         let how = match access {
@@ -89,7 +90,7 @@ impl File {
             Access::CreateNew | Access::CreatePrivate => How::CreateNew,
         };
         let opened = noted("open", path, |disk| disk.open(path, how))?;
-        let node = universe.here_index().expect("noted has found it");
+        let node = universe.here_index().expect("opening the file has found the current node");
         let file = |handle| Self { node, handle, path: path.to_owned() };
         Some(opened.map(file))
     }
@@ -127,7 +128,7 @@ impl File {
 
     pub(crate) fn sync(&self) -> io::Result<()> {
         let synced = noted("sync", &self.path, |disk| disk.sync_now(self.handle));
-        synced.expect("a simulated file lives in a simulation")
+        synced.expect("a simulated file is only used inside a simulation")
     }
 
     pub(crate) fn try_lock(&self) -> io::Result<bool> {
@@ -138,7 +139,8 @@ impl File {
 impl Drop for File {
     fn drop(&mut self) {
         if let Some(universe) = universe::try_current() {
-            // Nothing if the node has died since: it was closed then, and handles are never dealt twice.
+            // This has no effect if the node has crashed since: the crash closed the file, and handles are never
+            // reused.
             universe.node(self.node).disk.borrow_mut().close(self.handle);
         }
     }

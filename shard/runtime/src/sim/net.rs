@@ -1,19 +1,20 @@
-//! The network of a simulated world: connections that are late, break, and lose their other end.
+//! The simulated network: connections with delays, resets and lost peers.
 //!
-//! A model of TCP as applications see it, not of packets: bytes of one direction arrive in order and once, because TCP
-//! sees to that on real networks too. What it cannot hide is modelled: how long it takes, that directions and
-//! connections overtake each other, that a connection breaks at any byte, that a peer without power says nothing, that a
-//! cut network holds everything back and that a sender then gives up, that a peer reads slowly.
+//! This models TCP as applications see it, not packets. The bytes of each direction arrive in order and exactly once,
+//! as TCP guarantees on real networks. The model covers the effects that TCP cannot hide: latency, reordering between
+//! directions and between connections, resets at any byte, peers that lose power without notice, partitions that hold
+//! back all traffic until the sender times out, and slow readers.
 //!
-//! The model knows no executor: it keeps wakers and gives them back when something has happened. It knows no clock:
-//! callers say what time it is.
+//! The model has no executor: it stores wakers and returns them when an event occurs. It has no clock: callers pass the
+//! current time.
 //!
-//! What a kernel does, and this does too:
+//! The model reproduces these kernel behaviors:
 //!
-//! - [`Network::close`] of a stream with unread bytes resets the connection; otherwise what was written still arrives.
-//! - What arrives where nobody knows the connection (any more) is answered with a reset.
-//! - An error is told once. After it, a read is at the end of the stream and a write finds a broken pipe.
-//! - Bytes that came before a reset can be read; then comes the error.
+//! - [`Network::close`] on a stream with unread bytes resets the connection. Otherwise, written data is still
+//!   delivered.
+//! - A segment for an unknown or closed connection triggers a reset.
+//! - An error is reported once. After that, a read returns the end of the stream and a write fails with a broken pipe.
+//! - Bytes that arrived before a reset can be read before the error is reported.
 
 mod arrivals;
 mod calls;
@@ -41,20 +42,20 @@ use self::medium::{Due, Medium};
 use super::faults::{NetFault, NetFaults};
 use super::trace::{NodeId, TraceKind};
 
-/// Longest time in nanoseconds that a connection is waited for: Linux gives up after 127 s.
+/// Connect timeout in nanoseconds. Linux gives up after 127 s.
 const CONNECT_NANOS_MAX: u64 = 120_000_000_000;
 
-/// Most bytes of one segment: large writes arrive in pieces.
+/// Maximum size of one TCP segment in bytes. Larger writes arrive in pieces.
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
 
-/// One end of a connection, as an application holds it.
+/// The application's handle to one end of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct StreamId {
     connection: u64,
     side: Side,
 }
 
-/// See the module.
+/// The simulated network of all hosts. See the module documentation.
 pub(crate) struct Network {
     medium: Medium,
     hosts: Hosts,
@@ -63,7 +64,7 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// A network without hosts, at time zero.
+    /// Creates a network without hosts, at time zero.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             medium: Medium::new(seed),
@@ -73,42 +74,42 @@ impl Network {
         }
     }
 
-    /// Adds a host, which is on.
+    /// Adds a host that is powered on.
     ///
     /// # Panics
-    /// If the node or the address has been added before.
+    /// Panics if the node or the address was already added.
     pub(crate) fn add_host(&mut self, node: NodeId, address: IpAddr) {
         self.hosts.add(node, address);
     }
 
-    /// How the network behaves from now on; what is on its way stays.
+    /// Sets the delays and fault rates. Segments already in flight are not affected.
     pub(crate) fn set_faults(&mut self, faults: NetFaults) {
         self.medium.faults = faults;
     }
 
-    /// How often each fault has struck.
+    /// Returns how often each fault was injected.
     pub(crate) fn struck(&self) -> &BTreeMap<NetFault, u64> {
         self.medium.struck()
     }
 
-    /// What has happened since the last call, and on which node.
+    /// Returns the events since the last call, each with its node.
     pub(crate) fn drain_events(&mut self) -> Vec<(Option<NodeId>, TraceKind)> {
         self.medium.drain_events()
     }
 
     // Time.
 
-    /// When something happens next by itself; the present if somebody is to be woken.
+    /// Returns the time of the next scheduled event, or the current time if a task has to be woken.
     pub(crate) fn next_event(&self) -> Option<u64> {
         if self.medium.woken.is_empty() { self.medium.next_due() } else { Some(self.medium.now) }
     }
 
-    /// Lets everything happen that is due by `now`. Returns whom to wake, in the order in which it happened.
+    /// Processes all events that are due by `now`. Returns the wakers to wake, in event order.
     #[must_use]
     pub(crate) fn advance(&mut self, now: u64) -> Vec<Waker> {
         let Self { medium, hosts, connections, .. } = self;
         while let Some((number, due)) = medium.pop_due(now) {
-            let connection = connections.get_mut(&number).expect("the dead have nothing due");
+            let connection = connections.get_mut(&number).expect("a removed connection has no scheduled events");
             match due {
                 Due::Arrival(sender) => connection.arrived(medium, hosts, sender),
                 Due::HeldTooLong(sender) => {
@@ -130,10 +131,10 @@ impl Network {
         std::mem::take(&mut medium.woken)
     }
 
-    // Faults that somebody commands.
+    // Explicitly injected faults.
 
-    /// Stops carrying what `from` sends to `to`: it waits for [`heal`](Self::heal), and a minute later its sender gives
-    /// up.
+    /// Partitions the direction from `from` to `to`. Traffic is held until [`heal`](Self::heal), and a sender times out
+    /// after one minute.
     pub(crate) fn cut(&mut self, now: u64, from: NodeId, to: NodeId) {
         self.medium.reach(now);
         if !self.medium.cut(from, to) {
@@ -148,7 +149,7 @@ impl Network {
         }
     }
 
-    /// Carries it again; what was held is sent anew.
+    /// Ends the partition from `from` to `to` and retransmits the held segments.
     pub(crate) fn heal(&mut self, now: u64, from: NodeId, to: NodeId) {
         self.medium.reach(now);
         if self.medium.heal(from, to) {
@@ -156,7 +157,7 @@ impl Network {
         }
     }
 
-    /// Whether what `from` sends to `to` is held.
+    /// Returns whether the direction from `from` to `to` is partitioned.
     #[cfg_attr(not(test), expect(dead_code, reason = "for those who draw which cut comes next"))]
     pub(crate) fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
         self.medium.is_cut(from, to)
@@ -173,13 +174,14 @@ impl Network {
         }
     }
 
-    /// The process of a node ends without order, and with `power` the host does.
+    /// Crashes the process of a node or, if `power` is set, its whole host.
     ///
-    /// Without: its kernel ends every connection as it does when a process is killed: with a reset where bytes are
-    /// unread, otherwise with a reset or an orderly end. With: nobody says anything, part of what was in flight is lost,
-    /// and what arrives waits until the host is [`up`](Self::up) or its sender gives up.
+    /// In a process crash, the kernel closes every connection as it does for a killed process: with a reset if there
+    /// are unread bytes, and otherwise with either a reset or a graceful close. In a power failure, peers are not
+    /// notified, some data in flight is lost, and incoming segments are held until the host is [`up`](Self::up) or
+    /// their sender times out.
     ///
-    /// Wakers of the node are dropped, not woken. Streams and listeners of the dead may be closed later: nothing happens.
+    /// The node's wakers are dropped without being woken. Closing its streams and listeners afterwards has no effect.
     pub(crate) fn crash(&mut self, now: u64, node: NodeId, power: bool) {
         self.medium.reach(now);
         self.hosts.unbind_all(node);
@@ -202,7 +204,7 @@ impl Network {
         self.sweep_all();
     }
 
-    /// A host has power again. Nothing if it had.
+    /// Restores power to a host. Does nothing if the host already has power.
     pub(crate) fn up(&mut self, node: NodeId) {
         if !self.medium.set_off(node, false) {
             return;
@@ -217,7 +219,7 @@ impl Network {
         }
     }
 
-    /// Forgets a connection that nobody will look at again.
+    /// Removes a connection if neither end will be used again.
     fn sweep(&mut self, number: u64) {
         if let Some(connection) = self.connections.get_mut(&number)
             && !connection.is_wanted()
@@ -240,10 +242,11 @@ impl Network {
 
     // Listeners.
 
-    /// Listens on an address of the host, of loopback, or on all of them; port 0 takes the next free one from 30000.
+    /// Listens on the host's address, on loopback, or on all addresses. Port 0 selects the first free port from 30000.
     ///
     /// # Errors
-    /// `EADDRNOTAVAIL` for an address of another host, `EADDRINUSE` unless all who listen there want to share.
+    /// Returns `EADDRNOTAVAIL` for an address of another host, or `EADDRINUSE` if the address is in use and not all of
+    /// its listeners set `reuse_port`.
     pub(crate) fn bind(
         &mut self,
         node: NodeId,
@@ -254,15 +257,15 @@ impl Network {
         self.hosts.bind(node, address, reuse_port, backlog)
     }
 
-    /// The address of a listener, with its port.
+    /// Returns the address of a listener, including its port.
     ///
     /// # Errors
-    /// If it is closed.
+    /// Fails if the listener is closed.
     pub(crate) fn local_addr_of_listener(&self, listener: ListenerId) -> io::Result<SocketAddr> {
         self.hosts.local_addr(listener)
     }
 
-    /// Closes a listener: connections that nobody has accepted are reset.
+    /// Closes a listener and resets the connections that were not accepted.
     pub(crate) fn unbind(&mut self, listener: ListenerId) {
         for stream in self.hosts.unbind(listener) {
             if let Some(connection) = self.connections.get_mut(&stream.connection) {
@@ -276,7 +279,7 @@ impl Network {
         }
     }
 
-    /// The next connection. It may be broken already, as in Linux.
+    /// Accepts the next connection. As in Linux, the connection may already be broken.
     pub(crate) fn poll_accept(
         &mut self,
         listener: ListenerId,
@@ -291,7 +294,7 @@ impl Network {
 
     // Streams.
 
-    /// Asks for a connection; see [`poll_connected`](Self::poll_connected).
+    /// Starts a connection attempt; see [`poll_connected`](Self::poll_connected).
     pub(crate) fn connect(&mut self, now: u64, node: NodeId, address: SocketAddr) -> StreamId {
         let medium = &mut self.medium;
         medium.reach(now);
@@ -326,10 +329,10 @@ impl Network {
         Ok((connection, &mut self.medium))
     }
 
-    /// Whether the connection is made.
+    /// Polls whether the connection is established.
     ///
-    /// Resolves to an error if nobody listens there (`ECONNREFUSED`), nobody answers for two minutes (`ETIMEDOUT`), the
-    /// address belongs to no host (`EHOSTUNREACH`), or it broke (`ECONNRESET`).
+    /// Fails with `ECONNREFUSED` if no socket listens on the address, `ETIMEDOUT` after two minutes without a response,
+    /// `EHOSTUNREACH` if no host has the address, or `ECONNRESET` if the connection was reset.
     pub(crate) fn poll_connected(
         &mut self,
         stream: StreamId,
@@ -347,7 +350,7 @@ impl Network {
         })
     }
 
-    /// Reads what has arrived, at least one byte; 0 at the end of the stream, or if `bytes` is empty.
+    /// Reads at least one received byte. Returns 0 at the end of the stream or if `bytes` is empty.
     pub(crate) fn poll_read(
         &mut self,
         stream: StreamId,
@@ -378,7 +381,7 @@ impl Network {
         })
     }
 
-    /// Sends as much of `parts` as there is room for, at least one byte; 0 only if all are empty.
+    /// Sends as much of `parts` as fits, and at least one byte. Returns 0 only if all parts are empty.
     pub(crate) fn poll_write(
         &mut self,
         now: u64,
@@ -417,10 +420,10 @@ impl Network {
         Poll::Ready(Ok(count))
     }
 
-    /// Ends a direction: the peer reads the end of the stream, or our reader does.
+    /// Shuts down the given direction, so that the peer or the local reader sees the end of the stream.
     ///
     /// # Errors
-    /// `ENOTCONN` if the connection is gone.
+    /// Returns `ENOTCONN` if the connection is not open.
     pub(crate) fn shutdown(&mut self, now: u64, stream: StreamId, how: Shutdown) -> io::Result<()> {
         self.medium.reach(now);
         let (connection, medium) = self.connection(stream)?;
@@ -438,8 +441,8 @@ impl Network {
         Ok(())
     }
 
-    /// The application lets go of a stream. What was written still arrives, unless the peer sent something that nobody
-    /// has read: then the connection is reset.
+    /// Closes a stream. Written data is still delivered, unless there is unread data from the peer, in which case the
+    /// connection is reset.
     pub(crate) fn close(&mut self, now: u64, stream: StreamId) {
         self.medium.reach(now);
         if let Ok((connection, medium)) = self.connection(stream) {
@@ -448,10 +451,10 @@ impl Network {
         }
     }
 
-    /// The peer's address.
+    /// Returns the address of the peer.
     ///
     /// # Errors
-    /// `ENOTCONN` if the connection is not made, or gone.
+    /// Returns `ENOTCONN` if the connection is not yet or no longer open.
     pub(crate) fn peer_addr(&self, stream: StreamId) -> io::Result<SocketAddr> {
         let connection = self.connections.get(&stream.connection).ok_or(Errno::BADF)?;
         if connection.end(stream.side).state != State::Open {
@@ -460,17 +463,18 @@ impl Network {
         Ok(connection.end(stream.side.other()).address)
     }
 
-    /// Our address.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// If the stream is closed.
+    /// Fails if the stream is closed.
     pub(crate) fn local_addr(&self, stream: StreamId) -> io::Result<SocketAddr> {
         let connection = self.connections.get(&stream.connection).ok_or(Errno::BADF)?;
         Ok(connection.end(stream.side).address)
     }
 
-    /// Sets the sizes of a stream's buffers in bytes, 256 KiB each if nobody does. A side may have sent as much as its
-    /// own send buffer and its peer's receive buffer hold before the peer reads. Nothing if the stream is gone.
+    /// Sets the buffer sizes of a stream in bytes. The default is 256 KiB each. Before the peer reads, a side can send
+    /// as much as its send buffer and the peer's receive buffer hold together. Does nothing if the stream no longer
+    /// exists.
     pub(crate) fn set_buffers(
         &mut self,
         stream: StreamId,
@@ -479,7 +483,7 @@ impl Network {
     ) {
         let Ok((connection, medium)) = self.connection(stream) else { return };
         let end = connection.end_mut(stream.side);
-        // At least a byte: nothing would ever move.
+        // A buffer needs at least one byte, or no data could be transferred.
         end.send_buffer = send.unwrap_or(end.send_buffer).max(1);
         end.receive_buffer = receive.unwrap_or(end.receive_buffer).max(1);
         for side in Side::BOTH {

@@ -1,4 +1,4 @@
-//! What a test holds: it makes nodes, boots and breaks them, and lets time pass.
+//! The interface for tests: it creates nodes, boots and crashes them, injects faults, and advances time.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -26,25 +26,26 @@ use crate::task::Class;
 use crate::time::Monotonic;
 use crate::world::{self, Tasks, World};
 
-/// A simulated world. One per thread; everything in it ends when it is dropped.
+/// A deterministic simulation. Each thread can have one at a time. Dropping it ends all of its nodes.
 pub struct Simulation {
     universe: Rc<Universe>,
 }
 
-/// Virtual time since the world of this thread began, the same on all of its nodes; `None` outside a simulation.
+/// Returns the virtual time since this thread's simulation started, which is the same on all nodes. Returns `None`
+/// outside a simulation.
 #[must_use]
 pub fn elapsed() -> Option<Duration> {
     universe::try_current().map(|universe| Duration::from_nanos(universe.now.get()))
 }
 
-/// Writes a note into the trace of the simulation, if this thread is in one.
+/// Adds a note to the trace if this thread is inside a simulation.
 pub fn note(text: impl Into<String>) {
     if let Some(universe) = universe::try_current() {
         universe.trace(universe.here_index(), TraceKind::Note(text.into()));
     }
 }
 
-/// Leaves the node again that was visited.
+/// A guard that restores the previous current node when it is dropped.
 struct Visit {
     universe: Rc<Universe>,
     before: Option<usize>,
@@ -57,50 +58,50 @@ impl Drop for Visit {
 }
 
 impl Simulation {
-    /// A world without nodes, at time zero.
+    /// Creates a simulation without nodes, at time zero.
     ///
     /// # Panics
-    /// If this thread is in a simulation already, or is a core.
+    /// Panics if this thread is a core or is already inside a simulation.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        assert!(universe::try_current().is_none(), "one simulation per thread at a time");
-        assert!(world::try_current().is_none(), "a core cannot be the host of a simulation");
+        assert!(universe::try_current().is_none(), "this thread already has a simulation");
+        assert!(world::try_current().is_none(), "a simulation cannot be created on a core");
         let universe = Rc::new(Universe::new(seed));
         universe::install(Some(Rc::clone(&universe)));
         Self { universe }
     }
 
-    /// Keeps the whole trace from now on, for [`take_trace`](Self::take_trace).
+    /// Records all trace events from now on, for [`take_trace`](Self::take_trace).
     pub fn keep_trace(&self) {
         self.universe.trace.borrow_mut().get_or_insert_default();
     }
 
-    /// The trace kept so far; a new one begins.
+    /// Returns the recorded trace and starts a new one.
     #[must_use]
     pub fn take_trace(&self) -> Vec<TraceEvent> {
         let mut trace = self.universe.trace.borrow_mut();
         trace.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// The hash of everything that has happened: scheduling, time, devices, notes.
+    /// Returns the hash of all events so far, including scheduling, time and device operations. Notes are excluded.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.universe.hash()
     }
 
-    /// Virtual time since the world began.
+    /// Returns the virtual time since the simulation started.
     #[must_use]
     pub fn now(&self) -> Duration {
         Duration::from_nanos(self.universe.now.get())
     }
 
-    /// How often a task was polled.
+    /// Returns the total number of task polls.
     #[must_use]
     pub fn polls(&self) -> u64 {
         self.universe.polls.get()
     }
 
-    /// Panics of tasks so far, as node, name of a durable task, message.
+    /// Returns the task panics so far, as `(node, name of a durable task, message)`.
     #[must_use]
     pub fn panics(&self) -> Vec<(NodeId, Option<&'static str>, String)> {
         self.universe.panics.borrow().clone()
@@ -108,10 +109,10 @@ impl Simulation {
 
     // Nodes.
 
-    /// Adds a node that does not run yet.
+    /// Adds a node without booting it.
     ///
     /// # Panics
-    /// After 250 nodes: their addresses end there.
+    /// Panics if there are already 250 nodes, because no more addresses are available.
     #[must_use]
     pub fn add_node(&self, name: &str) -> NodeId {
         let node = NodeId(self.universe.add_node(name));
@@ -120,32 +121,32 @@ impl Simulation {
         node
     }
 
-    /// The name of a node.
+    /// Returns the name of a node.
     #[must_use]
     pub fn name(&self, node: NodeId) -> String {
         self.node(node).name.clone()
     }
 
-    /// The address of a node: 10.0.0.1 for the first.
+    /// Returns the IP address of a node. The first node has 10.0.0.1.
     ///
     /// # Panics
-    /// After 250 nodes.
+    /// Panics if the node's index is 250 or more.
     #[must_use]
     pub fn address(&self, node: NodeId) -> IpAddr {
         assert!(node.0 < 250, "{} nodes", node.0);
         IpAddr::V4(Ipv4Addr::new(10, 0, 0, u8::try_from(node.0 + 1).expect("below 251")))
     }
 
-    /// Starts the cores of a node, as [`start`](crate::start) does; they run as time passes.
+    /// Starts the cores of a node, like [`start`](crate::start). They run when the simulation advances.
     ///
     /// # Panics
-    /// If the node runs already.
+    /// Panics if the node is already running.
     pub fn boot<M, F>(&self, node: NodeId, config: &MachineConfig, shard_main: M) -> Stopper
     where
         M: Fn(Core) -> F,
         F: Future<Output = ()> + 'static,
     {
-        assert!(!self.is_running(node), "{node} runs already");
+        assert!(!self.is_running(node), "{node} is already running");
         let state = self.node(node);
         let life = state.life.get() + 1;
         state.life.set(life);
@@ -167,9 +168,10 @@ impl Simulation {
                 blocking: Gate::new(),
                 away: Turns::default(),
                 loans: Loans::default(),
-                // So few that files are closed and opened again all the time, or some more.
+                // Depending on the seed, the limit ranges from 1, where files are constantly closed and reopened,
+                // to 32.
                 descriptors: Descriptors::new(1 << (seed % 6)),
-                // One or the other, by the seed.
+                // The seed decides, so that both cases are tested.
                 has_spare_cpu: seed.is_multiple_of(2),
                 run_started: Cell::new(Monotonic::ZERO),
                 class: Cell::new(Class::Foreground),
@@ -184,20 +186,20 @@ impl Simulation {
         stopper
     }
 
-    /// Whether a node has cores that have not ended.
+    /// Returns whether any core of a node is still running.
     #[must_use]
     pub fn is_running(&self, node: NodeId) -> bool {
         !self.node(node).cores.borrow().is_empty()
     }
 
-    /// How a node ended the last time: `None` if in order, or if it never has.
+    /// Returns how a node last crashed, or `None` if its last shutdown was clean or it has never stopped.
     #[must_use]
     pub fn crashed(&self, node: NodeId) -> Option<Crash> {
         self.node(node).crashed.get()
     }
 
-    /// Runs `call` on a node outside its cores, as the thread that starts a process does: files and clocks are the
-    /// node's. The calls of it take no time.
+    /// Runs `call` on a node outside its cores, like the main thread of a process. `call` uses the node's files and
+    /// clocks, and its operations take no virtual time.
     pub fn on_node<R>(&self, node: NodeId, call: impl FnOnce() -> R) -> R {
         let before = self.universe.visited.replace(Some(node.0));
         let visit = Visit { universe: Rc::clone(&self.universe), before };
@@ -209,12 +211,13 @@ impl Simulation {
 
     // Time.
 
-    /// Lets `duration` pass.
+    /// Runs the simulation for `duration` of virtual time.
     pub fn run_for(&self, duration: Duration) {
         self.run_until(duration, || false);
     }
 
-    /// Lets time pass until `done`, which is asked after every step, for at most `most`. Says whether it was done.
+    /// Runs the simulation until `done` returns `true`, for at most `most`. `done` is checked after every step. Returns
+    /// the last result of `done`.
     pub fn run_until(&self, most: Duration, mut done: impl FnMut() -> bool) -> bool {
         let nanos = u64::try_from(most.as_nanos()).unwrap_or(u64::MAX);
         let end = self.universe.now.get().saturating_add(nanos);
@@ -229,22 +232,22 @@ impl Simulation {
         }
     }
 
-    // Faults of nodes.
+    // Node faults.
 
-    /// Ends a node without order. Nothing if its process does not run, but for the disk, which may still lose its
-    /// power.
+    /// Crashes a node. If its process is not running, only its disk is affected, which can still lose power.
     pub fn crash(&self, node: NodeId, crash: Crash) {
         self.universe.crash(node.0, crash);
     }
 
-    /// Has the node end in the middle of a sequence: after `calls` more calls that change its disk.
+    /// Schedules a crash of the node in the middle of a sequence of calls, after `calls` more calls that modify its
+    /// disk.
     pub fn crash_after_calls(&self, node: NodeId, calls: u64, crash: Crash) {
         let state = self.node(node);
         state.death.set(crash);
         state.disk.borrow_mut().crash_after(calls);
     }
 
-    /// The same, but it counts from the first call on that is about a path that `aim` is for.
+    /// Like `crash_after_calls`, but starts counting at the first call whose path matches `aim`.
     pub fn crash_after_calls_to(
         &self,
         node: NodeId,
@@ -257,21 +260,22 @@ impl Simulation {
         state.disk.borrow_mut().crash_after_calls_to(Rc::new(aim), calls);
     }
 
-    /// Has the node end as soon as `messages` more have left it, each a write to a connection: what it has said has to be true
-    /// whatever it forgets.
+    /// Schedules a crash of the node right after it has sent `messages` more messages, where each write to a connection
+    /// is one message. This tests that the node's messages remain true whatever data it loses.
     pub fn crash_after_messages(&self, node: NodeId, messages: u64, crash: Crash) {
         let state = self.node(node);
         state.death.set(crash);
         state.messages_left.set(Some(messages.max(1)));
     }
 
-    /// What the last call that changed a node's disk was about.
+    /// Returns the path of the last call that modified a node's disk.
     #[must_use]
     pub fn last_changed(&self, node: NodeId) -> PathBuf {
         self.node(node).disk.borrow().last_changed().to_owned()
     }
 
-    /// Has a node stand still for `duration`: what its devices do goes on, and so does time. Nothing if it does not run.
+    /// Pauses the tasks of a node for `duration`, while its devices and time keep running. Does nothing if the node is
+    /// not running.
     pub fn pause(&self, node: NodeId, duration: Duration) {
         if !self.is_running(node) {
             return;
@@ -291,66 +295,66 @@ impl Simulation {
         self.universe.trace(Some(node.0), TraceKind::ClockJumped { by_us });
     }
 
-    /// Lets a node's wall clock run fast by `ppm` millionths, or slow if negative.
+    /// Makes a node's wall clock run fast by `ppm` parts per million, or slow if `ppm` is negative.
     pub fn skew_clock(&self, node: NodeId, ppm: i64) {
         self.node(node).wall_drift_ppm.set(ppm);
     }
 
-    // Faults of disks.
+    // Disk faults.
 
-    /// How a node's disk fails from now on.
+    /// Sets the fault rates of a node's disk.
     pub fn set_disk_faults(&self, node: NodeId, faults: DiskFaults) {
         self.node(node).disk.borrow_mut().set_faults(faults);
     }
 
-    /// Makes every operation that a node's disk begins from now on take `delay` longer. A long delay is a stall.
+    /// Adds `delay` to every operation that a node's disk starts from now on. A long delay simulates a stall.
     pub fn set_disk_delay(&self, node: NodeId, delay: Duration) {
         self.node(node).disk_delay.set(u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX / 2));
     }
 
-    /// Which faults may strike which files of a node; without it, all may.
+    /// Restricts which faults may be injected into which files of a node. By default, there is no restriction.
     pub fn set_shield(&self, node: NodeId, may_strike: Shield) {
         self.node(node).disk.borrow_mut().set_shield(Some(may_strike));
     }
 
-    /// Bytes that fit on a node's disk; `None` is unlimited.
+    /// Sets the capacity of a node's disk in bytes. `None` means unlimited.
     pub fn set_disk_capacity(&self, node: NodeId, bytes: Option<u64>) {
         self.node(node).disk.borrow_mut().set_capacity(bytes);
     }
 
-    /// Bytes that a node's files take.
+    /// Returns the disk space in bytes that a node's files use.
     #[must_use]
     pub fn used_space(&self, node: NodeId) -> u64 {
         self.node(node).disk.borrow().used()
     }
 
-    /// Largest file of a node in bytes; `None` is unlimited.
+    /// Sets a node's maximum file size in bytes. `None` means unlimited.
     pub fn set_file_size_limit(&self, node: NodeId, bytes: Option<u64>) {
         self.node(node).disk.borrow_mut().set_file_size_limit(bytes);
     }
 
-    /// Most files that a node may have open at a time; `None` is unlimited.
+    /// Sets a node's maximum number of open files. `None` means unlimited.
     pub fn set_open_files_limit(&self, node: NodeId, files: Option<usize>) {
         self.node(node).disk.borrow_mut().set_open_files_limit(files);
     }
 
-    /// Whether the file system of a node can reserve space; it can until this is called.
+    /// Sets whether a node's file system supports preallocation. By default, it does.
     pub fn set_fallocate(&self, node: NodeId, has_fallocate: bool) {
         self.node(node).disk.borrow_mut().set_fallocate(has_fallocate);
     }
 
-    /// Replaces a node's disk by an empty one.
+    /// Replaces a node's disk with an empty one.
     ///
     /// # Panics
-    /// If the node runs.
+    /// Panics if the node is running.
     pub fn wipe(&self, node: NodeId) {
         assert!(!self.is_running(node), "{node} runs");
         self.node(node).disk.borrow_mut().wipe();
         self.universe.trace(Some(node.0), TraceKind::Wiped);
     }
 
-    /// Damages what is stored of a file that `may` allows, if there is one: a bit, a sector or a page. Returns the file
-    /// and the bytes that are others now.
+    /// Corrupts one bit, sector or page of a file that `may` allows, if there is such a file. Returns the path and the
+    /// corrupted byte range.
     pub fn corrupt(
         &self,
         node: NodeId,
@@ -361,8 +365,8 @@ impl Simulation {
         damaged
     }
 
-    /// Puts some pages of a file that `may` allows over others of it as well. `choose` looks at the file and says which, and
-    /// over which they begin. Returns the file.
+    /// Copies pages over other pages of a file that `may` allows. `choose` receives the file's content and returns the
+    /// source pages and the first target page. Returns the file's path.
     pub fn misplace(
         &self,
         node: NodeId,
@@ -374,7 +378,7 @@ impl Simulation {
         damaged
     }
 
-    /// How often each fault has struck the disks of all nodes.
+    /// Returns how often each disk fault was injected, summed over all nodes.
     #[must_use]
     pub fn disk_faults_struck(&self) -> BTreeMap<DiskFault, u64> {
         let mut sum = BTreeMap::new();
@@ -386,28 +390,28 @@ impl Simulation {
         sum
     }
 
-    // Faults of the network.
+    // Network faults.
 
-    /// How the network behaves from now on.
+    /// Sets the delays and fault rates of the network.
     pub fn set_net_faults(&self, faults: NetFaults) {
         self.universe.net.borrow_mut().set_faults(faults);
     }
 
-    /// Stops carrying what `from` sends to `to`.
+    /// Partitions the network in the direction from `from` to `to`.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         let now = self.universe.now.get();
         self.universe.net.borrow_mut().cut(now, from, to);
         self.universe.trace_net();
     }
 
-    /// Carries what `from` sends to `to` again.
+    /// Ends the partition in the direction from `from` to `to`.
     pub fn heal(&self, from: NodeId, to: NodeId) {
         let now = self.universe.now.get();
         self.universe.net.borrow_mut().heal(now, from, to);
         self.universe.trace_net();
     }
 
-    /// How often each fault has struck the network.
+    /// Returns how often each network fault was injected.
     #[must_use]
     pub fn net_faults_struck(&self) -> BTreeMap<NetFault, u64> {
         self.universe.net.borrow().struck().clone()
@@ -418,13 +422,13 @@ impl Simulation {
     }
 }
 
-/// Starts the life of one core.
+/// Spawns the task that runs one core from startup to shutdown.
 fn begin(world: &Rc<World>, node: usize, main: impl Future<Output = ()> + 'static) {
     let living = Rc::clone(world);
     let life = async move {
         let shard = living.shard;
         if let Some(panicked) = world::live(&living, main).await {
-            note(format!("core {shard} ended by a panic: {}", panicked.message()));
+            note(format!("core {shard} panicked: {}", panicked.message()));
         }
         universe::current().core_ended(node, shard);
     };

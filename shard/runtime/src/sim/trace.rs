@@ -1,4 +1,4 @@
-//! What happened in a simulated world: events, and the hash that two runs of one seed share.
+//! The trace of a simulation: its events, and a hash that is equal for two runs with the same seed.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::faults::{DiskFault, NetFault};
 use crate::rng::mix;
 
-/// A node of the world, counted from zero in the order in which they were added.
+/// The index of a simulated node. Nodes are numbered from zero in the order in which they were added.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct NodeId(pub usize);
 
@@ -17,170 +17,171 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// One event.
+/// One event in the trace of a simulation.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct TraceEvent {
-    /// When, in nanoseconds of virtual time since the world began.
+    /// Virtual time of the event, in nanoseconds since the simulation started.
     pub at: u64,
-    /// The node it happened on; `None` for what the world itself did.
+    /// The node on which the event happened, or `None` for an action of the simulation itself.
     pub node: Option<NodeId>,
-    /// The core, if one of them did it.
+    /// The core that caused the event, if any.
     pub shard: Option<usize>,
-    /// What.
+    /// The kind of event and its details.
     pub kind: TraceKind,
 }
 
-/// What happened.
+/// The kind of a trace event.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum TraceKind {
-    /// The node's cores began.
+    /// The node's cores started.
     Boot {
-        /// How many.
+        /// The number of cores.
         shards: usize,
     },
-    /// The node ended without order.
+    /// The node crashed.
     Crash {
-        /// Whether its disk lost what was not synced.
+        /// Whether the power failed, in which case the disk may have lost unsynced data.
         power: bool,
     },
-    /// All of the node's cores have ended in order.
+    /// All cores of the node shut down cleanly.
     Ended,
-    /// The node's disk was replaced by an empty one.
+    /// The node's disk was replaced with an empty one.
     Wiped,
-    /// The node stands still while time goes on.
+    /// The node was paused while time keeps advancing.
     Paused {
-        /// Until then.
+        /// Virtual time in nanoseconds at which the pause ends.
         until: u64,
     },
-    /// It goes on.
+    /// The node resumed after a pause.
     Resumed,
     /// The node's wall clock jumped.
     ClockJumped {
-        /// By so many microseconds.
+        /// Size of the jump in microseconds.
         by_us: i64,
     },
-    /// A connection was asked for.
+    /// The node started a connection attempt.
     Connect {
-        /// Its number, the same at both ends.
+        /// The connection number, which is the same at both ends.
         connection: u64,
-        /// The other node.
+        /// The destination node.
         to: NodeId,
     },
-    /// Bytes left the node.
+    /// The node sent bytes.
     Send {
-        /// The connection.
+        /// The connection number.
         connection: u64,
-        /// The other node.
+        /// The destination node.
         to: NodeId,
-        /// How many bytes.
+        /// The number of bytes.
         bytes: usize,
-        /// When they will be there; `None` while the network holds them back.
+        /// The arrival time, or `None` if the network holds the bytes back.
         arrives: Option<u64>,
     },
-    /// Bytes reached the node.
+    /// The node received bytes.
     Receive {
-        /// The connection.
+        /// The connection number.
         connection: u64,
-        /// The other node.
+        /// The sending node.
         from: NodeId,
-        /// How many bytes.
+        /// The number of bytes.
         bytes: usize,
     },
-    /// A direction of a connection ended in order.
+    /// One direction of a connection was closed gracefully.
     Closed {
-        /// The connection.
+        /// The connection number.
         connection: u64,
     },
-    /// A connection broke.
+    /// A connection was reset or aborted.
     Reset {
-        /// The connection.
+        /// The connection number.
         connection: u64,
     },
-    /// The network between two nodes stopped carrying this direction.
+    /// The network between two nodes was partitioned in this direction.
     Cut {
-        /// Sender.
+        /// The sending node.
         from: NodeId,
-        /// Receiver.
+        /// The receiving node.
         to: NodeId,
     },
-    /// The network carries this direction again.
+    /// The partition of this direction ended.
     Healed {
-        /// Sender.
+        /// The sending node.
         from: NodeId,
-        /// Receiver.
+        /// The receiving node.
         to: NodeId,
     },
-    /// A write of a direct file ended.
+    /// A write to a direct file finished.
     Write {
         /// The file.
         path: PathBuf,
-        /// Where.
+        /// The byte offset in the file.
         position: u64,
-        /// How many bytes were asked for.
+        /// The number of bytes requested.
         len: usize,
-        /// Whether they were to be on stable storage.
+        /// Whether the write was a synced write.
         sync: bool,
-        /// How long it took in nanoseconds.
+        /// Duration of the operation in nanoseconds.
         took: u64,
-        /// Whether it succeeded.
+        /// Whether the operation succeeded.
         ok: bool,
     },
-    /// A sync of a file or directory ended.
+    /// A sync of a file or directory finished.
     Sync {
-        /// The file or directory.
+        /// The path of the file or directory.
         path: PathBuf,
-        /// How long it took in nanoseconds.
+        /// Duration of the operation in nanoseconds.
         took: u64,
-        /// Whether it succeeded.
+        /// Whether the operation succeeded.
         ok: bool,
     },
-    /// A read of a direct file ended.
+    /// A read from a direct file finished.
     Read {
         /// The file.
         path: PathBuf,
-        /// Where.
+        /// The byte offset in the file.
         position: u64,
-        /// How many bytes came.
+        /// The number of bytes read.
         len: usize,
-        /// Whether it succeeded.
+        /// Whether the operation succeeded.
         ok: bool,
     },
-    /// A call on names or whole files ended: `create`, `rename`, `remove` …
+    /// An operation on a path or a whole file finished, such as `create`, `rename` or `remove`.
     File {
-        /// Which call.
+        /// The name of the operation.
         call: &'static str,
-        /// The file or directory.
+        /// The path of the file or directory.
         path: PathBuf,
-        /// Whether it succeeded.
+        /// Whether the operation succeeded.
         ok: bool,
     },
-    /// A fault of the disk struck.
+    /// A disk fault was injected.
     DiskFault {
-        /// Which.
+        /// The kind of disk fault.
         fault: DiskFault,
         /// The file.
         path: PathBuf,
     },
-    /// A fault of the network struck.
+    /// A network fault was injected.
     NetFault {
-        /// Which.
+        /// The kind of network fault.
         fault: NetFault,
-        /// The connection, if it was one.
+        /// The affected connection, if any.
         connection: Option<u64>,
     },
     /// A task panicked.
     Panicked {
-        /// What it said.
+        /// The panic message.
         message: String,
-        /// The name of a task whose panic ends the process.
+        /// The name of the task if it is a durable task, whose panic aborts the process.
         durable: Option<&'static str>,
     },
-    /// Something the workload wants to be seen, see [`note`](super::note).
+    /// A note that the workload added to the trace; see [`note`](super::note).
     Note(String),
 }
 
-/// The running hash of a trace. A hasher of our own, so that it is the same on every machine and with every toolchain.
+/// The running hash of a trace. It uses a custom hasher so that the result is the same on every host and with every
+/// toolchain.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TraceHash {
     state: u64,

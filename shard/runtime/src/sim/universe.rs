@@ -1,8 +1,8 @@
-//! Everything of one simulation: its time, its tasks, what is due when, and its nodes.
+//! The state of one simulation: its time, tasks, scheduled events and nodes.
 //!
-//! One thread, one [`Universe`], found through a thread-local. A step polls one task: the next is drawn from all that
-//! are runnable on nodes that are not paused. Every poll takes a little time. When nothing is runnable, time jumps to
-//! the next timer, the next operation that ends or the next bytes that arrive.
+//! Each thread has at most one [`Universe`], stored in a thread-local. A step polls one task, chosen at random from the
+//! runnable tasks of nodes that are not paused. Every poll takes a little virtual time. If no task is runnable, time
+//! jumps to the next timer, completed operation or network arrival.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,24 +23,24 @@ use super::trace::{NodeId, TraceEvent, TraceHash, TraceKind};
 use crate::rng::{Rng, mix};
 use crate::world::{self, World};
 
-/// Where wall clocks begin: 2026-01-01, a time that everything takes for real.
+/// The initial wall clock time, 2026-01-01, which all code accepts as a realistic date.
 const WALL_START: Duration = Duration::from_hours(490_896);
-/// Nanoseconds that one poll of a task takes, at most: what a core does in a short turn.
+/// Maximum random duration of one task poll in nanoseconds, which models a short run on a real core.
 const POLL_NANOS_MAX: u64 = 2_000;
 
-/// A task that its core has queued.
+/// A task that was spawned on a simulated core.
 struct Entry {
-    /// `None` while it is being polled.
+    /// The task's future, or `None` while it is being polled.
     future: Option<Pin<Box<dyn Future<Output = ()>>>>,
     world: Rc<World>,
     node: usize,
     waker: Arc<TaskWaker>,
     cancelled: bool,
-    /// Who waits for its end.
+    /// Wakers to wake when the task ends.
     awaiters: Vec<Waker>,
 }
 
-/// The waker of a task: puts its number into the queue of the woken, once.
+/// The waker of a task. It adds the task's number to the queue of woken tasks, unless it is already queued.
 struct TaskWaker {
     number: u64,
     queued: AtomicBool,
@@ -59,47 +59,47 @@ impl Wake for TaskWaker {
     }
 }
 
-/// What happens at a point in time.
+/// A scheduled event.
 pub(super) enum Due {
-    /// Somebody waits for it.
+    /// Wakes a waiting task.
     Wake(Waker),
-    /// Something outside the cores: an operation of a device ends.
+    /// Completes a device operation, outside any core.
     Act(usize, Box<dyn FnOnce(&Universe)>),
-    /// A paused node goes on.
+    /// Resumes a paused node.
     Resume(usize),
 }
 
-/// One node: a name, a disk, a clock, and the cores of its present life.
+/// A simulated node: its name, disk and clock, and the cores of its current incarnation.
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) disk: RefCell<Disk>,
-    /// Microseconds that the wall clock is ahead.
+    /// Offset of the wall clock in microseconds.
     pub(super) wall_offset_us: Cell<i64>,
-    /// Millionths by which it runs fast.
+    /// Drift of the wall clock in parts per million.
     pub(super) wall_drift_ppm: Cell<i64>,
-    /// Worlds of the cores that have not ended.
+    /// The contexts of the running cores.
     pub(super) cores: RefCell<Vec<Rc<World>>>,
-    /// Raised by every boot and every end: what belongs to an older life does nothing any more.
+    /// The incarnation number, incremented by every boot and shutdown. Work of an older incarnation has no effect.
     pub(super) life: Cell<u64>,
     pub(super) booted_at: Cell<u64>,
     pub(super) paused_until: Cell<u64>,
-    /// Nanoseconds that each operation of its disk takes longer.
+    /// Additional latency of each disk operation in nanoseconds.
     pub(super) disk_delay: Cell<u64>,
-    /// How it ends when its disk has had its last call, or its last message has left.
+    /// The kind of crash that occurs when the countdown of disk calls or messages reaches zero.
     pub(super) death: Cell<Crash>,
-    /// Messages that may still leave it in this life; `None` is unlimited.
+    /// Number of messages that the node may still send before it crashes. `None` means unlimited.
     pub(super) messages_left: Cell<Option<u64>>,
-    /// How it ended the last time; `None` in order, or not yet.
+    /// The kind of the last crash. `None` if the last shutdown was clean or the node has never stopped.
     pub(super) crashed: Cell<Option<Crash>>,
     /// Runnable tasks of a paused node.
     held: RefCell<Vec<u64>>,
 }
 
-/// See the module.
+/// The state of one simulation. See the module documentation.
 pub(super) struct Universe {
     pub(super) now: Cell<u64>,
     schedule: RefCell<Rng>,
-    /// Latencies and everything else that the world itself draws.
+    /// Random source for latencies and the simulation's other choices.
     pub(super) chance: RefCell<Rng>,
     entropy: RefCell<Rng>,
     tasks: RefCell<BTreeMap<u64, Entry>>,
@@ -112,15 +112,15 @@ pub(super) struct Universe {
     pub(super) net: RefCell<Network>,
     pub(super) polls: Cell<u64>,
     hash: Cell<TraceHash>,
-    /// The whole trace, if it is kept.
+    /// All trace events, if recording is enabled.
     pub(super) trace: RefCell<Option<Vec<TraceEvent>>>,
-    /// Panics of tasks, as `(node, name of a durable task, message)`.
+    /// Task panics, as `(node, name of a durable task, message)`.
     pub(super) panics: RefCell<Vec<(NodeId, Option<&'static str>, String)>>,
-    /// Nodes whose process has ended itself.
+    /// Nodes whose process has aborted itself.
     aborted: RefCell<Vec<usize>>,
-    /// The core that asked for the operation of a device that is just ending.
+    /// The core that requested the device operation that is currently completing.
     pub(super) asker: Cell<Option<usize>>,
-    /// The node that code outside cores runs on, see `Simulation::on_node`.
+    /// The current node for code that runs outside a core; see `Simulation::on_node`.
     pub(super) visited: Cell<Option<usize>>,
 }
 
@@ -129,12 +129,12 @@ thread_local! {
     static UNIVERSE: RefCell<Option<Rc<Universe>>> = const { RefCell::new(None) };
 }
 
-/// Whether this thread is inside a simulation.
+/// Returns whether this thread is inside a simulation.
 pub(crate) fn is_simulated() -> bool {
     SIMULATED.try_with(Cell::get).unwrap_or(false)
 }
 
-/// The universe of this thread.
+/// Returns the simulation of this thread, if any.
 pub(super) fn try_current() -> Option<Rc<Universe>> {
     if !is_simulated() {
         return None;
@@ -142,29 +142,29 @@ pub(super) fn try_current() -> Option<Rc<Universe>> {
     UNIVERSE.try_with(|universe| universe.borrow().clone()).ok().flatten()
 }
 
-/// The universe of this thread.
+/// Returns the simulation of this thread.
 ///
 /// # Panics
-/// Outside a simulation.
+/// Panics if called outside a simulation.
 pub(super) fn current() -> Rc<Universe> {
-    try_current().expect("inside a simulation")
+    try_current().expect("must be called inside a simulation")
 }
 
-/// Makes `universe` the one of this thread, or none.
+/// Sets or clears the simulation of this thread.
 pub(super) fn install(universe: Option<Rc<Universe>>) {
     SIMULATED.with(|simulated| simulated.set(universe.is_some()));
     let before = UNIVERSE.with(|current| std::mem::replace(&mut *current.borrow_mut(), universe));
     drop(before);
 }
 
-/// Monotonic time of the node that this thread acts for.
+/// Returns the monotonic time of the current node.
 pub(crate) fn monotonic() -> Option<Duration> {
     let universe = try_current()?;
     let start = universe.here().map_or(0, |node| node.booted_at.get());
     Some(Duration::from_nanos(universe.now.get() - start))
 }
 
-/// Wall time of the node that this thread acts for.
+/// Returns the wall clock time of the current node.
 pub(crate) fn wall() -> Option<Duration> {
     let universe = try_current()?;
     let true_us = i64::try_from(universe.now.get() / 1000).unwrap_or(i64::MAX);
@@ -176,12 +176,13 @@ pub(crate) fn wall() -> Option<Duration> {
     Some(Duration::from_micros(us.try_into().unwrap_or(0)))
 }
 
-/// A number from the seed, where there is one.
+/// Returns a random number derived from the simulation's seed, or `None` outside a simulation.
 pub(crate) fn entropy() -> Option<u64> {
     try_current().map(|universe| universe.entropy.borrow_mut().next_u64())
 }
 
-/// A task panicked. Says whether the process ends by a simulated death rather than a real one.
+/// Reports a task panic to the simulation. Returns `true` inside a simulation, where a simulated crash replaces a real
+/// abort.
 pub(crate) fn aborts(durable: Option<&'static str>, message: &str) -> bool {
     let Some(universe) = try_current() else { return false };
     universe.panicked(durable, message);
@@ -214,7 +215,7 @@ impl Universe {
         }
     }
 
-    /// A number uniform in `from..=to`.
+    /// Returns a number that is uniformly distributed in `from..=to`.
     pub(super) fn between(&self, from: u64, to: u64) -> u64 {
         from + self.chance.borrow_mut().below(to - from + 1)
     }
@@ -223,7 +224,7 @@ impl Universe {
         Rc::clone(&self.nodes.borrow()[index])
     }
 
-    /// The number of the node that this thread acts for.
+    /// Returns the index of the current node.
     pub(super) fn here_index(&self) -> Option<usize> {
         let of_core = || world::try_current().and_then(|world| world.body.node());
         self.visited.get().or_else(of_core)
@@ -239,11 +240,11 @@ impl Universe {
         self.hash.get().finish()
     }
 
-    /// Notes what happened on a node, or in the world itself.
+    /// Records an event of a node or of the simulation itself.
     pub(super) fn trace(&self, node: Option<usize>, kind: TraceKind) {
         let shard = world::try_current().map(|world| world.shard).or(self.asker.get());
         let event = TraceEvent { at: self.now.get(), node: node.map(NodeId), shard, kind };
-        // Notes are for people: what listens to the program's own log must not make it another run.
+        // Notes are for humans and are not hashed, so that capturing the program's log output does not change the hash.
         if !matches!(event.kind, TraceKind::Note(_)) {
             let mut hash = self.hash.get();
             event.hash(&mut hash);
@@ -254,7 +255,7 @@ impl Universe {
         }
     }
 
-    /// Takes over what a node's disk has noted by itself.
+    /// Moves the events that a node's disk has recorded into the trace.
     pub(super) fn trace_disk(&self, index: usize) {
         let events = self.node(index).disk.borrow_mut().drain_events();
         for kind in events {
@@ -262,7 +263,7 @@ impl Universe {
         }
     }
 
-    /// Takes over what the network has noted by itself.
+    /// Moves the events that the network has recorded into the trace.
     pub(super) fn trace_net(&self) {
         let events = self.net.borrow_mut().drain_events();
         for (node, kind) in events {
@@ -274,7 +275,7 @@ impl Universe {
         }
     }
 
-    /// Notes the panic of a task; of a durable one, that its node's process ends.
+    /// Records a task panic. For a durable task, also marks the node's process as aborted.
     fn panicked(&self, durable: Option<&'static str>, message: &str) {
         let Some(index) = self.here_index() else { return };
         let kind = TraceKind::Panicked { message: message.to_owned(), durable };
@@ -287,7 +288,7 @@ impl Universe {
 
     // Tasks.
 
-    /// Queues a task of `world` and returns its number; drops it if its node's life is over.
+    /// Queues a task of `world` and returns its number. Drops the task if the node's incarnation has ended.
     pub(super) fn spawn(
         &self,
         world: Rc<World>,
@@ -310,7 +311,7 @@ impl Universe {
         number
     }
 
-    /// Cancels a task: its future is dropped when it is next its turn. Nothing if it has ended.
+    /// Cancels a task, whose future is dropped when it is next scheduled. Does nothing if the task has ended.
     pub(super) fn cancel(&self, number: u64) {
         if let Some(entry) = self.tasks.borrow_mut().get_mut(&number) {
             entry.cancelled = true;
@@ -318,7 +319,7 @@ impl Universe {
         }
     }
 
-    /// Whether a task has ended; if not, `waker` is woken when it does.
+    /// Returns whether a task has ended. If it has not, `waker` is woken when it does.
     pub(super) fn has_ended(&self, number: u64, waker: &Waker) -> bool {
         match self.tasks.borrow_mut().get_mut(&number) {
             None => true,
@@ -331,7 +332,7 @@ impl Universe {
 
     // Time.
 
-    /// Has `due` happen at `at`; the key takes it back.
+    /// Schedules `due` at time `at`, and returns the key for cancelling it.
     pub(super) fn at(&self, at: u64, due: Due) -> (u64, u64) {
         let key = (at.max(self.now.get()), self.next_due.get());
         self.next_due.set(key.1 + 1);
@@ -344,7 +345,7 @@ impl Universe {
         drop(due);
     }
 
-    /// Puts another waker where one waits; false if its time has come.
+    /// Replaces the waker of a scheduled wake-up. Returns `false` if the wake-up has already fired.
     pub(super) fn rewake(&self, key: (u64, u64), waker: &Waker) -> bool {
         match self.due.borrow_mut().get_mut(&key) {
             Some(Due::Wake(old)) => {
@@ -355,7 +356,7 @@ impl Universe {
         }
     }
 
-    /// Lets everything happen that is due by now.
+    /// Processes all events that are due by now.
     fn happen(&self) {
         let now = self.now.get();
         loop {
@@ -382,7 +383,7 @@ impl Universe {
         }
     }
 
-    /// When something happens next without any task running.
+    /// Returns the time of the next scheduled event, including network events.
     fn next_time(&self) -> Option<u64> {
         let due = self.due.borrow().first_key_value().map(|(key, _)| key.0);
         let net = self.net.borrow().next_event();
@@ -402,7 +403,7 @@ impl Universe {
 
     // Steps.
 
-    /// Does the next thing that happens until `end` at the latest; false if nothing does.
+    /// Polls one task or advances to the next event. Returns `false` if nothing happens by `end`.
     pub(super) fn step(&self, end: u64) -> bool {
         self.happen();
         while let Some(number) = self.woken.pop() {
@@ -424,7 +425,7 @@ impl Universe {
         }
     }
 
-    /// Takes a runnable task at random, setting those of paused nodes aside.
+    /// Removes a random runnable task from the queue. Tasks of paused nodes are set aside.
     fn draw(&self) -> Option<u64> {
         loop {
             let count = self.runnable.borrow().len() as u64;
@@ -432,7 +433,7 @@ impl Universe {
                 return None;
             }
             let index = if count == 1 { 0 } else { self.schedule.borrow_mut().below(count) };
-            let index = usize::try_from(index).expect("an index");
+            let index = usize::try_from(index).expect("an index fits in usize");
             let number = self.runnable.borrow_mut().swap_remove(index);
             let node = self.tasks.borrow().get(&number).map(|entry| entry.node);
             let Some(node) = node else { continue };
@@ -451,7 +452,7 @@ impl Universe {
             let mut tasks = self.tasks.borrow_mut();
             let Some(entry) = tasks.get_mut(&number) else { return };
             entry.waker.queued.store(false, Ordering::Relaxed);
-            let future = entry.future.take().expect("a task is not polled twice at once");
+            let future = entry.future.take().expect("a task is never polled reentrantly");
             (future, Rc::clone(&entry.world), Arc::clone(&entry.waker), entry.cancelled)
         };
         let (mut future, world, waker, cancelled) = taken;
@@ -474,7 +475,7 @@ impl Universe {
             }
         } else {
             drop(installed);
-            // Nobody else takes it out while it runs.
+            // No other code removes the entry while the task runs.
             if let Some(entry) = self.tasks.borrow_mut().get_mut(&number) {
                 entry.future = Some(future);
             }
@@ -484,7 +485,7 @@ impl Universe {
         }
     }
 
-    /// Ends a node that died in the last poll.
+    /// Crashes the node if the last poll triggered a scheduled crash or an abort.
     pub(super) fn bury(&self, index: usize) {
         let node = self.node(index);
         if node.disk.borrow().is_dying() || node.messages_left.get() == Some(0) {
@@ -494,7 +495,8 @@ impl Universe {
         }
     }
 
-    /// Ends a node without order: its tasks are gone, its disk keeps what it keeps, its peers learn of it or not.
+    /// Crashes a node: drops its tasks and applies the crash to its disk and connections. Peers may or may not be
+    /// notified.
     pub(super) fn crash(&self, index: usize, crash: Crash) {
         let node = self.node(index);
         let power = crash == Crash::Power;
@@ -518,8 +520,8 @@ impl Universe {
             let mut tasks = self.tasks.borrow_mut();
             tasks.extract_if(.., |_, entry| entry.node == index).collect::<Vec<_>>()
         };
-        // Destructors run, which they do not in a real death. They find a node whose life is over: files and sockets are
-        // gone, and what they spawn never runs.
+        // Unlike in a real crash, destructors run. The node's incarnation has already ended, so its files and sockets
+        // are closed, and tasks that the destructors spawn never run.
         for (_, mut entry) in dead.into_iter().rev() {
             let future = entry.future.take();
             let installed = world::install(Rc::clone(&entry.world));
@@ -530,7 +532,7 @@ impl Universe {
         node.cores.borrow_mut().clear();
     }
 
-    /// A core has ended in order.
+    /// Records that a core has shut down cleanly.
     pub(super) fn core_ended(&self, index: usize, shard: usize) {
         let node = self.node(index);
         node.cores.borrow_mut().retain(|world| world.shard != shard);
@@ -542,7 +544,7 @@ impl Universe {
         }
     }
 
-    /// Adds a node and returns its number.
+    /// Adds a node and returns its index.
     pub(super) fn add_node(&self, name: &str) -> usize {
         let index = self.nodes.borrow().len();
         let seed = self.chance.borrow_mut().next_u64();

@@ -1,4 +1,4 @@
-//! Work on bytes of a core by a thread of its pool.
+//! Tests of processing a core's buffers on its blocking pool.
 
 use crate::harness::{config, run};
 use pyralog_runtime::away;
@@ -54,7 +54,7 @@ fn one_has_the_turn_at_a_time() {
                     taken.set(taken.get() + 1);
                     let before = taken.get();
                     yield_now().await;
-                    assert_eq!(taken.get(), before, "nobody else had it meanwhile");
+                    assert_eq!(taken.get(), before, "no other task had the turn in the meantime");
                     drop(turn);
                 })
             })

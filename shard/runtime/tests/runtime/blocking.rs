@@ -1,4 +1,4 @@
-//! Whole-file and directory calls of an ordinary thread.
+//! Tests of whole-file and directory operations on an ordinary thread.
 
 use crate::harness::run;
 use pyralog_runtime::file::{self, Sync, blocking, blocking::Locking};
@@ -72,7 +72,7 @@ fn replaced_file_is_whole_and_what_a_crash_left_staged_is_not_in_it() {
         assert_eq!(blocking::read_start(&path, 100).unwrap(), content.as_bytes());
         assert_eq!(names(&dir), ["node.toml"]);
     }
-    // A directory cannot be replaced by a file: the staged file must not stay behind.
+    // A file cannot replace a directory. The staging file must be removed after the failure.
     blocking::create_dir_all(&dir.join("sub/inner")).unwrap();
     blocking::write_atomic(&dir.join("sub"), "staged", b"1").unwrap_err();
     assert_eq!(names(&dir), ["node.toml", "sub"]);

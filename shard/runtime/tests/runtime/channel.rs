@@ -1,4 +1,4 @@
-//! Local channels, events and gates.
+//! Tests of core-local channels, events and gates.
 
 use crate::harness::run;
 use pyralog_runtime::channel::{Closed, Dropped, Event, Gate, TrySendError, bounded, oneshot};
@@ -104,7 +104,7 @@ fn cancelled_sender_passes_its_turn_on() {
         yield_now().await;
         let second = spawn(async move { second.send(2).await });
         yield_now().await;
-        // Wakes the first sender, which is gone before it runs.
+        // This wakes the first sender, which is dropped before it runs.
         assert_eq!(receiver.try_recv(), Some(0));
         drop(first);
         second.await.unwrap().unwrap();
@@ -169,7 +169,7 @@ fn notification_between_listen_and_await_is_not_lost() {
         let listener = event.listen();
         event.notify_all();
         listener.await;
-        // The next listener waits for the next one.
+        // A new listener waits for the next notification.
         let woken = Rc::new(Cell::new(0));
         for _ in 0..3 {
             let (listener, woken) = (event.listen(), Rc::clone(&woken));

@@ -1,4 +1,4 @@
-//! What can only be seen from outside: limits of a process, and its end.
+//! Tests that need a child process: process limits and process termination.
 
 use crate::harness::{config, run};
 use pyralog_runtime::buffer::BufferMut;
@@ -10,7 +10,7 @@ use std::process::{Command, Output};
 
 const CHILD: &str = "PYRALOG_RUNTIME_TEST_CHILD";
 
-/// Runs the test `name` of this binary again, as a child that does the deed.
+/// Reruns the test `name` of this binary in a child process, which performs the action under test.
 fn run_child(name: &str) -> Output {
     let binary = std::env::current_exe().unwrap();
     let arguments = ["--exact", name, "--nocapture", "--test-threads=1"];
@@ -45,7 +45,7 @@ fn file_size_limit_is_an_error_and_not_the_end_of_the_process() {
             buffer.extend_with(128 << 10, 7);
             let buffer = buffer.freeze();
             for sync in [Sync::No, Sync::Data] {
-                // The kernel writes half of it and calls that a success; the rest says why not.
+                // The kernel writes the first half and reports success. Writing the remainder returns the error.
                 let error = file.write(0, &buffer, sync).await.unwrap_err();
                 assert_eq!(error.kind(), IoErrorKind::FileTooLarge, "{error}");
             }

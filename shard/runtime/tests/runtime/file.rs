@@ -1,4 +1,4 @@
-//! Direct files, small files, directories, locks.
+//! Tests of direct files, small files, directories and locks.
 
 use crate::harness::run;
 use pyralog_runtime::IoErrorKind;
@@ -12,14 +12,14 @@ use std::pin::pin;
 use std::rc::Rc;
 use tempfile::TempDir;
 
-/// A directory on the disk under `target`, not on a tmpfs, where direct I/O would not be direct.
+/// Creates a directory under `target` rather than on a tmpfs, where direct I/O does not reach a device.
 fn directory() -> (TempDir, PathBuf) {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = directory.path().to_owned();
     (directory, path)
 }
 
-/// `len` bytes that differ by place and by `salt`.
+/// Returns `len` bytes whose values depend on their position and on `salt`.
 fn pattern(len: usize, salt: usize) -> Vec<u8> {
     (0..len).map(|i| u8::try_from((i / 7 + salt) % 253 + 1).unwrap()).collect()
 }
@@ -38,8 +38,8 @@ fn run_in<F: Future<Output = ()> + 'static>(test: impl Fn(PathBuf) -> F + Clone 
 
 #[test]
 fn first_file_of_a_core_may_be_empty() {
-    // Without the probe file glommio takes the device for one with polled I/O here, and the read
-    // below fails with EOPNOTSUPP.
+    // Without the probe file, glommio would assume here that the device supports polled I/O, and the read below would
+    // fail with `EOPNOTSUPP`.
     run_in(|dir| async move {
         let empty = DirectFile::create_new(dir.join("empty"), 0).await.unwrap();
         let file = DirectFile::create_new(dir.join("data"), 0).await.unwrap();
@@ -131,7 +131,7 @@ fn reads_of_any_alignment_are_those_of_the_bytes_short_only_at_the_end() {
 
 #[test]
 fn stale_bytes_of_a_reused_buffer_are_never_read() {
-    // glommio's own unaligned read returns as many bytes as were asked for if the *block* was read.
+    // glommio's unaligned read returns the full requested length whenever the *block* could be read.
     run_in(|dir| async move {
         let file = DirectFile::create_new(dir.join("a"), 0).await.unwrap();
         file.write(0, &buffer(&pattern(8192, 5)), Sync::No).await.unwrap();
@@ -165,8 +165,8 @@ fn length_follows_the_file_and_not_its_name() {
 
 #[test]
 fn a_file_that_goes_while_it_is_opened_ends_nobody() {
-    // glommio asks the path for its file system once it has opened it, and panics if that is gone: at one of the steps
-    // below. Renamed or removed, whoever opens it has the file or hears that it is not there.
+    // After opening a path, glommio looks up its file system and panics if the path is gone. One of the steps below
+    // hits that moment. After a rename or a removal, opening must either succeed or return `NotFound`.
     run_in(|dir| async move {
         let (path, away) = (dir.join("a"), dir.join("b"));
         for is_renamed in [false, true] {
@@ -302,7 +302,7 @@ fn atomic_write_replaces_whole_content_and_leaves_nothing_else() {
         assert_eq!(file::list_dir(&dir).await.unwrap().len(), 1);
         let error = file::write_small_atomic(dir.join("no/file"), vec![]).await.unwrap_err();
         assert_eq!(error.kind(), IoErrorKind::NotFound);
-        // A directory cannot be replaced by a file: the staged file must not stay behind.
+        // A file cannot replace a directory. The staging file must be removed after the failure.
         file::create_dir_all(dir.join("sub/inner")).await.unwrap();
         file::write_small_atomic(dir.join("sub"), vec![1]).await.unwrap_err();
         assert_eq!(file::list_dir(&dir).await.unwrap().len(), 2);
@@ -357,7 +357,8 @@ fn directories_are_made_listed_by_name_and_removed() {
     });
 }
 
-/// Bytes that this thread has asked devices for. The kernel counts them when a read reaches the device's queue.
+/// Returns the number of bytes that this thread has requested from devices. The kernel counts them when a read reaches
+/// the device queue.
 fn asked_for() -> u64 {
     let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
     let count = counts.lines().find_map(|line| line.strip_prefix("read_bytes: ")).unwrap();
@@ -366,7 +367,8 @@ fn asked_for() -> u64 {
 
 #[test]
 fn what_a_task_begins_to_read_is_with_the_device_once_another_has_given_way() {
-    // Whoever keeps the core busy next does so while the disk works. A sleep of a microsecond is over before it begins.
+    // The read must be submitted by the yield, so that the disk works while the next task keeps the core busy. A
+    // one-microsecond sleep would not do this, because it expires before it starts to wait.
     run_in(|dir| async move {
         let file = Rc::new(DirectFile::create_new(dir.join("data"), 0).await.unwrap());
         let bytes = pattern(1 << 20, 0);

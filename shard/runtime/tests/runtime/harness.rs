@@ -1,11 +1,11 @@
-//! Machines for tests: small, unpinned, and joined.
+//! Helpers that start a few unpinned cores for a test and join them.
 
 use pyralog_runtime::{Core, JoinError, MachineConfig, start};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A configuration for `shards` cores.
+/// Returns a configuration for `shards` cores.
 pub(crate) fn config(shards: usize) -> MachineConfig {
     MachineConfig {
         shards,
@@ -16,7 +16,7 @@ pub(crate) fn config(shards: usize) -> MachineConfig {
     }
 }
 
-/// Runs `main` on one core and passes its panic on.
+/// Runs `main` on one core and propagates its panic.
 pub(crate) fn run<M, F>(main: M)
 where
     M: Fn(Core) -> F + Clone + Send + 'static,
@@ -25,7 +25,7 @@ where
     run_on(1, main);
 }
 
-/// Same, on `shards` cores.
+/// Runs `main` on `shards` cores and propagates a panic.
 pub(crate) fn run_on<M, F>(shards: usize, main: M)
 where
     M: Fn(Core) -> F + Clone + Send + 'static,
@@ -36,7 +36,7 @@ where
     }
 }
 
-/// Same, and returns how it ended.
+/// Runs `main` on `shards` cores and returns the result of joining them.
 pub(crate) fn outcome<M, F>(shards: usize, main: M) -> Result<(), JoinError>
 where
     M: Fn(Core) -> F + Clone + Send + 'static,
@@ -45,7 +45,7 @@ where
     start(&config(shards), main).unwrap().join()
 }
 
-/// A counter for all threads.
+/// A counter that threads can share.
 #[derive(Clone, Default)]
 pub(crate) struct Count(Arc<AtomicUsize>);
 
@@ -59,7 +59,7 @@ impl Count {
     }
 }
 
-/// Adds one when it is dropped.
+/// A guard that increments a counter when it is dropped.
 pub(crate) struct CountsDrop(pub(crate) Count);
 
 impl Drop for CountsDrop {

@@ -1,4 +1,4 @@
-//! Bytes of a core in other threads.
+//! Tests of lending a core's buffers to other threads.
 
 use crate::harness::run;
 use pyralog_runtime::buffer::{BufferMut, Slice, in_use_bytes, lend};
@@ -28,7 +28,7 @@ fn lent_bytes_lie_where_the_slices_do_and_the_last_of_them_wakes_the_core() {
             all.join().unwrap();
             assert_eq!(part, [2; 2][..]);
         });
-        assert_eq!(given_back.await, Err(Dropped), "what is held is dropped on the core");
+        assert_eq!(given_back.await, Err(Dropped), "the held value is dropped on the core");
         assert_eq!(in_use_bytes(), before);
         reading.join().unwrap();
     });

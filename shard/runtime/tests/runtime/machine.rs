@@ -1,4 +1,4 @@
-//! Start, stop, join, and the order of a core's end.
+//! Tests of starting, stopping and joining cores, and of the shutdown order.
 
 use crate::harness::{Count, CountsDrop, config, outcome, run, run_on};
 use pyralog_runtime::net::{ListenOptions, Listener, Stream, StreamOptions};
@@ -74,7 +74,7 @@ fn end_of_main_cancels_what_still_runs_youngest_first() {
                 })
                 .detach();
             }
-            // Let them start, so that they are dropped at an await and not before their first run.
+            // Let the tasks start, so that they are dropped at an await and not before their first poll.
             pyralog_runtime::yield_now().await;
         }
     });
@@ -82,12 +82,12 @@ fn end_of_main_cancels_what_still_runs_youngest_first() {
     assert_eq!(order.get(), Some(&"young"));
 }
 
-/// Tells its name when dropped, if it is the first.
+/// A guard that records its name if it is the first one to be dropped.
 struct TellsDrop(&'static str, Arc<std::sync::OnceLock<&'static str>>);
 
 impl Drop for TellsDrop {
     fn drop(&mut self) {
-        // Err: another was first.
+        // `set` fails if another guard was dropped first.
         self.1.set(self.0).ok();
     }
 }
@@ -131,7 +131,7 @@ fn core_waits_for_blocking_calls_whose_caller_is_gone() {
             let task = spawn(async move {
                 let call = move || {
                     in_call.add(1);
-                    // A call that takes a while, without a clock: a quarter of a second of work.
+                    // Simulate a slow call without a clock, with about a quarter of a second of work.
                     let mut sum = 0u64;
                     for i in 0..50_000_000u64 {
                         sum = std::hint::black_box(sum.wrapping_add(i));
@@ -187,7 +187,7 @@ fn pinned_core_runs_on_its_cpu_and_its_blocking_pool_does_not() {
     let cpus = probe::cpus();
     let cpu = *cpus.last().unwrap();
     let pinned = MachineConfig { pin: Pin::List(vec![cpu]), ..config(1) };
-    // All of them only if there is no other.
+    // The pool uses the core's CPU only if there is no other CPU.
     let others: Vec<usize> = cpus.iter().copied().filter(|other| *other != cpu).collect();
     let pool = if others.is_empty() { cpus } else { others };
     let machine = start(&pinned, move |_| {

@@ -1,4 +1,4 @@
-//! Buffers and slices.
+//! Tests of buffers and slices.
 
 use crate::harness::{config, run};
 use pyralog_runtime::buffer::{self, Buffer, BufferMut, Slice};

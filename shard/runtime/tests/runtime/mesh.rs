@@ -1,4 +1,4 @@
-//! Lanes between cores.
+//! Tests of the lanes between cores.
 
 use crate::harness::{Count, run_on};
 use pyralog_runtime::mesh::{Mesh, Origin, Refused};
@@ -75,12 +75,13 @@ fn all_to_all_with_tiny_lanes_delivers_everything_in_order() {
                 next[from] += 1;
             }
         }
-        // The peers may still wait for room in our lanes' opposite; stay until all are done.
+        // This core's sender tasks may still be waiting for room in their lanes, so keep running until all cores are
+        // done.
         lanes_done(&core).await;
     });
 }
 
-/// Ends the machine when every core has come here.
+/// Stops all cores once every core has called this function.
 async fn lanes_done(core: &Core) {
     use std::sync::atomic::{AtomicUsize, Ordering};
     static DONE: AtomicUsize = AtomicUsize::new(0);

@@ -1,4 +1,4 @@
-//! Listeners and streams.
+//! Tests of listeners and streams.
 
 use crate::harness::run;
 use pyralog_runtime::IoErrorKind;
@@ -21,7 +21,7 @@ async fn connect(listener: &Listener) -> Stream {
     Stream::connect(address, StreamOptions::default()).await.unwrap()
 }
 
-/// Both ends of a connection.
+/// Returns both ends of a new connection.
 async fn pair() -> (Stream, Stream) {
     let listener = listen();
     let client = connect(&listener).await;
@@ -118,7 +118,8 @@ fn dropped_accept_loses_no_connection() {
     run(|_| async {
         let listener = listen();
         for round in 0..20 {
-            // Let the kernel have the accept, and drop it; the kernel may give it a connection.
+            // Submit the accept to the kernel and then drop the future. The kernel may still complete it with a
+            // connection.
             let wait = Duration::from_micros(50);
             assert!(time::timeout(wait, listener.accept()).await.is_err());
             let mut client = connect(&listener).await;
@@ -257,7 +258,7 @@ fn restarted_listener_takes_its_port_back_at_once() {
         drop(listener.accept().await.unwrap());
         assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
         drop((client, listener));
-        // The descriptor is closed when the cancelled accept has left the ring.
+        // The descriptor is closed only after the cancelled accept has left the ring.
         yield_now().await;
         Listener::bind(address, ListenOptions::default()).unwrap();
     });

@@ -1,4 +1,4 @@
-//! Direct files whose transfers stop short, on a simulated disk.
+//! Tests of short reads and writes of direct files, on a simulated disk.
 
 use pyralog_runtime::buffer::BufferMut;
 use pyralog_runtime::file::{DirectFile, Sync};
@@ -9,8 +9,8 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Runs `main` on the only core of a node whose disk stops as short as `faults` say, but for every
-/// `spared`-th operation that would have; says how many did.
+/// Runs `main` on a single-core node with the short transfers of `faults`, skipping every `spared`-th fault. Returns
+/// the number of short transfers.
 fn struck<F>(seed: u64, faults: DiskFaults, spared: u64, main: fn() -> F) -> u64
 where
     F: Future<Output = ()> + 'static,
@@ -34,7 +34,7 @@ fn stop_short(world: &Simulation, node: NodeId, faults: DiskFaults, spared: u64)
     );
 }
 
-/// Runs `main` on the only core of a node; says how many transfers stopped short.
+/// Runs `main` on a single-core node and returns the number of short transfers.
 fn run<F>(seed: u64, prepare: impl FnOnce(&Simulation, NodeId), main: fn() -> F) -> u64
 where
     F: Future<Output = ()> + 'static,
@@ -58,12 +58,12 @@ where
     of(DiskFault::ShortWrite) + of(DiskFault::ShortRead)
 }
 
-/// Bytes that differ by place.
+/// Returns bytes whose values depend on their position.
 fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|i| u8::try_from((i / 7) % 253 + 1).unwrap()).collect()
 }
 
-/// Writes and reads back, at once and in parts of any alignment.
+/// Writes data and reads it back, both whole and in parts with various alignments.
 async fn write_and_read() {
     let bytes = pattern(48 * 4096);
     let mut buffer = BufferMut::with_capacity(bytes.len());
@@ -102,7 +102,8 @@ fn write_that_is_cut_again_and_shorter_is_carried_to_its_end() {
 fn read_that_stops_short_is_tried_again() {
     let faults = DiskFaults { short_read: 1_000_000, ..DiskFaults::default() };
     for seed in 0..20 {
-        // Reads of one block cannot stop short: of the five of each place three can, and the last one.
+        // A single-block read cannot be short. That leaves three of the five reads at each position, plus the final
+        // read.
         assert_eq!(struck(seed, faults, 3, write_and_read), 7 * 2, "each of the others twice");
     }
 }
@@ -118,10 +119,10 @@ fn device_that_always_reads_short_is_called_broken() {
         assert!(text.ends_with(" of 65536 bytes"), "{text}");
     }
     let faults = DiskFaults { short_read: 1_000_000, ..DiskFaults::default() };
-    assert_eq!(struck(1, faults, u64::MAX, read), 8, "so many are no accident");
+    assert_eq!(struck(1, faults, u64::MAX, read), 8, "the read fails after 8 short transfers in a row");
 }
 
-/// Writes two blocks, in vain.
+/// Writes two blocks and expects the write to fail.
 async fn write_in_vain() {
     let mut buffer = BufferMut::with_capacity(8192);
     buffer.extend_with(8192, 1);
@@ -141,6 +142,6 @@ fn device_that_writes_ever_less_is_an_error() {
 
 #[test]
 fn device_that_writes_no_further_is_an_error_and_no_endless_loop() {
-    // The second block, which is then written from its beginning, gets as far as before.
+    // The retry rewrites the second block from its start and stops at the same point as before.
     run(1, |world, node| world.set_file_size_limit(node, Some(4096 + 512)), write_in_vain);
 }

@@ -1,4 +1,4 @@
-//! Files of which only the length counts.
+//! Tests of sparse files, whose only information is their length.
 
 use crate::harness::run;
 use pyralog_runtime::file::{ExtendError, SparseFile};
@@ -52,7 +52,7 @@ fn the_longest_file_is_found_and_nothing_is_left_of_the_search() {
     for most in [1, 512, 1 << 40] {
         assert_eq!(SparseFile::len_max(directory.path(), most).unwrap(), most);
     }
-    // ext4 with blocks of 4 KiB ends just below 2^44, others at 2^63.
+    // The maximum file size is just below 2^44 on ext4 with 4 KiB blocks, and 2^63 on other file systems.
     let longest = SparseFile::len_max(directory.path(), 1 << 62).unwrap();
     assert!(longest.is_power_of_two() && longest >= 1 << 32, "{longest}");
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);

@@ -1,4 +1,4 @@
-//! Tasks: containment, cancellation, classes.
+//! Tests of tasks: panic containment, cancellation and classes.
 
 use crate::harness::{Count, CountsDrop, run};
 use pyralog_runtime::channel::oneshot;
@@ -158,7 +158,7 @@ fn classes_run_and_children_inherit_them() {
     });
 }
 
-/// Spends time without an await.
+/// Spins for `duration` without yielding.
 fn burn(duration: Duration) {
     let until = time::now() + duration;
     while time::now() < until {

@@ -1,4 +1,4 @@
-//! The traps of glommio 0.9 that are not about files, sockets or lanes.
+//! Tests of the glommio 0.9 pitfalls that do not involve files, sockets or lanes.
 
 use crate::harness::{Count, config, run};
 use pyralog_runtime::{
@@ -8,12 +8,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Tries of a test that measures: the machine may be busy with something else in one of them.
+/// Number of attempts of a timing test, because the host may be busy with other work during some of them.
 const TRIES: usize = 10;
 
 #[test]
 fn yield_reaches_the_reactor() {
-    // With glommio's own yields a due timer waits for the preemption timer, 10 ms away.
+    // With glommio's yield functions, a due timer would wait up to 10 ms for the preemption timer.
     run(|_| async {
         let mut best = Duration::MAX;
         for _ in 0..TRIES {
@@ -55,15 +55,15 @@ fn a_long_task_gives_way_by_elapsed_time() {
             best = best.max(ticks.get() - before);
         }
         drop(ticker);
-        // 50 is what giving way every half a millisecond allows, 5 what the preemption timer does.
+        // Yielding every half millisecond allows 50 ticks. The preemption timer alone allows 5.
         assert!(best > 15, "{best} ticks in 50 ms");
     });
 }
 
 #[test]
 fn core_with_runnable_tasks_never_sleeps_for_long() {
-    // Many yielding tasks in several queues: the pattern that hangs stock glommio with a short
-    // preemption timer. No silence may exceed a few pulses.
+    // Many yielding tasks in several queues hang unmodified glommio if the preemption timer is short. No stall may last
+    // longer than a few pulse periods.
     run(|_| async {
         let mut best = Duration::MAX;
         for _ in 0..TRIES {
@@ -76,7 +76,7 @@ fn core_with_runnable_tasks_never_sleeps_for_long() {
     });
 }
 
-/// The longest time that one of some yielding tasks waited for its turn.
+/// Runs several yielding tasks and returns the longest time that one of them waited to run.
 async fn longest_silence() -> Duration {
     let until = time::now() + Duration::from_millis(500);
     let worst = Rc::new(Cell::new(Duration::ZERO));
@@ -126,7 +126,7 @@ fn one_slow_blocking_call_does_not_hold_up_the_next() {
     run(|_| async {
         let gate = Count::default();
         let (waits, opens) = (gate.clone(), gate.clone());
-        // The first call ends only when the second has run: with one thread, never.
+        // The first call ends only after the second has run, so a pool with one thread would deadlock.
         let slow = spawn(spawn_blocking(move || {
             while waits.get() == 0 {
                 std::thread::yield_now();
@@ -141,12 +141,12 @@ fn one_slow_blocking_call_does_not_hold_up_the_next() {
 #[test]
 fn many_machines_in_a_row_leave_no_descriptors_behind() {
     let open = || std::fs::read_dir("/proc/self/fd").unwrap().count();
-    // The other tests of this process open and close descriptors too: look at the growth over many.
+    // Other tests in this process also open and close descriptors, so measure the growth over many runs.
     let before = open();
     for _ in 0..60 {
         start(&config(2), |_| async {}).unwrap().join().unwrap();
     }
     let grown = open().saturating_sub(before);
-    // glommio itself keeps one descriptor of every executor that ever was, its eventfd.
+    // glommio leaks one descriptor, the eventfd, for every executor.
     assert!(grown < 120 + 60, "{grown} more descriptors after 120 cores");
 }

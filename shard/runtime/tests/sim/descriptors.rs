@@ -1,4 +1,4 @@
-//! Files that rest: without descriptors until their next use.
+//! Tests of idle files that release their descriptors until their next use.
 
 use pyralog_runtime::buffer::BufferMut;
 use pyralog_runtime::file::{self, DirectFile, REOPEN, Sync};
@@ -10,7 +10,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Runs `main` on a core that keeps one direct file open if others rest, in a process that may have `limit` files open.
+/// Runs `main` on a core that closes idle files beyond one open direct file, in a process that may have `limit` files
+/// open.
 fn on_narrow_core<F: Future<Output = ()> + 'static>(limit: usize, main: impl Fn() -> F + 'static) {
     let world = Simulation::new(3);
     let node = world.add_node("narrow");
@@ -71,7 +72,7 @@ fn what_is_not_synced_keeps_its_descriptors() {
         let (unsynced, other) = (resting("/a".into()).await, resting("/b".into()).await);
         write(&unsynced, 1, Sync::No).await.unwrap();
         write(&other, 2, Sync::Data).await.unwrap();
-        // All files that can rest have to.
+        // Opening these files forces all eligible files to release their descriptors.
         let refused = [
             DirectFile::create_new("/c", 4096).await,
             DirectFile::create_new("/d", 4096).await,
@@ -81,7 +82,7 @@ fn what_is_not_synced_keeps_its_descriptors() {
         let error = write(&other, 3, Sync::Data).await.unwrap_err();
         assert_eq!((error.kind(), error.operation()), (IoErrorKind::TooManyFiles, REOPEN));
         assert!(error.to_string().contains("ulimit -n"), "{error}");
-        // It does not need its name.
+        // The unsynced file is still open, so it does not need its path.
         file::remove_file("/a").await.unwrap();
         assert_eq!(*unsynced.read(0, 1).await.unwrap(), [1]);
         drop(refused);

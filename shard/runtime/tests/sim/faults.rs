@@ -1,4 +1,4 @@
-//! What crashes and faults do to code that runs.
+//! Tests of the effects of crashes and faults on running code.
 
 use super::{boot, on_core};
 use pyralog_runtime::buffer::BufferMut;
@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A file with two blocks, the first synced, under a durable name.
+/// Creates a file with a durable directory entry and two blocks, of which only the first is synced.
 async fn two_blocks() {
     file::create_dir_all("/d").await.unwrap();
     let file = DirectFile::create_new("/d/f", 8192).await.unwrap();
@@ -27,7 +27,7 @@ async fn two_blocks() {
     file.close().await.unwrap();
 }
 
-/// What is found in both blocks: one byte of each.
+/// Returns one byte from each of the two blocks.
 async fn found() -> (u8, u8) {
     let file = DirectFile::open("/d/f").await.unwrap();
     let bytes = file.read(0, 8192).await.unwrap();
@@ -57,7 +57,7 @@ fn a_loss_of_power_leaves_what_was_synced_and_sometimes_more() {
         assert_eq!(synced, 1);
         kept += usize::from(written == 2);
     }
-    assert!((1..40).contains(&kept), "{kept} of 40 kept what nobody had synced");
+    assert!((1..40).contains(&kept), "{kept} of 40 runs kept unsynced data");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_death_between_two_calls_leaves_a_replaced_file_whole() {
         });
         world.crash_after_calls(node, calls, Crash::Power);
         boot(&world, node, || async {
-            // Err: the power failed on the way.
+            // The write fails if the power fails during it.
             file::write_small_atomic("/d/f", b"new".to_vec()).await.ok();
         });
         world.run_for(Duration::from_secs(1));
@@ -128,7 +128,7 @@ fn a_panic_of_a_durable_task_ends_the_process_of_its_node_only() {
     assert!(world.take_trace().iter().any(|event| crashed(&event.kind)));
 }
 
-/// Echoes every byte until the node ends.
+/// Echoes every byte until the node stops.
 async fn echo(address: SocketAddr) {
     let listener = Listener::bind(address, ListenOptions::default()).unwrap();
     loop {

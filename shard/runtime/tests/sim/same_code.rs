@@ -1,4 +1,4 @@
-//! What is written once runs in both worlds: the same futures under glommio and in a simulation.
+//! Tests that the same futures behave identically under glommio and in a simulation.
 
 use super::on_core;
 use pyralog_runtime::buffer::{self, BufferMut};
@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A little of everything. Returns what it has seen.
+/// Exercises files, sockets and tasks, and returns its observations.
 async fn everything(directory: PathBuf, ip: IpAddr) -> Vec<String> {
     let mut seen = files(directory).await;
     seen.extend(sockets(ip).await);
@@ -92,7 +92,7 @@ async fn tasks() -> Vec<String> {
             sender.send(number).await.unwrap();
         }
     })
-    .detach(); // the receiver sees its end
+    .detach(); // the receiver notices when the task ends
     while let Some(number) = receiver.recv().await {
         seen.push(format!("{number}"));
     }

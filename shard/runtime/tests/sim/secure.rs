@@ -1,4 +1,4 @@
-//! Encrypted streams: the same in both worlds, and what a peer or a network can do to them.
+//! Tests of encrypted streams on both backends, including misbehaving peers and networks.
 
 use super::on_core;
 use pyralog_runtime::net::{
@@ -35,7 +35,7 @@ fn in_simulation<F: Future<Output = ()> + 'static>(
     world.trace_hash()
 }
 
-/// Both ends of a connection with small buffers in the kernel: the client's first.
+/// Returns the client and server ends of a connection with small kernel buffers.
 async fn pair(ip: IpAddr) -> (Stream, Stream) {
     let small = StreamOptions {
         send_buffer: Some(64 << 10),
@@ -48,7 +48,7 @@ async fn pair(ip: IpAddr) -> (Stream, Stream) {
     (client, listener.accept().await.unwrap())
 }
 
-/// One end of a connection, with its key and those that it takes.
+/// One end of a connection, with its identity and the peer keys that it accepts.
 struct End(Stream, NodeIdentity, Peers);
 
 async fn secure(client: End, server: End) -> (Result<Stream, IoError>, Result<Stream, IoError>) {
@@ -56,7 +56,7 @@ async fn secure(client: End, server: End) -> (Result<Stream, IoError>, Result<St
     (client.0.secure(&client.1, client.2).await, serving.await.unwrap())
 }
 
-/// Both ends of an encrypted connection between two nodes that know each other.
+/// Returns both ends of an encrypted connection between two nodes that trust each other.
 async fn secured(ip: IpAddr) -> (Stream, Stream) {
     let (client, server) = pair(ip).await;
     let (one, other) = (NodeIdentity::ephemeral(), NodeIdentity::ephemeral());
@@ -192,7 +192,7 @@ fn a_stream_that_is_cut_does_not_look_like_one_that_ended() {
         server.read_exact(&mut [0; 7]).await.unwrap();
         assert_eq!(server.read(&mut [0]).await.unwrap_err().kind(), IoErrorKind::UnexpectedEnd);
 
-        // Who stops reading has cut nothing.
+        // Shutting down reading locally is not reported as a truncated stream.
         let (client, server) = secured(ip).await;
         let (mut reader, writer) = server.split();
         let reading = spawn(async move { reader.read(&mut [0; 1]).await.unwrap() });
@@ -211,7 +211,7 @@ fn the_end_is_told_even_if_the_socket_is_full_just_then() {
         let (reader, mut writer) = client.split();
         let mut sent = 0;
         let bytes = [7; 1000];
-        // Until the socket takes no more: what was encrypted last waits in this process.
+        // Write until the socket is full, so that the last encrypted data is still buffered in this process.
         while time::timeout(Duration::from_millis(50), writer.write_all(&bytes)).await.is_ok() {
             sent += bytes.len();
         }
@@ -229,14 +229,14 @@ fn the_end_is_told_even_if_the_socket_is_full_just_then() {
     });
 }
 
-/// What a bad network does to one direction of a connection, once.
+/// A single corruption that the network applies to one direction of a connection.
 #[derive(Clone, Copy)]
 struct Damage {
     position: usize,
     kind: u64,
 }
 
-/// Carries a direction of a connection through a bad network.
+/// Forwards one direction of a connection and applies `damage` to it.
 async fn carry(mut from: ReadHalf, mut to: WriteHalf, damage: Damage) {
     let (mut bytes, mut position) = (vec![0; 4096], 0);
     while let Ok(count @ 1..) = from.read(&mut bytes).await {
@@ -263,7 +263,7 @@ async fn carry(mut from: ReadHalf, mut to: WriteHalf, damage: Damage) {
     to.shutdown(Shutdown::Write).ok();
 }
 
-/// Reads to the end. Returns what came, and whether the end was told.
+/// Reads until the stream ends. Returns the data and whether the stream was closed cleanly.
 async fn read_all(stream: &mut Stream, room: usize) -> (Vec<u8>, bool) {
     let (mut received, mut bytes) = (Vec::new(), vec![0; room]);
     loop {
@@ -275,7 +275,7 @@ async fn read_all(stream: &mut Stream, room: usize) -> (Vec<u8>, bool) {
     }
 }
 
-/// Sends `LEN` bytes each way, and checks that what arrives was sent. Reads at most `room` bytes at once.
+/// Sends `LEN` bytes in each direction and checks that the received bytes match. Reads at most `room` bytes at a time.
 async fn exchange(stream: Stream, room: usize) -> bool {
     const LEN: usize = 40_000;
     let Ok(mut stream) = stream.secure(&NodeIdentity::ephemeral(), Peers::Any).await else {
@@ -305,7 +305,7 @@ fn a_bad_network_changes_nothing_and_breaks_nothing_but_the_connection() {
                 let (client, near) = pair(ip).await;
                 let (far, server) = pair(ip).await;
                 let ((read_near, write_near), (read_far, write_far)) = (near.split(), far.split());
-                // Half of them hit the handshake.
+                // Half of the corruptions target the handshake.
                 let most = if seed % 2 == 0 { 600 } else { 50_000 };
                 let position = usize::try_from(dice.below(most)).unwrap();
                 let (hit, spared) = (
@@ -314,8 +314,8 @@ fn a_bad_network_changes_nothing_and_breaks_nothing_but_the_connection() {
                 );
                 let (there, back) = if seed % 4 < 2 { (hit, spared) } else { (spared, hit) };
                 spawn(carry(read_near, write_far, there)).detach(); // ends with the connection
-                spawn(carry(read_far, write_near, back)).detach(); // as well
-                // With room for whole records they are decrypted where the caller wants them.
+                spawn(carry(read_far, write_near, back)).detach(); // also ends with the connection
+                // If the buffer has room for whole records, they are decrypted directly in the caller's buffer.
                 let serving = spawn(exchange(server, 5000));
                 let both = async { exchange(client, 50_000).await & serving.await.unwrap() };
                 done.set(time::timeout(Duration::from_mins(1), both).await.expect("it hangs"));
@@ -323,7 +323,7 @@ fn a_bad_network_changes_nothing_and_breaks_nothing_but_the_connection() {
         });
         complete += usize::from(done.get());
     }
-    // Some positions lie behind the last byte, and some bytes mean nothing.
+    // Some positions are past the last byte, and some bytes have no effect.
     assert!((1..100).contains(&complete), "{complete} of 400 were not disturbed");
 }
 

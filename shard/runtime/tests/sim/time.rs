@@ -1,4 +1,4 @@
-//! Virtual time, scheduling, and the hash of it all.
+//! Tests of virtual time, scheduling and the trace hash.
 
 use super::{boot, on_core};
 use pyralog_runtime::sim::{Simulation, elapsed};
@@ -47,7 +47,7 @@ fn timers_come_in_order_and_never_early() {
     assert_eq!(order, [10, 20, 30]);
 }
 
-/// The order in which ten tasks that are all runnable take ten turns each.
+/// Returns the order in which ten runnable tasks run ten times each.
 fn turns(seed: u64) -> (Vec<u32>, u64) {
     let world = Simulation::new(seed);
     let node = world.add_node("turns");

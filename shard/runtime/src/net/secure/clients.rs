@@ -1,4 +1,4 @@
-//! TLS for ordinary clients, with certificates, on a port that also takes plain text.
+//! TLS with certificates for ordinary clients, on a port that also accepts plaintext.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -16,21 +16,22 @@ use crate::error::IoError;
 use crate::net::{Socket, Stream, on_address};
 use crate::{body, time};
 
-/// The first byte of every TLS connection. Our frames begin with `P`, and a request of Kafka that began with it would be
-/// longer than 350 MiB.
+/// The first byte of every TLS connection. Native frames start with `P`, and a Kafka request that started with this
+/// byte would be longer than 350 MiB.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
 impl Stream {
-    /// Waits for the client's first byte. If it begins a TLS handshake, resolves when that is done; otherwise returns the
-    /// stream with the byte still to be read. Dropped midway, the connection is closed.
+    /// Waits for the client's first byte. If the byte starts a TLS handshake, completes the handshake. Otherwise
+    /// returns the stream with that byte still unread. If the future is dropped midway, the connection is closed.
     ///
-    /// `config` must allow TLS 1.3 only, send no tickets, and have `enable_secret_extraction`.
+    /// `config` must allow only TLS 1.3, send no session tickets, and set `enable_secret_extraction`.
     ///
     /// # Errors
-    /// `TimedOut` if the handshake lasts longer than `time_max`; `Other` if it fails; or the connection broke.
+    /// Returns `TimedOut` if the handshake takes longer than `time_max`, or `Other` if the handshake fails. Also fails
+    /// if the connection is broken.
     ///
     /// # Panics
-    /// If it was called before, or the stream is encrypted.
+    /// Panics if called a second time, or if the stream is already encrypted.
     pub async fn accept_tls(
         self,
         config: Arc<ServerConfig>,
@@ -39,7 +40,7 @@ impl Stream {
         let address = self.peer_addr()?;
         let failed = |error: io::Error| on_address(OPERATION, address, &error);
         let Socket::Plain(stream) = self.socket else {
-            panic!("the connection has begun already");
+            panic!("accept_tls was already called, or the connection is already encrypted");
         };
         let mut first = [0];
         let count = poll_fn(|context| stream.poll_read(context, &mut first)).await;
@@ -48,19 +49,19 @@ impl Stream {
             return Ok(Self { socket: Socket::Peeked(stream, Cell::new(first)), side: self.side });
         }
         let deadline = time::now() + time_max;
-        // On the heap: rustls keeps kilobytes until there are keys.
+        // Box the future, because rustls holds kilobytes of state during the handshake.
         let agreeing = Box::pin(async {
             let tls = Handshake::with_client(config).map_err(io::Error::other)?;
             agree(stream.clone(), tls, vec![HANDSHAKE_RECORD]).await
         });
         match time::timeout_at(deadline, agreeing).await {
             Ok(Ok(mut socket)) => {
-                // Many clients just close. Their protocols notice a request that was cut.
+                // Many clients close without `close_notify`. Their protocols detect a truncated request.
                 socket.reading.get_mut().must_close = false;
                 Ok(Self { socket: Socket::Secure(Rc::new(socket)), side: self.side })
             }
             Ok(Err(error)) => {
-                // Whatever comes first: the client has closed, or the time is over.
+                // Wait until the client closes the connection or the deadline passes.
                 time::timeout_at(deadline, linger(&stream)).await.ok();
                 Err(failed(error))
             }
@@ -68,13 +69,13 @@ impl Stream {
         }
     }
 
-    /// Whether the stream is encrypted.
+    /// Returns whether the stream is encrypted.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         matches!(self.socket, Socket::Secure(_))
     }
 
-    /// The certificate that the client has shown to [`Stream::accept_tls`], in DER. It is verified.
+    /// Returns the verified certificate, in DER, that the client presented to [`Stream::accept_tls`].
     #[must_use]
     pub fn peer_certificate(&self) -> Option<&[u8]> {
         match &self.socket {
@@ -84,7 +85,8 @@ impl Stream {
     }
 }
 
-/// Drops what the client still sends. Closing a socket with unread bytes could destroy the alert that tells the client why.
+/// Discards the client's remaining data. Closing a socket with unread bytes could destroy the alert that explains the
+/// failure to the client.
 async fn linger(stream: &body::Stream) -> io::Result<()> {
     stream.shutdown(Shutdown::Write)?;
     let (mut total, mut scratch) = (0, [0; 512]);

@@ -1,4 +1,4 @@
-//! How two nodes agree on keys: rustls does that, and this says what it may do.
+//! The TLS handshake between two nodes. rustls performs it, and this module restricts what it may negotiate.
 
 use std::cell::RefCell;
 use std::io;
@@ -26,21 +26,21 @@ use rustls::{
 use super::records::{HEADER_BYTES, Opener, Sealer};
 use crate::net::{NodeIdentity, PeerKey, Side};
 
-/// The keys that a peer may prove.
+/// The keys with which a peer may authenticate.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Peers {
-    /// Any key. [`Stream::peer_key`](crate::net::Stream::peer_key) says which it was, and the caller decides what that peer
-    /// may do.
+    /// Any key. [`Stream::peer_key`](crate::net::Stream::peer_key) returns the key, and the caller decides what the
+    /// peer may do.
     Any,
-    /// One of these.
+    /// Only the listed keys.
     Only(Vec<PeerKey>),
 }
 
-/// One end of a connection until both sides have keys. It knows no socket.
+/// One end of a TLS handshake. It performs no I/O.
 pub(super) struct Handshake {
     end: End,
-    /// How much of the received bytes rustls may look at. It gets one record after the other, because it would also decrypt
-    /// the data that a client sends right behind its last message.
+    /// Number of received bytes that rustls may process. rustls gets one record at a time, because it would otherwise
+    /// also decrypt the data that a client sends right after its last handshake message.
     offered: usize,
 }
 
@@ -49,7 +49,7 @@ enum End {
     Server(UnbufferedServerConnection),
 }
 
-/// What both sides have agreed on.
+/// The result of a completed handshake.
 pub(super) struct Agreed {
     pub(super) shown: Option<CertificateDer<'static>>,
     pub(super) sealer: Sealer,
@@ -60,7 +60,7 @@ impl Handshake {
     pub(super) fn new(side: Side, identity: &NodeIdentity, accepted: Peers) -> Result<Self, Error> {
         let end = match side {
             Side::Client => {
-                // The key is what counts; no name is sent.
+                // The key identifies the server, so no server name is sent.
                 let name = ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into());
                 let config = Arc::new(client(identity, accepted)?);
                 UnbufferedClientConnection::new(config, name).map(End::Client)
@@ -73,13 +73,13 @@ impl Handshake {
         Ok(Self { end: end?, offered: 0 })
     }
 
-    /// The server's end of a connection from a client.
+    /// Creates the server end of a handshake with an ordinary client.
     pub(super) fn with_client(config: Arc<ServerConfig>) -> Result<Self, Error> {
         Ok(Self { end: End::Server(UnbufferedServerConnection::new(config)?), offered: 0 })
     }
 
-    /// Takes what it can of `received` and appends what the peer has to get to `out`, also if it fails. Returns whether it
-    /// needs more.
+    /// Consumes as much of `received` as possible and appends the bytes to send to `out`, even on failure. Returns
+    /// whether the handshake needs more input.
     pub(super) fn advance(
         &mut self,
         received: &mut Vec<u8>,
@@ -96,7 +96,7 @@ impl Handshake {
                     self.offered += HEADER_BYTES + usize::from(u16::from_be_bytes([high, low]));
                 }
                 Err(error) => {
-                    // The next step gives what the peer is told, if it is told something. Then it fails again.
+                    // The next step encodes the alert for the peer, if there is one, and then fails again.
                     self.step(received, out).ok();
                     return Err(error);
                 }
@@ -104,7 +104,7 @@ impl Handshake {
         }
     }
 
-    /// Returns whether there is more to do before anything else is received.
+    /// Runs one step, and returns whether another step is possible without more input.
     fn step(&mut self, received: &mut Vec<u8>, out: &mut Vec<u8>) -> Result<bool, Error> {
         let len = self.offered.min(received.len());
         let (used, more) = match &mut self.end {
@@ -123,7 +123,7 @@ impl Handshake {
         }
     }
 
-    /// The keys, once it needs no more.
+    /// Returns the negotiated keys. The handshake must be complete.
     pub(super) fn finish(self) -> Result<Agreed, Error> {
         let shown = self.state().peer_certificates().and_then(<[_]>::first).cloned();
         let (sealer, opener) = match self.end {
@@ -134,23 +134,24 @@ impl Handshake {
     }
 }
 
-/// What a step has come to: how many received bytes it has used, and whether there is more to do.
+/// Handles the status of one rustls step. Returns the number of received bytes consumed and whether another step is
+/// possible.
 fn take<D>(status: UnbufferedStatus<'_, '_, D>, out: &mut Vec<u8>) -> (usize, Result<bool, Error>) {
     let more = status.state.and_then(|state| match state {
         ConnectionState::EncodeTlsData(mut data) => {
             let start = out.len();
             if let Err(EncodeError::InsufficientSize(short)) = data.encode(&mut []) {
                 out.resize(start + short.required_size, 0);
-                data.encode(&mut out[start..]).expect("it has said how much room it needs");
+                data.encode(&mut out[start..]).expect("the buffer has the size that rustls requested");
             }
             Ok(true)
         }
         ConnectionState::TransmitTlsData(data) => {
-            data.done(); // it will be, before anything that is encrypted later
+            data.done(); // the data is sent before any later record
             Ok(true)
         }
         ConnectionState::BlockedHandshake | ConnectionState::WriteTraffic(_) => Ok(false),
-        state => Err(Error::General(format!("{state:?} before the end of the handshake"))),
+        state => Err(Error::General(format!("unexpected state {state:?} during the handshake"))),
     });
     (status.discard, more)
 }
@@ -166,7 +167,8 @@ fn ciphers<D: 'static>(
     )
 }
 
-/// One way to do each thing: all nodes run this program. A later version may offer more.
+/// Returns a provider with one cipher suite and one key exchange group, which suffices because all nodes run this
+/// program. A later version may offer more.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![cipher_suite::TLS13_AES_128_GCM_SHA256],
@@ -240,7 +242,7 @@ impl ServerCertVerifier for Peers {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not offered".to_owned()))
+        Err(Error::General("TLS 1.2 is not supported".to_owned()))
     }
 
     fn verify_tls13_signature(

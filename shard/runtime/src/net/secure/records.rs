@@ -1,7 +1,8 @@
-//! The records of TLS 1.3 (RFC 8446, section 5) once both sides have keys.
+//! The TLS 1.3 record layer (RFC 8446, section 5), used after the handshake.
 //!
-//! rustls could do this too, but copies received bytes four times and allocates each record. A megabyte costs 0.30 ms for both
-//! ends here and 0.52 there, of which 0.25 are the cipher. It has an interface for exactly this, made for kernels that encrypt.
+//! rustls has a record layer too, but it copies received bytes four times and allocates for each record. One megabyte
+//! costs both ends together 0.30 ms with this module and 0.52 ms with rustls, of which the cipher takes 0.25 ms. This
+//! module uses the interface that rustls provides for kernel TLS.
 //!
 //! ```text
 //! | 23, 3, 3, length: u16 | content, type: u8, zeros | tag |      what lies between the header and the tag is encrypted
@@ -20,34 +21,37 @@ use rustls::{
 
 pub(super) const HEADER_BYTES: usize = 5;
 
-/// Most bytes of content in a record.
+/// Maximum content length of a record in bytes.
 const CONTENT_BYTES_MAX: usize = 1 << 14;
 
-/// Most bytes behind the header.
+/// Maximum number of bytes after the record header.
 const BODY_BYTES_MAX: usize = CONTENT_BYTES_MAX + 256;
 
-/// Longest record.
+/// Maximum length of a record in bytes.
 pub(super) const RECORD_BYTES_MAX: usize = HEADER_BYTES + BODY_BYTES_MAX;
 
-/// Records that one key encrypts: half of what is safe with AES-GCM (RFC 8446, section 5.5).
+/// Number of records encrypted with one key: half of the safe limit for AES-GCM (RFC 8446, section 5.5).
 const RECORDS_PER_KEY: u64 = 1 << 23;
 
-/// Most records in a row without data, as in rustls. More would keep a core busy with nothing.
+/// Maximum number of consecutive records without data, as in rustls. Without a limit, a peer could keep a core busy
+/// with empty records.
 const IDLE_RECORDS_MAX: u32 = 32;
 
-/// The message that says "my next record has the next key", followed by whether the peer shall do the same.
+/// The `KeyUpdate` message, which announces that the sender's next record uses the next key. The byte after it
+/// specifies whether the peer must update its key too.
 const KEY_UPDATE: [u8; 4] = [24, 0, 0, 1];
 
-/// An alert that is no error.
+/// The level of an alert that is not an error.
 const WARNING: u8 = 1;
 
-/// The number of the next record and the key for it.
+/// The sequence number of the next record and the key for that record.
 type Secrets = (u64, ConnectionTrafficSecrets);
 
-/// Derives the key that follows.
+/// A function that derives the next key.
 type NextKey = Box<dyn FnMut() -> Result<Secrets, Error>>;
 
-/// The keys of one direction, one after the other. No two records have the same number under the same key.
+/// The current key of one direction and the source of its successors. A sequence number is never reused with the same
+/// key.
 struct Cipher {
     key: LessSafeKey,
     iv: Iv,
@@ -80,12 +84,12 @@ fn read(secrets: &ConnectionTrafficSecrets) -> (LessSafeKey, Iv) {
         ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv } => (&CHACHA20_POLY1305, key, iv),
         _ => unreachable!("no other cipher is offered or accepted"),
     };
-    let key = UnboundKey::new(cipher, key.as_ref()).expect("a key of this cipher");
-    let iv = <[u8; NONCE_LEN]>::try_from(iv.as_ref()).expect("as long as a nonce");
+    let key = UnboundKey::new(cipher, key.as_ref()).expect("the key is valid for this cipher");
+    let iv = <[u8; NONCE_LEN]>::try_from(iv.as_ref()).expect("the IV has the length of a nonce");
     (LessSafeKey::new(key), Iv::from(iv))
 }
 
-/// Encrypts what is sent.
+/// The encryptor of outgoing records.
 pub(super) struct Sealer {
     cipher: Cipher,
     records_per_key: u64,
@@ -96,8 +100,8 @@ impl Sealer {
         Self { cipher: Cipher::new(secrets, next), records_per_key: RECORDS_PER_KEY }
     }
 
-    /// Appends the beginning of `parts` to `out`, in records, until these have at least `most` bytes. Returns how much of
-    /// `parts` that is.
+    /// Encrypts a prefix of `parts` into records and appends them to `out`, stopping once they hold at least `most`
+    /// bytes. Returns the number of bytes consumed from `parts`.
     pub(super) fn seal(
         &mut self,
         parts: &[IoSlice<'_>],
@@ -125,19 +129,19 @@ impl Sealer {
         Ok(sealed)
     }
 
-    /// Appends the notice that nothing follows.
+    /// Appends a `close_notify` alert.
     pub(super) fn close(mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         let start = begin(out);
         out.extend_from_slice(&[WARNING, AlertDescription::CloseNotify.into()]);
         self.finish(ContentType::Alert, start, out)
     }
 
-    /// Does what a peer wants that has asked for another key. A key that was not used yet is new enough.
+    /// Handles the peer's request for a key update. A key that has not been used yet is kept.
     pub(super) fn renew_key(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         if self.cipher.record == 0 { Ok(()) } else { self.change_key(out) }
     }
 
-    /// Goes on with the next key, and tells the peer so.
+    /// Appends a `KeyUpdate` message and switches to the next key.
     fn change_key(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         let start = begin(out);
         out.extend_from_slice(&KEY_UPDATE);
@@ -146,7 +150,7 @@ impl Sealer {
         self.cipher.change_key()
     }
 
-    /// Encrypts the record that begins at `start`.
+    /// Encrypts the record that starts at `start`.
     fn finish(&mut self, kind: ContentType, start: usize, out: &mut Vec<u8>) -> Result<(), Error> {
         out.push(kind.into());
         let body = start + HEADER_BYTES;
@@ -162,31 +166,31 @@ impl Sealer {
     }
 }
 
-/// Leaves room for a header. Returns where.
+/// Reserves space for a record header and returns its offset.
 fn begin(out: &mut Vec<u8>) -> usize {
     let start = out.len();
     out.resize(start + HEADER_BYTES, 0);
     start
 }
 
-/// What a record says.
+/// The content of a decrypted record.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum Content {
-    /// So many bytes of the stream.
+    /// Application data of this length in bytes.
     Data(usize),
-    /// The peer has another key now. It may want the same of us.
+    /// The peer has updated its key, and may request that this side does too.
     KeyChanged {
-        /// It does.
+        /// Whether the peer requests a key update from this side.
         wants_ours: bool,
     },
-    /// Nothing follows.
+    /// The peer has closed the stream with `close_notify`.
     Closed,
 }
 
-/// Decrypts what is received.
+/// The decryptor of incoming records.
 pub(super) struct Opener {
     cipher: Cipher,
-    /// Records since the last one with data.
+    /// Number of records since the last record that had data.
     idle_records: u32,
 }
 
@@ -195,8 +199,9 @@ impl Opener {
         Self { cipher: Cipher::new(secrets, next), idle_records: 0 }
     }
 
-    /// Decrypts the record that begins at `start`, to the front of `received`. Returns its length and what it says, or `None`
-    /// if it is not there to its end. After an error it is still the next one, and what lay before its end is overwritten.
+    /// Decrypts the record at `start` into the front of `received`. Returns the record's length and content, or `None`
+    /// if the record is incomplete. After an error, the sequence number does not advance, and the bytes before the end
+    /// of the record are overwritten.
     pub(super) fn open(
         &mut self,
         received: &mut [u8],
@@ -221,13 +226,13 @@ impl Opener {
             (ContentType::ApplicationData, data) => Content::Data(data.len()),
             (ContentType::Alert, [_, code]) => match AlertDescription::from(*code) {
                 AlertDescription::CloseNotify => Content::Closed,
-                AlertDescription::UserCanceled => Content::Data(0), // Java, before it closes
+                AlertDescription::UserCanceled => Content::Data(0), // Java sends this before closing
                 alert => return Err(Error::AlertReceived(alert)),
             },
             (ContentType::Handshake, [update @ .., wants_ours @ 0..=1]) if update == KEY_UPDATE => {
                 Content::KeyChanged { wants_ours: *wants_ours == 1 }
             }
-            _ => return Err(InvalidMessage::UnexpectedMessage("neither data nor its end").into()),
+            _ => return Err(InvalidMessage::UnexpectedMessage("expected application data, an alert or a key update").into()),
         };
         self.idle_records = match content {
             Content::Data(1..) => 0,
@@ -250,7 +255,7 @@ mod tests {
     use crate::net::secure::handshake::{Agreed, Handshake, Peers};
     use crate::net::{NodeIdentity, Side};
 
-    /// Both ends of a connection in memory.
+    /// Performs a handshake in memory and returns both ends.
     fn agree() -> (Agreed, Agreed) {
         let end = |side| Handshake::new(side, &NodeIdentity::ephemeral(), Peers::Any).unwrap();
         let (mut client, mut server) = (end(Side::Client), end(Side::Server));
@@ -261,7 +266,7 @@ mod tests {
         (client.finish().unwrap(), server.finish().unwrap())
     }
 
-    /// Opens all records in `sealed`.
+    /// Decrypts all records in `sealed`.
     fn open_all(opener: &mut Opener, mut sealed: &mut [u8]) -> (Vec<u8>, Vec<Content>) {
         let (mut data, mut contents) = (Vec::new(), Vec::new());
         while let Some((len, content)) = opener.open(sealed, 0).unwrap() {
@@ -288,7 +293,7 @@ mod tests {
         client.sealer.close(&mut sealed).unwrap();
         let (data, contents) = open_all(&mut server.opener, &mut sealed);
         assert!(data == bytes);
-        // Three records, and the notice, under each key.
+        // Each key encrypts up to three data records, followed by a `KeyUpdate` or `close_notify`.
         let changed = Content::KeyChanged { wants_ours: false };
         assert_eq!(contents, [changed, Content::KeyChanged { wants_ours: false }, Content::Closed]);
     }
@@ -314,7 +319,7 @@ mod tests {
         server.sealer.renew_key(&mut sealed).unwrap();
         let len = sealed.len();
         server.sealer.renew_key(&mut sealed).unwrap();
-        assert_eq!(sealed.len(), len, "one change answers all requests before the next record");
+        assert_eq!(sealed.len(), len, "one key update satisfies all requests until the next record");
         server.sealer.seal(&[IoSlice::new(b", new key")], 1, &mut sealed).unwrap();
         assert_eq!(open_all(&mut client.opener, &mut sealed).0, b"old key, new key");
     }

@@ -1,4 +1,4 @@
-//! Calls on names: each is one change, but for the removal of a tree, which is one for everything in it.
+//! Operations on paths. Each is a single change, except that removing a tree makes one change per entry.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +10,7 @@ use super::names::{Kind, Names};
 use crate::sim::faults::DiskFault;
 
 impl Disk {
-    /// Makes a directory.
+    /// Creates a directory.
     pub(crate) fn create_dir(&mut self, path: &Path) -> io::Result<()> {
         self.mutate(|_| path.to_owned())?;
         let seq = self.next_seq();
@@ -18,7 +18,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Renames, replacing a file or an empty directory.
+    /// Renames `from` to `to`, replacing a file or an empty directory.
     pub(crate) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.mutate(|_| from.to_owned())?;
         let seq = self.next_seq();
@@ -27,7 +27,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Removes the name of a file.
+    /// Unlinks a file.
     pub(crate) fn remove_file(&mut self, path: &Path) -> io::Result<()> {
         self.mutate(|_| path.to_owned())?;
         let seq = self.next_seq();
@@ -36,7 +36,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Removes a directory with everything in it, name by name.
+    /// Removes a directory and all of its contents, one entry at a time.
     pub(crate) fn remove_dir_all(&mut self, path: &Path) -> io::Result<()> {
         self.alive()?;
         for slot in self.names.tree(path)? {
@@ -48,7 +48,7 @@ impl Disk {
         Ok(())
     }
 
-    /// What is in a directory, by name: name, length, whether it is a directory.
+    /// Returns the entries of a directory, sorted by name, as `(name, length, is a directory)`.
     pub(crate) fn list(&self, path: &Path) -> io::Result<Vec<(String, u64, bool)>> {
         self.alive()?;
         let entries = self.names.list(path)?.into_iter();
@@ -57,14 +57,14 @@ impl Disk {
             .collect())
     }
 
-    /// What has the name `path`: its length, and whether it is a directory.
+    /// Returns the length of the entry at `path` and whether it is a directory.
     pub(crate) fn metadata(&self, path: &Path) -> io::Result<(u64, bool)> {
         self.alive()?;
         let (inode, kind) = self.names.find(path)?;
         Ok((self.len_of(inode, kind), kind == Kind::Directory))
     }
 
-    /// Makes the names in a directory durable; of a file, its content.
+    /// Makes the entries of a directory durable. If `path` is a file, makes its content durable.
     pub(crate) fn sync_dir(&mut self, path: &Path) -> io::Result<()> {
         self.mutate(|_| path.to_owned())?;
         let (inode, kind) = self.names.find(path)?;

@@ -1,8 +1,8 @@
-//! The bytes of one file: what reads see, what is sure to survive a loss of power, and every version between the two.
+//! The content of one file: the version that reads see, the durable version, and every version in between.
 //!
-//! Pages of 4 KiB; one that is not there is zeros, so a segment that is reserved and zeroed ahead takes no memory. A
-//! page that has been written since it was last synced is *dirty*: it keeps its durable version and every later one,
-//! and a loss of power picks among them for each sector of 512 bytes. Pages are shared, never changed in place.
+//! Content is stored in pages of 4 KiB. A missing page reads as zeros, so a preallocated and zeroed segment uses no
+//! memory. A page that was written since its last sync is *dirty*: it keeps its durable version and all later versions,
+//! and a power failure picks one of them for each 512-byte sector. Pages are shared and never modified in place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,32 +12,32 @@ use super::fate::{Fate, Fates};
 use crate::rng::Rng;
 use crate::sim::faults::DiskFault;
 
-/// Bytes of a page: the alignment of direct I/O.
+/// Page size in bytes, which is the alignment of direct I/O.
 pub(super) const PAGE: u64 = 4096;
-/// Bytes that a disk writes whole or not at all.
+/// Sector size in bytes. A disk writes a sector atomically.
 pub(super) const SECTOR: u64 = 512;
-/// A mask with all sectors of a page.
+/// The mask that selects all sectors of a page.
 pub(super) const WHOLE: u8 = u8::MAX;
 
 const PAGE_BYTES: usize = 4096;
 const SECTOR_BYTES: usize = 512;
-/// Zeros to compare with: enough for a large step, few enough for the fastest cache.
+/// Zeros for comparisons. The array is large enough to compare in big steps and small enough for the L1 cache.
 static ZEROS: [u8; 4 * PAGE_BYTES] = [0; 4 * PAGE_BYTES];
-/// Versions of a page between syncs. A page that is written more often than that forgets one in the middle, which only
-/// means that no crash will show it.
+/// Maximum number of versions of a page between syncs. Further writes discard an intermediate version, which only means
+/// that no crash can expose that version.
 const VERSIONS_MAX: usize = 8;
 
-/// The bytes of a page, or of a part of one.
+/// The bytes of a page or of part of a page.
 type Bytes = Rc<[u8]>;
-/// A page; `None` is zeros.
+/// A page. `None` means all zeros.
 type Page = Option<Bytes>;
 
-/// What a write puts into a file, cut at pages.
+/// The data of a write, split at page boundaries.
 #[derive(Debug)]
 pub(super) struct Payload {
-    /// Parts of pages, each with the page, where in it, and the bytes.
+    /// Page fragments as `(page number, range within the page, bytes)`.
     parts: Vec<(u64, Range<usize>, Bytes)>,
-    /// Whole pages of zeros.
+    /// Ranges of pages that are entirely zeros.
     zeros: Vec<Range<u64>>,
 }
 
@@ -68,7 +68,7 @@ impl Payload {
         payload
     }
 
-    /// Keeps only what lies before `end`.
+    /// Discards the data at and after file position `end`.
     pub(super) fn cut(&mut self, end: u64) {
         let (page, rest) = (end / PAGE, index(end % PAGE));
         for zeros in &mut self.zeros {
@@ -87,7 +87,7 @@ impl Payload {
         });
     }
 
-    /// The same bytes, moved from page `from` to page `to`.
+    /// Moves the data so that page `from` becomes page `to`.
     pub(super) fn shift(&mut self, from: u64, to: u64) {
         let moved = |page: u64| page - from + to;
         for (page, _, _) in &mut self.parts {
@@ -99,34 +99,35 @@ impl Payload {
     }
 }
 
-/// What a write is, to the disk.
+/// The durability of a write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Persist {
-    /// A later sync makes it durable.
+    /// A later sync makes the write durable.
     Later,
-    /// Likewise, but it is a page that was cut off, and goes with the length: it is in the journal, not in the cache.
+    /// The page was removed by a truncation. A later sync makes this durable, but it survives together with the length,
+    /// because it is in the journal and not in the page cache.
     Cut,
-    /// It is durable.
+    /// The write is durable immediately.
     Now,
-    /// No sync ever makes it durable: one that should have has failed.
+    /// No sync can make the write durable, because the sync that covered it failed.
     Never,
 }
 
-/// When a write happened, in an order that all changes of a disk share, and what it is.
+/// The sequence number of a write among all changes of a disk, and its durability.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stamp {
     pub(super) seq: u64,
     pub(super) persist: Persist,
 }
 
-/// A page as one write left it.
+/// The content of a page after one write.
 #[derive(Debug)]
 struct Version {
     seq: u64,
     page: Page,
-    /// A sync that should have made it durable has failed.
+    /// Whether a sync that covered this version has failed.
     forsaken: bool,
-    /// It goes with the length.
+    /// Whether this version comes from a truncation, and so survives together with the length.
     cut: bool,
 }
 
@@ -134,28 +135,28 @@ struct Version {
 #[derive(Debug)]
 struct Dirty {
     durable: Page,
-    /// Oldest first; never empty; the last is what reads see.
+    /// The unsynced versions, oldest first. The list is never empty, and reads see the last version.
     versions: Vec<Version>,
 }
 
-/// A length that a file has had.
+/// One version of a file's length.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct Length {
-    /// The change that made it so long.
+    /// Sequence number of the change that set this length.
     pub(super) seq: u64,
     pub(super) bytes: u64,
 }
 
-/// The bytes of a file. Invariants: what lies beyond `len` is zeros; a page that is not dirty is durable.
+/// The content of a file. Invariants: all bytes beyond `len` are zeros, and a page that is not dirty is durable.
 #[derive(Debug, Default)]
 pub(super) struct Content {
     pages: BTreeMap<u64, Bytes>,
     dirty: BTreeMap<u64, Dirty>,
     len: u64,
     durable_len: Length,
-    /// Lengths since the durable one; the last is `len`.
+    /// The lengths set after the durable length. The last one equals `len`.
     lens: Vec<Length>,
-    /// Syncs that have begun: versions they will make durable must be kept.
+    /// Number of syncs in flight. The versions that they will make durable must be kept.
     syncs: u32,
 }
 
@@ -164,7 +165,7 @@ impl Content {
         self.len
     }
 
-    /// Bytes at `position`, up to `len` of them or to the end of the file.
+    /// Reads up to `len` bytes at `position`, stopping at the end of the file.
     pub(super) fn read(&self, position: u64, len: usize) -> Vec<u8> {
         let end = self.len.min(position.saturating_add(len as u64));
         let mut bytes = vec![0; index(end.saturating_sub(position))];
@@ -180,8 +181,8 @@ impl Content {
         bytes
     }
 
-    /// Applies the sectors of `payload` that `mask` names for each page it is asked for. Pages of zeros that are zeros
-    /// already need no asking.
+    /// Applies the sectors of `payload` that `mask` selects for each page. `mask` is not called when zeros are written
+    /// over a page that is already zeros.
     pub(super) fn write(
         &mut self,
         payload: &Payload,
@@ -213,7 +214,7 @@ impl Content {
         }
     }
 
-    /// Makes the file at least `end` bytes long.
+    /// Extends the file to at least `end` bytes.
     pub(super) fn extend(&mut self, end: u64, stamp: Stamp) {
         if end > self.len {
             self.len = end;
@@ -223,9 +224,10 @@ impl Content {
             if end > self.durable_len.bytes {
                 self.durable_len = Length { seq: stamp.seq, bytes: end };
             }
-            // A length that would cut off what is durable is no candidate any more.
+            // A length that would truncate durable data can no longer result from a power failure.
             self.lens.retain(|len| len.bytes >= end);
-            // One that is equal and newer is: the file was cut in between, and only with it that is durable.
+            // An equal but newer length must be kept: the file was truncated in between, and the truncation becomes
+            // durable only with that length.
             let durable = self.durable_len;
             if self.lens.iter().all(|len| len.bytes == durable.bytes && len.seq <= durable.seq) {
                 self.lens.clear();
@@ -233,10 +235,11 @@ impl Content {
         }
     }
 
-    /// Cuts the file, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     pub(super) fn set_len(&mut self, len: u64, seq: u64) {
         if len < self.len {
-            // Pages of zeros are cut too: those zeros may never become durable, these must.
+            // Also truncate dirty pages of zeros. Their zeros may never become durable, but the zeros from the
+            // truncation must.
             let cut_before = self.dirty.range(len.div_ceil(PAGE)..).map(|(number, _)| *number);
             let cut_before = cut_before.filter(|number| !self.pages.contains_key(number));
             let cut_before = cut_before.map(|number| (number, None)).collect::<Vec<_>>();
@@ -252,7 +255,7 @@ impl Content {
         }
     }
 
-    /// The pages that hold bytes at or beyond `len`, as they are without those.
+    /// Returns the pages that have bytes at or after `len`, with those bytes zeroed.
     fn beyond(&self, len: u64) -> Vec<(u64, Page)> {
         let keep = index(len % PAGE);
         let cut = |number: u64, page: &Bytes| {
@@ -265,12 +268,12 @@ impl Content {
         self.pages.range(len / PAGE..).map(|(number, page)| cut(*number, page)).collect()
     }
 
-    /// Says that a sync begins: what is there now must be found when it ends.
+    /// Records the start of a sync. The current versions must be kept until the sync completes.
     pub(super) fn begin_sync(&mut self) {
         self.syncs += 1;
     }
 
-    /// Makes durable what was there at `seq`, but for what is forsaken.
+    /// Makes all changes up to `seq` durable, except versions covered by a failed sync.
     pub(super) fn finish_sync(&mut self, seq: u64) {
         self.syncs -= 1;
         self.dirty.retain(|_, dirty| {
@@ -286,7 +289,7 @@ impl Content {
         }
     }
 
-    /// Forsakes what was there at `seq` and is not durable.
+    /// Marks all unsynced versions up to `seq` as covered by a failed sync, so that no later sync makes them durable.
     pub(super) fn fail_sync(&mut self, seq: u64) {
         self.syncs -= 1;
         for dirty in self.dirty.values_mut() {
@@ -295,12 +298,12 @@ impl Content {
         }
     }
 
-    /// Flips a bit of what is stored, wherever that version of the page is kept.
+    /// Flips one stored bit, in every copy of the current version of its page.
     pub(super) fn flip(&mut self, position: u64, bit: u8) {
         self.damage(position..position + 1, |bytes| bytes[0] ^= 1 << (bit % 8));
     }
 
-    /// Turns every byte of a range into another, of what is stored of one page.
+    /// Changes every stored byte in `range`, which must be within one page.
     pub(super) fn garble(&mut self, range: Range<u64>, rng: &mut Rng) {
         self.damage(range, |bytes| {
             for byte in bytes {
@@ -309,7 +312,7 @@ impl Content {
         });
     }
 
-    /// Puts what these pages hold at and behind page `to` as well, as far as the file goes.
+    /// Copies the pages `from` over the pages starting at `to`, up to the end of the file.
     pub(super) fn misplace(&mut self, from: Range<u64>, to: u64) {
         let found = from.map_while(|number| self.pages.get(&number).cloned()).collect::<Vec<_>>();
         for (number, bytes) in (to..self.len / PAGE).zip(found) {
@@ -318,7 +321,7 @@ impl Content {
         }
     }
 
-    /// Changes a range within a page that is stored, wherever that version of the page is kept.
+    /// Modifies a range within one stored page, in every copy of the page's current version.
     fn damage(&mut self, range: Range<u64>, change: impl FnOnce(&mut [u8])) {
         let number = range.start / PAGE;
         let start = index(range.start % PAGE);
@@ -335,40 +338,41 @@ impl Content {
         self.set(number, new);
     }
 
-    /// How many pages hold something.
+    /// Returns the number of pages that contain data.
     pub(super) fn written(&self) -> usize {
         self.pages.len()
     }
 
-    /// How many versions are kept beside the durable ones.
+    /// Returns the number of unsynced page versions.
     #[cfg(test)]
     pub(super) fn versions(&self) -> usize {
         self.dirty.values().map(|dirty| dirty.versions.len()).sum()
     }
 
-    /// Pages that hold something, in order; all of them or those of a range.
+    /// Returns the numbers of the pages in `pages` that contain data, in ascending order.
     pub(super) fn written_in(&self, pages: Range<u64>) -> impl Iterator<Item = u64> {
         self.pages.range(pages).map(|(number, _)| *number)
     }
 
-    /// Whether a loss of power cannot change anything.
+    /// Returns whether a power failure would leave the file unchanged.
     pub(super) fn is_durable(&self) -> bool {
         self.dirty.is_empty() && self.lens.is_empty()
     }
 
-    /// Adds the places of all changes that are not durable to `order`.
+    /// Adds the sequence numbers of all unsynced changes to `order`.
     pub(super) fn unsynced(&self, order: &mut BTreeSet<u64>) {
         let versions = self.dirty.values().flat_map(|dirty| &dirty.versions);
         order.extend(versions.filter(|version| !version.forsaken).map(|version| version.seq));
         order.extend(self.lens.iter().map(|len| len.seq));
     }
 
-    /// The system is gone, and with it the syncs that had begun.
+    /// Discards the syncs that were in flight at a crash.
     pub(super) fn forget_syncs(&mut self) {
         self.syncs = 0;
     }
 
-    /// The power fails: everything becomes one of its versions since the durable one. Returns what that has cost.
+    /// Simulates a power failure: each sector and the length get their durable version or a later one. Returns the
+    /// resulting faults.
     pub(super) fn lose_power(&mut self, fates: &mut Fates) -> Vec<DiskFault> {
         fates.next_file();
         let newest = self.len;
@@ -387,7 +391,7 @@ impl Content {
         tally.losses().into_iter().chain(length).collect()
     }
 
-    /// Puts a page as reads see it.
+    /// Sets the version of a page that reads see, and returns the previous one.
     fn set(&mut self, number: u64, page: Page) -> Page {
         match page {
             Some(bytes) => self.pages.insert(number, bytes),
@@ -395,7 +399,7 @@ impl Content {
         }
     }
 
-    /// Puts a page as a write leaves it.
+    /// Stores the version of a page that a write produced, and records its durability.
     fn put(&mut self, number: u64, page: Page, stamp: Stamp) {
         let old = self.set(number, page.clone());
         if stamp.persist == Persist::Now {
@@ -419,7 +423,8 @@ impl Content {
 }
 
 impl Dirty {
-    /// Forgets a version that no sync can make durable, as its successor is newer and not forsaken.
+    /// Discards one version that no sync can make durable, because its successor is newer and not covered by a failed
+    /// sync.
     fn thin(&mut self, salt: u64) {
         let last = self.versions.len() - 1;
         let first = index(salt % last as u64);
@@ -429,7 +434,7 @@ impl Dirty {
         }
     }
 
-    /// The page as a loss of power leaves it, together with that length of its file.
+    /// Returns the page's content after a power failure that leaves the file with length `len`.
     fn settle(self, len: Length, fates: &mut Fates, tally: &mut Tally) -> Page {
         let mut fate = |version: &Version| match version.cut {
             true if version.seq <= len.seq => Fate::Kept,
@@ -456,7 +461,7 @@ impl Dirty {
         page_of(bytes)
     }
 
-    /// Notes which writes are in a sector, and which would have changed it and are not.
+    /// Records which write a sector kept, and which lost writes would have changed the sector.
     fn count(&self, sector: usize, choice: Option<usize>, tally: &mut Tally) {
         let (kept, lost_from) = match choice {
             Some(at) => (&self.versions[at].page, at + 1),
@@ -473,7 +478,7 @@ impl Dirty {
     }
 }
 
-/// Which writes a loss of power kept and lost; a torn one is in both.
+/// The writes that a power failure kept and lost. A torn write is in both sets.
 #[derive(Debug, Default)]
 struct Tally {
     kept: BTreeSet<u64>,
@@ -494,7 +499,7 @@ impl Tally {
     }
 }
 
-/// `old` with the named sectors of `bytes` at `range`.
+/// Returns a copy of `old` in which the selected `sectors` of `range` are replaced by `bytes`.
 fn overlay(old: Option<&Bytes>, range: &Range<usize>, bytes: &[u8], sectors: u8) -> Page {
     let mut page = old.map_or(&ZEROS[..PAGE_BYTES], |page| page).to_vec();
     if sectors == WHOLE {
@@ -520,7 +525,7 @@ fn sector_of(page: &Page, sector: usize) -> &[u8] {
     &page.as_deref().unwrap_or(&ZEROS[..PAGE_BYTES])[start..start + SECTOR_BYTES]
 }
 
-/// Whether two pages are one version.
+/// Returns whether two pages are the same version.
 fn same(one: &Page, other: &Page) -> bool {
     match (one, other) {
         (Some(one), Some(other)) => Rc::ptr_eq(one, other),
@@ -529,7 +534,7 @@ fn same(one: &Page, other: &Page) -> bool {
     }
 }
 
-/// A length or a place in a file as an index.
+/// Converts a file length or position to an index.
 pub(super) fn index(number: u64) -> usize {
-    usize::try_from(number).expect("this crate runs on 64-bit machines")
+    usize::try_from(number).expect("this crate requires a 64-bit platform")
 }

@@ -1,7 +1,7 @@
-//! When faults strike, and what has struck.
+//! Random injection of disk faults, and the record of injected faults.
 //!
-//! Every kind of fault draws from a stream of its own, and one whose rate is zero draws nothing. So switching one off
-//! leaves the draws of the others alone, which is how a failing run is made smaller.
+//! Each kind of fault has its own random stream, and a fault with a rate of zero consumes no random numbers. Disabling
+//! one fault therefore does not affect the others, which allows a failing run to be minimized.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,13 +11,13 @@ use crate::rng::{Rng, mix};
 use crate::sim::faults::{DiskFault, DiskFaults};
 use crate::sim::trace::TraceKind;
 
-/// Says whether a fault may strike a file.
+/// A predicate that returns whether a fault may be injected into a file.
 pub type Shield = Rc<dyn Fn(&Path, DiskFault) -> bool>;
 
-/// What rates are counted in.
+/// The denominator of fault rates.
 const MILLION: u64 = 1_000_000;
 
-/// The faults of one disk.
+/// The fault injector of one disk.
 pub(super) struct Dice {
     seed: u64,
     rates: DiskFaults,
@@ -55,24 +55,25 @@ impl Dice {
         std::mem::take(&mut self.events)
     }
 
-    /// The stream for choices of this fault: whether, where, how much.
+    /// Returns the random stream that decides whether, where and to what extent `fault` is injected.
     pub(super) fn stream(&mut self, fault: DiskFault) -> &mut Rng {
         let seed = mix(self.seed ^ mix(fault as u64 + 1));
         self.streams.entry(fault).or_insert_with(|| Rng::with_seed(seed))
     }
 
-    /// A number below `bound` from the stream of `fault`.
+    /// Returns a number below `bound` from the stream of `fault`.
     pub(super) fn below(&mut self, fault: DiskFault, bound: u64) -> u64 {
         self.stream(fault).below(bound)
     }
 
-    /// Whether `fault` strikes the operation at hand. `path` is only asked for if the dice say so.
+    /// Decides whether to inject `fault` into the current operation. `path` is only called if the random choice selects
+    /// the fault.
     pub(super) fn strikes(&mut self, fault: DiskFault, path: impl FnOnce() -> PathBuf) -> bool {
         let rate = u64::from(self.rate(fault));
         rate > 0 && self.below(fault, MILLION) < rate && self.hits(fault, path())
     }
 
-    /// Whether a fault that is due strikes this file; notes it.
+    /// Returns whether a due fault may be injected into this file, and records the fault if so.
     pub(super) fn hits(&mut self, fault: DiskFault, path: PathBuf) -> bool {
         let may = self.may(fault, &path);
         if may {
@@ -81,18 +82,19 @@ impl Dice {
         may
     }
 
-    /// Whether a fault may strike this file.
+    /// Returns whether `fault` may be injected into this file.
     pub(super) fn may(&self, fault: DiskFault, path: &Path) -> bool {
         self.shield.as_ref().is_none_or(|may_strike| may_strike(path, fault))
     }
 
-    /// Notes that a fault struck.
+    /// Records an injected fault.
     pub(super) fn note(&mut self, fault: DiskFault, path: PathBuf) {
         *self.struck.entry(fault).or_default() += 1;
         self.events.push(TraceKind::DiskFault { fault, path });
     }
 
-    /// Whether the operation at hand is slow. Counted, but no event: that of the operation says how long it took.
+    /// Decides whether the current operation is slow. The fault is counted but has no trace event, because the
+    /// operation's event includes its duration.
     pub(super) fn is_slow(&mut self) -> bool {
         let rate = u64::from(self.rates.slow);
         let slow = rate > 0 && self.below(DiskFault::Slow, MILLION) < rate;
@@ -102,7 +104,8 @@ impl Dice {
         slow
     }
 
-    /// Strikes per million operations. What has no rate comes from limits, crashes and commands.
+    /// Returns the rate of `fault` per million operations. Faults without a rate are caused by limits, crashes and
+    /// explicit commands.
     fn rate(&self, fault: DiskFault) -> u32 {
         match fault {
             DiskFault::ShortWrite => self.rates.short_write,

@@ -1,28 +1,28 @@
-//! Which pages of a file have blocks of the disk: reserved or written, as ranges.
+//! The pages of a file that have disk blocks, whether preallocated or written, stored as ranges.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Page numbers that are allocated. Invariant: the ranges are not empty and do not touch.
+/// The allocated page numbers. Invariant: the ranges are non-empty and neither overlap nor touch.
 #[derive(Debug, Default)]
 pub(super) struct Extents {
-    /// End of each range by its start.
+    /// Maps the start of each range to its end.
     ranges: BTreeMap<u64, u64>,
 }
 
 impl Extents {
-    /// How many pages are allocated.
+    /// Returns the number of allocated pages.
     pub(super) fn count(&self) -> u64 {
         self.ranges.iter().map(|(start, end)| end - start).sum()
     }
 
-    /// How many pages of `pages` are not allocated.
+    /// Returns the number of unallocated pages in `pages`.
     pub(super) fn missing(&self, pages: &Range<u64>) -> u64 {
         let have: u64 = self.overlapping(pages).map(|have| have.end - have.start).sum();
         pages.end.saturating_sub(pages.start) - have
     }
 
-    /// The end of the longest start of `pages` for which `available` further pages are enough.
+    /// Returns the end of the longest prefix of `pages` that needs at most `available` additional pages.
     pub(super) fn reach(&self, pages: &Range<u64>, available: u64) -> u64 {
         let (mut at, mut left) = (pages.start, available);
         for have in self.overlapping(pages).chain(std::iter::once(pages.end..pages.end)) {
@@ -57,7 +57,7 @@ impl Extents {
         self.ranges.insert(start, end);
     }
 
-    /// Gives back all pages from `first` on.
+    /// Frees page `first` and all later pages.
     pub(super) fn cut(&mut self, first: u64) {
         self.ranges.split_off(&first);
         if let Some((_, end)) = self.ranges.iter_mut().next_back() {
@@ -65,7 +65,7 @@ impl Extents {
         }
     }
 
-    /// The allocated parts of `pages`, in order.
+    /// Returns the allocated parts of `pages`, in order.
     fn overlapping(&self, pages: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
         let (start, end) = (pages.start, pages.end.max(pages.start));
         let before = self.ranges.range(..start).next_back().filter(|(_, e)| **e > start);

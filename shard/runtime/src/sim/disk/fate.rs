@@ -1,36 +1,36 @@
-//! What a loss of power keeps of the changes that nobody had synced.
+//! The choice of unsynced changes that survive a power failure.
 //!
-//! A disk may keep any of them, but uniform chance rarely shows the interesting cases. So a crash first draws a
-//! manner: everything is kept, or nothing, or what came before some moment, or a mix; and in a mix each file draws its
-//! own, from whole writes in any order down to single sectors.
+//! A disk may keep any subset of the changes, but a uniform choice rarely produces the interesting cases. A crash
+//! therefore first picks a policy: keep everything, keep nothing, keep the changes before some point, or keep a mix. In
+//! a mix, each file picks its own granularity, from whole writes in any order down to single sectors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::{Length, index};
 use crate::rng::Rng;
 
-/// What becomes of one write.
+/// The outcome of one write in a power failure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Fate {
     Kept,
     Lost,
-    /// Each sector is kept or lost.
+    /// Each sector is kept or lost independently.
     Torn,
 }
 
-/// How a crash treats what was not synced.
+/// The policy that a crash applies to unsynced changes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Keep {
     Everything,
     Nothing,
-    /// What came before this change; it is torn itself.
+    /// Keeps the changes before this sequence number. The change with this number is torn.
     Before(u64),
-    /// Every file as it comes.
+    /// Decides randomly for each file.
     Mix,
 }
 
 impl Keep {
-    /// Draws one; `unsynced` are the changes that may be lost.
+    /// Picks a random policy. `unsynced` holds the sequence numbers of the changes that may be lost.
     pub(super) fn draw(rng: &mut Rng, unsynced: &BTreeSet<u64>) -> Self {
         match rng.below(20) {
             0..2 => Self::Everything,
@@ -44,10 +44,10 @@ impl Keep {
     }
 }
 
-/// How a mix treats one file.
+/// The granularity at which one file loses data under `Keep::Mix`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Style {
-    /// Each write is kept or lost as a whole: reordered, not torn.
+    /// Each write is kept or lost as a whole, so writes are reordered but not torn.
     Writes,
     /// Each write is kept, lost or torn.
     TornWrites,
@@ -57,15 +57,15 @@ enum Style {
     Sectors,
 }
 
-/// The fates of one crash.
+/// The random decisions of one crash.
 #[derive(Debug)]
 pub(super) struct Fates<'a> {
     keep: Keep,
     rng: &'a mut Rng,
     style: Style,
-    /// Eighths of what a mix keeps.
+    /// Probability, in eighths, that `Keep::Mix` keeps a write, page or sector.
     kept_eighths: u64,
-    /// What became of writes that are treated as a whole.
+    /// The outcomes already chosen for writes that are decided as a whole.
     decided: BTreeMap<u64, Fate>,
 }
 
@@ -74,7 +74,7 @@ impl<'a> Fates<'a> {
         Self { keep, rng, style: Style::Sectors, kept_eighths: 4, decided: BTreeMap::new() }
     }
 
-    /// Draws how the next file is treated.
+    /// Picks the granularity and the survival probability for the next file.
     pub(super) fn next_file(&mut self) {
         self.decided.clear();
         let styles = [Style::Writes, Style::TornWrites, Style::Pages, Style::Sectors];
@@ -82,8 +82,8 @@ impl<'a> Fates<'a> {
         self.kept_eighths = [1, 4, 7][index(self.rng.below(3))];
     }
 
-    /// What becomes of a page of the write that was change `seq`. Most of what a failed sync has forsaken is lost
-    /// whatever becomes of the rest: the system believes that it is clean and never writes it.
+    /// Returns the outcome for one page of the write with sequence number `seq`. Pages covered by a failed sync are
+    /// usually lost regardless of the policy, because the operating system considers them clean and never writes them.
     pub(super) fn of(&mut self, seq: u64, forsaken: bool) -> Fate {
         if forsaken && self.rng.below(4) > 0 {
             return Fate::Lost;
@@ -117,12 +117,12 @@ impl<'a> Fates<'a> {
         if self.rng.below(8) < self.kept_eighths { Fate::Kept } else { Fate::Lost }
     }
 
-    /// Whether a sector of a write with this fate is kept.
+    /// Decides whether a sector of a write with this outcome is kept.
     pub(super) fn keeps_sector(&mut self, fate: Fate) -> bool {
         fate == Fate::Kept || fate == Fate::Torn && self.kept_or_lost() == Fate::Kept
     }
 
-    /// One of the lengths that a file has had since its durable one, oldest first.
+    /// Picks the length that survives: `durable`, or one of the later lengths in `since` (oldest first).
     pub(super) fn length(&mut self, durable: Length, since: &[Length]) -> Length {
         let kept = match self.keep {
             Keep::Everything => since.len(),
@@ -134,8 +134,8 @@ impl<'a> Fates<'a> {
         kept.checked_sub(1).map_or(durable, |newest| since[newest])
     }
 
-    /// Which of the changes of names, given as their places in the order of changes, are kept: mostly the first so
-    /// many, as a journal does it, sometimes any.
+    /// Decides which of the directory changes with these sequence numbers survive. Usually a prefix survives, as with a
+    /// journal, but sometimes an arbitrary subset does.
     pub(super) fn names(&mut self, changes: &[u64]) -> Vec<bool> {
         match self.keep {
             Keep::Everything => vec![true; changes.len()],

@@ -1,8 +1,10 @@
-//! The names of a disk: a tree of directories as the process sees it, the one that is durable, and what lies between.
+//! The directory tree of a disk: the tree that the process sees, the durable tree, and the pending changes between
+//! them.
 //!
-//! Every change of a name waits in one list until the directories concerned are synced. A loss of power keeps some of
-//! the list. What may be kept without what is one rule, [`Names::close_over`]: changes of one name keep their order, a
-//! rename is one change, what it moved can be found, and a directory goes with what was taken out of it before.
+//! Every directory change stays in one pending list until the affected directories are synced. A power failure keeps a
+//! subset of the list. [`Names::close_over`] defines the dependencies between changes: changes to one name keep their
+//! order, a rename is atomic, a moved entry stays reachable, and removing a directory requires the earlier removal of
+//! its entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -12,25 +14,25 @@ use rustix::io::Errno;
 
 use super::fate::Fates;
 
-/// The number of a file or directory, whatever its name.
+/// The number that identifies a file or directory independently of its name.
 pub(super) type Inode = u64;
 
-/// The directory that everything is in.
+/// The inode of the root directory.
 const ROOT: Inode = 0;
-/// Changes that wait. A disk writes the oldest by itself in the end; names in directories that nobody ever syncs must
-/// not pile up.
+/// Maximum number of pending changes. A real disk eventually writes the oldest changes by itself, and changes to
+/// directories that are never synced must not accumulate.
 const PENDING_MAX: usize = 512;
-/// What a directory says its length is.
+/// The length in bytes that is reported for a directory.
 const DIRECTORY_BYTES: u64 = 4096;
 
-/// A name in a directory.
+/// The location of a directory entry: a directory and a name.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Slot {
     dir: Inode,
     name: OsString,
 }
 
-/// A change of names. They say what they did, and are applied again to the durable tree.
+/// A directory change. It records its effect so that it can be replayed on the durable tree.
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum Change {
     Link { at: Slot, node: Inode },
@@ -55,7 +57,7 @@ impl Change {
         }
     }
 
-    /// What has no name afterwards.
+    /// Returns the inode that this change unlinks, if any.
     fn unnamed(&self) -> Option<Inode> {
         match self {
             Self::Link { .. } => None,
@@ -73,16 +75,16 @@ impl Change {
     }
 }
 
-/// A change that is not durable.
+/// A change that is not durable yet.
 #[derive(Debug)]
 struct Pending {
     seq: u64,
     change: Change,
-    /// Directories that have not been synced since.
+    /// The affected directories that have not been synced since the change.
     unsynced: BTreeSet<Inode>,
 }
 
-/// The names in a directory.
+/// The visible and the durable entries of a directory.
 #[derive(Debug, Default)]
 struct Dir {
     entries: BTreeMap<OsString, Inode>,
@@ -91,26 +93,27 @@ struct Dir {
 
 #[derive(Debug)]
 struct Node {
-    /// `None` for a file.
+    /// The entries of a directory, or `None` for a file.
     dir: Option<Dir>,
-    /// Its name, if it has one.
+    /// The directory entry of the inode, if it is linked.
     place: Option<Slot>,
-    /// Durable names and changes that mention it: while there are any, a loss of power may bring it back.
+    /// Number of durable entries and pending changes that refer to the inode. While this is not zero, a power failure
+    /// may restore the inode.
     holds: u32,
 }
 
-/// The names of one disk.
+/// The directory tree of one disk.
 #[derive(Debug)]
 pub(super) struct Names {
     nodes: BTreeMap<Inode, Node>,
-    /// Oldest first.
+    /// The changes that are not durable yet, oldest first.
     pending: Vec<Pending>,
     next: Inode,
-    /// Files that no name leads to and none ever will.
+    /// Inodes that are unlinked and can never be linked again.
     gone: Vec<Inode>,
 }
 
-/// What has a name.
+/// The type of a directory entry.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Kind {
     File,
@@ -128,7 +131,7 @@ impl Names {
         }
     }
 
-    /// What `path` names.
+    /// Resolves `path` to its inode and type.
     pub(super) fn find(&self, path: &Path) -> Result<(Inode, Kind), Errno> {
         let mut at = ROOT;
         for component in path.components() {
@@ -145,7 +148,7 @@ impl Names {
         Ok((at, if self.is_dir(at) { Kind::Directory } else { Kind::File }))
     }
 
-    /// The place that `path` names, whether or not something is there; its directory must be.
+    /// Resolves `path` to a directory and a name. The directory must exist, but the entry need not.
     fn slot(&self, path: &Path) -> Result<Slot, Errno> {
         let name = path.file_name().ok_or(Errno::BUSY)?.to_owned();
         let (dir, _) = self.find(path.parent().unwrap_or(Path::new("")))?;
@@ -153,7 +156,7 @@ impl Names {
         Ok(Slot { dir, name })
     }
 
-    /// Makes a file or directory.
+    /// Creates a file or directory.
     pub(super) fn create(&mut self, path: &Path, kind: Kind, seq: u64) -> Result<Inode, Errno> {
         if self.find(path).is_ok() {
             return Err(Errno::EXIST);
@@ -168,7 +171,7 @@ impl Names {
         Ok(node)
     }
 
-    /// Removes the name of a file.
+    /// Unlinks a file.
     pub(super) fn remove_file(&mut self, path: &Path, seq: u64) -> Result<(), Errno> {
         match self.find(path)? {
             (_, Kind::Directory) => Err(Errno::ISDIR),
@@ -180,7 +183,7 @@ impl Names {
         }
     }
 
-    /// A directory and everything in it, each after what it contains.
+    /// Returns the entries of a directory tree, including its root, with children before their parent.
     pub(super) fn tree(&self, path: &Path) -> Result<Vec<Slot>, Errno> {
         let (node, kind) = self.find(path)?;
         if kind == Kind::File {
@@ -194,7 +197,7 @@ impl Names {
     }
 
     fn descend(&self, dir: Inode, tree: &mut Vec<Slot>) {
-        for (name, node) in &self.dir(dir).expect("a directory was asked for").entries {
+        for (name, node) in &self.dir(dir).expect("the inode is a directory").entries {
             if self.is_dir(*node) {
                 self.descend(*node, tree);
             }
@@ -202,15 +205,15 @@ impl Names {
         }
     }
 
-    /// Removes a name that is there; a directory must be empty.
+    /// Removes an existing entry. A directory must be empty.
     pub(super) fn unlink(&mut self, at: Slot, seq: u64) {
-        let node = self.entries(&at).remove(&at.name).expect("the name is there");
+        let node = self.entries(&at).remove(&at.name).expect("the entry exists");
         assert!(self.dir(node).is_ok_and(|dir| dir.entries.is_empty()) || !self.is_dir(node));
         self.node(node).place = None;
         self.wait(Change::Unlink { at, node }, seq);
     }
 
-    /// Renames, replacing a file or an empty directory.
+    /// Renames `from` to `to`, replacing a file or an empty directory.
     pub(super) fn rename(&mut self, from: &Path, to: &Path, seq: u64) -> Result<(), Errno> {
         let (node, kind) = self.find(from)?;
         let (from, to) = (self.slot(from)?, self.slot(to)?);
@@ -236,7 +239,7 @@ impl Names {
         Ok(())
     }
 
-    /// What is in a directory, by name.
+    /// Returns the entries of a directory, sorted by name.
     pub(super) fn list(&self, path: &Path) -> Result<Vec<(String, Inode, Kind)>, Errno> {
         let (dir, _) = self.find(path)?;
         let kind = |node| if self.is_dir(node) { Kind::Directory } else { Kind::File };
@@ -246,7 +249,7 @@ impl Names {
         Ok(self.dir(dir)?.entries.iter().map(entry).collect())
     }
 
-    /// Makes the names in a directory durable; of a rename from or to another one, that half.
+    /// Makes the entries of a directory durable. For a rename between two directories, this syncs only one half.
     pub(super) fn sync(&mut self, dir: Inode) {
         for pending in &mut self.pending {
             pending.unsynced.remove(&dir);
@@ -255,7 +258,8 @@ impl Names {
         self.commit(chosen);
     }
 
-    /// The power fails: some of what waits becomes durable and the rest has never been. Returns what that was.
+    /// Simulates a power failure: some pending changes become durable and the rest are undone. Returns the paths of the
+    /// lost changes.
     pub(super) fn lose_power(&mut self, fates: &mut Fates) -> Vec<PathBuf> {
         let waiting: Vec<u64> = self.pending.iter().map(|pending| pending.seq).collect();
         let mut chosen = fates.names(&waiting);
@@ -270,7 +274,7 @@ impl Names {
         lost
     }
 
-    /// Makes the durable tree the one that is seen.
+    /// Replaces the visible tree with the durable tree.
     fn remount(&mut self) {
         let mut places = BTreeMap::from([(ROOT, None)]);
         let mut open = vec![ROOT];
@@ -290,27 +294,27 @@ impl Names {
         }
     }
 
-    /// Adds the places of all changes that are not durable to `order`.
+    /// Adds the sequence numbers of all unsynced changes to `order`.
     pub(super) fn unsynced(&self, order: &mut BTreeSet<u64>) {
         order.extend(self.pending.iter().map(|pending| pending.seq));
     }
 
-    /// Files and directories that nothing leads to any more, since the last call.
+    /// Returns the files and directories that became unreachable since the last call.
     pub(super) fn take_gone(&mut self) -> Vec<Inode> {
         std::mem::take(&mut self.gone)
     }
 
-    /// Whether a name leads to it, or may after a loss of power.
+    /// Returns whether `node` is linked, or may be linked after a power failure.
     pub(super) fn knows(&self, node: Inode) -> bool {
         self.nodes.contains_key(&node)
     }
 
-    /// Whether a name leads to it.
+    /// Returns whether `node` is currently linked.
     pub(super) fn is_linked(&self, node: Inode) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.place.is_some())
     }
 
-    /// The path that leads to it now.
+    /// Returns the current path of `node`.
     pub(super) fn path_of(&self, node: Inode) -> Option<PathBuf> {
         match &self.nodes.get(&node)?.place {
             Some(place) => self.path_of_slot(place),
@@ -322,12 +326,12 @@ impl Names {
         self.path_of(slot.dir).map(|dir| dir.join(&slot.name))
     }
 
-    /// What a directory says its length is.
+    /// Returns the length in bytes that is reported for a directory.
     pub(super) const fn directory_len() -> u64 {
         DIRECTORY_BYTES
     }
 
-    /// Adds a change that its directories have to be synced for.
+    /// Adds a change that stays pending until its directories are synced.
     fn wait(&mut self, change: Change, seq: u64) {
         for node in change.nodes() {
             self.node(node).holds += 1;
@@ -340,7 +344,7 @@ impl Names {
         }
     }
 
-    /// Makes durable what is chosen and what that needs.
+    /// Makes the chosen changes and their dependencies durable.
     fn commit(&mut self, mut chosen: Vec<bool>) {
         self.close_over(&mut chosen);
         let mut chosen = chosen.into_iter();
@@ -350,11 +354,12 @@ impl Names {
         }
     }
 
-    /// Chooses what the chosen changes cannot be without:
-    /// - earlier changes of the same names;
-    /// - of a directory that is no more, what was taken out of it;
-    /// - of a rename to another directory, that directory, so that what was moved can be found;
-    /// - of a renamed directory, earlier renames of directories, so that the tree stays one.
+    /// Adds to `chosen` the changes that the chosen changes depend on:
+    /// - earlier changes to the same names;
+    /// - for a removed directory, the removal of its entries;
+    /// - for a rename into another directory, the changes that link that directory, so that the moved entry is
+    ///   reachable;
+    /// - for a renamed directory, earlier directory renames, so that the result is still a tree.
     fn close_over(&self, chosen: &mut [bool]) {
         let (mut slots, mut emptied, mut found) =
             (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
@@ -385,7 +390,7 @@ impl Names {
         }
     }
 
-    /// Does to the durable tree what was done to the other one.
+    /// Replays a change on the durable tree.
     fn apply(&mut self, change: &Change) {
         match change {
             Change::Link { at, node } => self.hold(at, *node),
@@ -400,7 +405,7 @@ impl Names {
         }
     }
 
-    /// Gives `node` a durable name.
+    /// Adds a durable entry for `node`.
     fn hold(&mut self, at: &Slot, node: Inode) {
         self.node(node).holds += 1;
         let before = self.durable(at).insert(at.name.clone(), node);
@@ -409,22 +414,22 @@ impl Names {
         }
     }
 
-    /// Takes a durable name away.
+    /// Removes a durable entry.
     fn unhold(&mut self, at: &Slot) {
-        let node = self.durable(at).remove(&at.name).expect("changes of a name are in order");
+        let node = self.durable(at).remove(&at.name).expect("changes to one name are applied in order");
         self.release(node);
     }
 
-    /// Forgets one reason for which `node` is kept.
+    /// Releases one reference to `node`, and deletes the node if that was the last one.
     fn release(&mut self, node: Inode) {
         let held = self.node(node);
         held.holds -= 1;
         if held.holds > 0 {
             return;
         }
-        assert!(held.place.is_none(), "a name is durable or waits");
+        assert!(held.place.is_none(), "a linked inode has a durable entry or a pending change");
         if let Some(Node { dir: Some(dir), .. }) = self.nodes.remove(&node) {
-            assert!(dir.durable.is_empty(), "a directory went before what was in it");
+            assert!(dir.durable.is_empty(), "a directory was removed before its entries");
         }
         self.gone.push(node);
     }
@@ -438,18 +443,18 @@ impl Names {
     }
 
     fn node(&mut self, node: Inode) -> &mut Node {
-        self.nodes.get_mut(&node).expect("what is named or held is there")
+        self.nodes.get_mut(&node).expect("a linked or referenced inode exists")
     }
 
     fn entries(&mut self, slot: &Slot) -> &mut BTreeMap<OsString, Inode> {
-        &mut self.node(slot.dir).dir.as_mut().expect("slots are in directories").entries
+        &mut self.node(slot.dir).dir.as_mut().expect("the parent of an entry is a directory").entries
     }
 
     fn durable(&mut self, slot: &Slot) -> &mut BTreeMap<OsString, Inode> {
-        &mut self.node(slot.dir).dir.as_mut().expect("slots are in directories").durable
+        &mut self.node(slot.dir).dir.as_mut().expect("the parent of an entry is a directory").durable
     }
 
-    /// A directory and those above it.
+    /// Returns a directory and its ancestors.
     fn ancestors(&self, dir: Inode) -> impl Iterator<Item = Inode> {
         std::iter::successors(Some(dir), |at| {
             self.nodes.get(at)?.place.as_ref().map(|place| place.dir)

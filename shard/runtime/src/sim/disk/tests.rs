@@ -1,4 +1,4 @@
-//! What the disk promises, and what it takes back: directed tests, and models that it is compared with.
+//! Tests of the simulated disk's guarantees: directed tests and comparisons with reference models.
 
 mod calls;
 mod crashes;
@@ -11,15 +11,15 @@ mod syncs;
 use super::*;
 use std::collections::BTreeMap;
 
-/// Bytes of a sector.
+/// Sector size in bytes.
 const SECTOR: usize = 512;
-/// Bytes of a page.
+/// Page size in bytes.
 const BLOCK: usize = 4096;
-/// As many worlds as show every outcome that is not rare.
+/// Enough seeds to produce every outcome that is not rare.
 const SEEDS: std::ops::Range<u64> = 0..300;
 
 impl Disk {
-    /// Writes, as if it took no time.
+    /// Begins and finishes a write in one step.
     fn write(&mut self, handle: Handle, at: u64, bytes: &[u8], sync: bool) -> io::Result<usize> {
         let id = self.begin_write(handle, at, bytes, sync);
         self.finish_write(id)
@@ -30,12 +30,12 @@ impl Disk {
         self.finish_sync(id)
     }
 
-    /// Opens a file that is there.
+    /// Opens an existing file.
     fn reopen(&mut self, path: &str) -> Handle {
         self.open(Path::new(path), How::Existing).unwrap()
     }
 
-    /// Makes a file whose name is durable.
+    /// Creates a file with a durable directory entry.
     fn make(&mut self, path: &str) -> Handle {
         let path = Path::new(path);
         let handle = self.open(path, How::CreateNew).unwrap();
@@ -43,7 +43,7 @@ impl Disk {
         handle
     }
 
-    /// Everything in a file.
+    /// Returns the whole content of a file.
     fn content(&mut self, path: &str) -> Vec<u8> {
         let handle = self.reopen(path);
         let content = self.read_all(handle, usize::MAX).unwrap();
@@ -66,7 +66,7 @@ impl Disk {
     }
 }
 
-/// A file `/f` of `pages` pages of ones, durable.
+/// Returns a disk with a durable file `/f` that has `pages` pages of ones.
 fn with_file(seed: u64, pages: usize) -> (Disk, Handle) {
     let mut disk = Disk::new(seed);
     let handle = disk.make("/f");
@@ -75,7 +75,7 @@ fn with_file(seed: u64, pages: usize) -> (Disk, Handle) {
     (disk, handle)
 }
 
-/// Runs `outcome` in many worlds and says which outcomes there were, and how often.
+/// Runs `outcome` with many seeds and counts how often each result occurs.
 fn outcomes<T: Ord>(mut outcome: impl FnMut(u64) -> T) -> BTreeMap<T, usize> {
     let mut seen = BTreeMap::new();
     for seed in SEEDS {
@@ -84,7 +84,7 @@ fn outcomes<T: Ord>(mut outcome: impl FnMut(u64) -> T) -> BTreeMap<T, usize> {
     seen
 }
 
-/// How many sectors of `bytes` begin with `byte`.
+/// Counts the sectors of `bytes` that start with `byte`.
 fn sectors_with(bytes: &[u8], byte: u8) -> usize {
     bytes.chunks(SECTOR).filter(|sector| sector[0] == byte).count()
 }

@@ -1,4 +1,5 @@
-//! Writes, reads and syncs of one file: direct ones with a beginning and an end, and whole-file ones at once.
+//! Writes, reads and syncs of one file. Direct I/O writes and syncs have a begin and a finish call, while whole-file
+//! operations complete immediately.
 
 use std::io;
 use std::ops::Range;
@@ -13,7 +14,7 @@ use crate::rng::Rng;
 use crate::sim::faults::DiskFault;
 
 impl Disk {
-    /// Begins a write: from now on, a crash may keep any part of it. Position and length are multiples of 512.
+    /// Begins a write. From now on, a crash may keep any part of it. Position and length must be multiples of 512.
     pub(crate) fn begin_write(
         &mut self,
         handle: Handle,
@@ -36,7 +37,8 @@ impl Disk {
         id
     }
 
-    /// Ends a write: it is seen, and if it syncs, durable. Returns how many bytes were taken.
+    /// Finishes a write, which becomes visible and, if it is a synced write, durable. Returns the number of bytes
+    /// written.
     pub(crate) fn finish_write(&mut self, id: WriteId) -> io::Result<usize> {
         self.alive()?;
         let write = self.writes.remove(&id).ok_or(Errno::BADF)??;
@@ -46,7 +48,7 @@ impl Disk {
         Ok(landed?)
     }
 
-    /// Begins a sync, which covers all that has ended.
+    /// Begins a sync that covers all finished writes.
     pub(crate) fn begin_sync(&mut self, handle: Handle) -> SyncId {
         let begun = self.inode(handle).and_then(|inode| {
             self.mutate(|disk| disk.path_of(handle))?;
@@ -61,7 +63,7 @@ impl Disk {
         id
     }
 
-    /// Ends a sync: what it covers is durable.
+    /// Finishes a sync and makes the writes that it covers durable.
     pub(crate) fn finish_sync(&mut self, id: SyncId) -> io::Result<()> {
         self.alive()?;
         let flush = self.flushes.remove(&id).ok_or(Errno::BADF)??;
@@ -71,7 +73,8 @@ impl Disk {
         Ok(result?)
     }
 
-    /// Bytes at `position`: `len` of them, or to the end of the file, or, if a transfer breaks off, some pages.
+    /// Reads up to `len` bytes at `position`, stopping at the end of the file. An injected short read returns fewer
+    /// pages.
     pub(crate) fn read(
         &mut self,
         handle: Handle,
@@ -80,7 +83,7 @@ impl Disk {
     ) -> io::Result<Vec<u8>> {
         let mut bytes = self.look(handle, position, len)?;
         let inode = self.inode(handle)?;
-        let file = self.files.get(&inode).expect("handles keep their file");
+        let file = self.files.get(&inode).expect("a file exists while a handle to it is open");
         let short = bytes.len() as u64 > PAGE
             && self.dice.strikes(DiskFault::ShortRead, || file.path(&self.names, inode));
         if short {
@@ -91,16 +94,16 @@ impl Disk {
         Ok(bytes)
     }
 
-    /// The first `max` bytes of a file, or all if it is shorter.
+    /// Reads the first `max` bytes of a file, or the whole file if it is shorter.
     pub(crate) fn read_all(&mut self, handle: Handle, max: usize) -> io::Result<Vec<u8>> {
         self.look(handle, 0, max)
     }
 
-    /// Reads, as the medium has it.
+    /// Reads the stored bytes, subject to injected read errors and bit rot.
     fn look(&mut self, handle: Handle, position: u64, len: usize) -> io::Result<Vec<u8>> {
         self.alive()?;
         let inode = self.inode(handle)?;
-        let file = self.files.get_mut(&inode).expect("handles keep their file");
+        let file = self.files.get_mut(&inode).expect("a file exists while a handle to it is open");
         if self.dice.strikes(DiskFault::ReadError, || file.path(&self.names, inode)) {
             return Err(Errno::IO.into());
         }
@@ -112,22 +115,22 @@ impl Disk {
         Ok(file.content.read(position, len))
     }
 
-    /// The length of a file in bytes.
+    /// Returns the length of a file in bytes.
     pub(crate) fn len(&self, handle: Handle) -> io::Result<u64> {
         self.alive()?;
         let inode = self.inode(handle)?;
         Ok(self.files.get(&inode).ok_or(Errno::BADF)?.content.len())
     }
 
-    /// Bytes that a file takes: reserved or written.
+    /// Returns the disk space of a file in bytes, whether preallocated or written.
     pub(crate) fn allocated(&self, handle: Handle) -> io::Result<u64> {
         self.alive()?;
         let inode = self.inode(handle)?;
         Ok(self.files.get(&inode).ok_or(Errno::BADF)?.extents.count() * PAGE)
     }
 
-    /// Reserves the space of `0..len` and makes the file at least that long. If there is not enough, it may have grown
-    /// in part.
+    /// Allocates the space for `0..len` and extends the file to at least that length. If the disk is full, the file may
+    /// have grown partially.
     pub(crate) fn preallocate(&mut self, handle: Handle, len: u64) -> io::Result<()> {
         let inode = self.inode(handle)?;
         if len == 0 {
@@ -153,7 +156,7 @@ impl Disk {
         Ok(result?)
     }
 
-    /// Cuts a file, or extends it with zeros that take no space.
+    /// Truncates a file, or extends it with zeros that use no disk space.
     pub(crate) fn set_len(&mut self, handle: Handle, len: u64) -> io::Result<()> {
         let inode = self.inode(handle)?;
         self.mutate(|disk| disk.path_of(handle))?;
@@ -165,13 +168,13 @@ impl Disk {
         Ok(())
     }
 
-    /// Writes at the end of a file, at once. Returns how many bytes were taken.
+    /// Appends to a file immediately. Returns the number of bytes written.
     pub(crate) fn append_bytes(&mut self, handle: Handle, bytes: &[u8]) -> io::Result<usize> {
         let position = self.len(handle)?;
         self.write_bytes(handle, position, bytes)
     }
 
-    /// Writes at once. Returns how many bytes were taken.
+    /// Writes to a file immediately. Returns the number of bytes written.
     pub(crate) fn write_bytes(
         &mut self,
         handle: Handle,
@@ -188,7 +191,7 @@ impl Disk {
         Ok(self.land(Write { inode, position, len, payload, sync: false }, 1)?)
     }
 
-    /// Syncs a file at once.
+    /// Syncs a file immediately.
     pub(crate) fn sync_now(&mut self, handle: Handle) -> io::Result<()> {
         let inode = self.inode(handle)?;
         self.mutate(|disk| disk.path_of(handle))?;
@@ -203,7 +206,7 @@ impl Disk {
 
     fn flush(&mut self, flush: &Flush) -> Result<(), Errno> {
         let inode = flush.inode;
-        let file = self.files.get_mut(&inode).expect("operations keep their file");
+        let file = self.files.get_mut(&inode).expect("a file exists while an operation on it is in flight");
         if self.dice.strikes(DiskFault::SyncError, || file.path(&self.names, inode)) {
             file.content.fail_sync(flush.seq);
             return Err(Errno::IO);
@@ -212,12 +215,12 @@ impl Disk {
         Ok(())
     }
 
-    /// Puts a write into its file, or what the faults of the moment make of it. A short one takes a multiple of `unit`.
+    /// Applies a write to its file, subject to injected faults. A short write stores a multiple of `unit` bytes.
     fn land(&mut self, mut write: Write, unit: u64) -> Result<usize, Errno> {
         let mut taken = self.room(&write)?;
         let seq = self.next_seq();
         let (names, dice, inode) = (&self.names, &mut self.dice, write.inode);
-        let file = self.files.get_mut(&inode).expect("operations keep their file");
+        let file = self.files.get_mut(&inode).expect("a file exists while an operation on it is in flight");
         let strikes = |dice: &mut Dice, fault| dice.strikes(fault, || file.path(names, inode));
         if strikes(dice, DiskFault::WriteError) {
             write.shorten(taken);
@@ -252,14 +255,15 @@ impl Disk {
         if unsynced { Err(Errno::IO) } else { Ok(index(taken)) }
     }
 
-    /// How many bytes of a write there is room for; at least one.
+    /// Returns how many bytes of a write fit, or an error if none do.
     fn room(&mut self, write: &Write) -> Result<u64, Errno> {
         let Write { inode, position, len, .. } = *write;
         let mut end = position + len;
         if let Some(limit) = self.file_size_limit.map(|limit| limit - limit % SECTOR)
             && end > limit
         {
-            // Writes heed the limit wherever the file ends: only a file that is larger stays so.
+            // The limit applies to the write position regardless of the file's length. A file that already exceeds it
+            // keeps its size.
             if position < limit {
                 end = limit;
             } else if self
@@ -280,14 +284,14 @@ impl Disk {
         }
     }
 
-    /// Notes that the disk is full.
+    /// Records a disk-full fault and returns `ENOSPC`.
     fn no_space(&mut self, inode: Inode) -> Errno {
         let path = self.files[&inode].path(&self.names, inode);
         self.dice.note(DiskFault::NoSpace, path);
         Errno::NOSPC
     }
 
-    /// Refuses a file that would be too long.
+    /// Fails if growing the file to `len` would exceed the file size limit.
     fn within_limit(&mut self, inode: Inode, len: u64) -> Result<(), Errno> {
         let file = &self.files[&inode];
         let limit = self.file_size_limit.map_or(u64::MAX, |limit| limit - limit % SECTOR);
@@ -298,7 +302,7 @@ impl Disk {
         if self.dice.hits(DiskFault::FileTooLarge, path) { Err(Errno::FBIG) } else { Ok(()) }
     }
 
-    /// The end of the start of `pages` that there is space for.
+    /// Returns the end of the longest prefix of `pages` for which there is disk space.
     fn reach(&self, inode: Inode, pages: &Range<u64>) -> u64 {
         let file = &self.files[&inode];
         let missing = file.extents.missing(pages);
@@ -320,7 +324,7 @@ impl Write {
         }
     }
 
-    /// How many pages it touches.
+    /// Returns the number of pages that the write touches.
     fn page_count(&self) -> u64 {
         let pages = pages_of(self.position, self.position + self.len);
         pages.end - pages.start
@@ -328,7 +332,7 @@ impl Write {
 }
 
 impl File {
-    /// Puts all of a write that did not end into the file, for a loss of power to choose from.
+    /// Applies all of an unfinished write as unsynced data, from which a power failure can keep any part.
     pub(super) fn take(&mut self, write: &Write, seq: u64) {
         let stamp = Stamp { seq, persist: Persist::Later };
         let end = write.position + write.len;
@@ -337,14 +341,14 @@ impl File {
         self.content.extend(end, stamp);
     }
 
-    /// Puts an arbitrary part of a write into the file: nothing, everything, or some sectors.
+    /// Applies a random part of a write: nothing, everything, or some sectors.
     pub(super) fn scatter(&mut self, mut write: Write, seq: u64, rng: &mut Rng) {
         match rng.below(4) {
             0 => {}
             1 => self.take(&write, seq),
             _ => {
                 let len = self.content.len();
-                // The length is what is changed last, or was long enough before.
+                // The length is updated last, so the write may not have extended the file.
                 if write.position + write.len > len && rng.below(2) == 0 {
                     write.shorten(len.saturating_sub(write.position));
                 }
@@ -364,13 +368,13 @@ impl File {
         }
     }
 
-    /// Whether the file is long enough for a write to land somewhere else in it.
+    /// Returns whether the file is long enough for a write to be misdirected within it.
     fn has_elsewhere(&self, write: &Write) -> bool {
         self.content.len() / PAGE > write.page_count()
     }
 
-    /// A page of the file at which a write lands that should have gone elsewhere: as often as not one that holds
-    /// something, for most of a segment is empty.
+    /// Picks the target page of a misdirected write. Half of the time it picks a page that contains data, because most
+    /// of a segment is empty.
     fn elsewhere(&self, write: &Write, rng: &mut Rng) -> u64 {
         let starts = self.content.len() / PAGE - write.page_count() + 1;
         let mut written = self.content.written_in(0..starts);
@@ -384,7 +388,7 @@ impl File {
         if page == write.position / PAGE { (page + 1) % starts } else { page }
     }
 
-    /// Flips a bit in `range`; mostly where something is written.
+    /// Flips a bit in `range`, usually in a page that contains data.
     fn rot(&mut self, range: Range<u64>, rng: &mut Rng) {
         let pages = pages_of(range.start, range.end);
         let count = self.content.written_in(pages.clone()).count() as u64;
@@ -401,7 +405,7 @@ impl File {
     }
 }
 
-/// The pages that hold the bytes `start..end`.
+/// Returns the pages that contain the bytes `start..end`.
 fn pages_of(start: u64, end: u64) -> Range<u64> {
     start / PAGE..end.div_ceil(PAGE).max(start / PAGE)
 }

@@ -1,4 +1,4 @@
-//! What a kernel does with the segments that reach it.
+//! The simulated kernel's handling of incoming TCP segments.
 
 use rustix::io::Errno;
 
@@ -10,11 +10,11 @@ use super::lane::{Fate, Segment};
 use super::medium::Medium;
 use crate::sim::trace::TraceKind;
 
-/// After this many nanoseconds a host asks again for a connection whose request was dropped: Linux's first timeout.
+/// Delay in nanoseconds before a host retransmits a dropped SYN. This is Linux's initial retransmission timeout.
 const ASK_AGAIN_NANOS: u64 = 1_000_000_000;
 
 impl Connection {
-    /// Everything that a side has sent and that has arrived by now.
+    /// Processes all segments from `sender` that have arrived by now.
     pub(super) fn arrived(&mut self, medium: &mut Medium, hosts: &mut Hosts, sender: Side) {
         self.lane_mut(sender).arrival = None;
         while let Some(segment) = self.lane_mut(sender).pop_arrived(medium.now) {
@@ -30,7 +30,7 @@ impl Connection {
         self.expect_arrival(medium, sender);
     }
 
-    /// At the server: somebody asks for a connection.
+    /// Handles a SYN at the server.
     fn asked(&mut self, medium: &mut Medium, hosts: &Hosts, fate: Fate) {
         let (node, address) = (self.end(Side::Server).node, self.end(Side::Server).address);
         let answer = match fate {
@@ -54,7 +54,7 @@ impl Connection {
         }
     }
 
-    /// At the client: the server agrees.
+    /// Handles a SYN-ACK at the client.
     fn agreed(&mut self, medium: &mut Medium) {
         if self.end(Side::Client).state != State::Connecting {
             self.answer_reset(medium, Side::Client);
@@ -67,7 +67,7 @@ impl Connection {
         self.send(medium, Side::Client, Segment::Ack);
     }
 
-    /// At the server: the client knows that we agree. Somebody may accept it now.
+    /// Handles the final ACK of the handshake at the server, and queues the connection to be accepted.
     fn made(&mut self, medium: &mut Medium, hosts: &mut Hosts) {
         let stream = StreamId { connection: self.number, side: Side::Server };
         let queued = match self.end(Side::Server).state {

@@ -1,4 +1,4 @@
-//! What a kernel does with a connection when its application, or the lack of one, calls.
+//! The simulated kernel's handling of application calls and crashes on a connection.
 
 use std::io::IoSlice;
 
@@ -44,7 +44,7 @@ impl Connection {
         let (node, to) = self.nodes(side);
         let (connection, len) = (self.number, bytes.len());
         if self.lane(side).is_reset() {
-            // Taken, but they arrive nowhere: the sender will hear of it.
+            // The bytes are accepted but never delivered. The sender learns of the reset later.
             return;
         }
         self.lane_mut(side).used += len;
@@ -57,7 +57,7 @@ impl Connection {
         }
     }
 
-    /// Sends nothing more.
+    /// Shuts down the sending direction of `side` and sends a FIN.
     pub(super) fn finish(&mut self, medium: &mut Medium, side: Side) {
         let connection = self.number;
         let end = self.end_mut(side);
@@ -70,7 +70,7 @@ impl Connection {
         self.send(medium, side, Segment::Fin);
     }
 
-    /// The application lets go.
+    /// Handles the application closing its end.
     pub(super) fn close(&mut self, medium: &mut Medium, side: Side) {
         match self.end(side).state {
             State::Open if self.end(side).unread() > 0 => {
@@ -87,7 +87,7 @@ impl Connection {
         }
     }
 
-    /// The process ends without order.
+    /// Handles a crash of the process that owns this end.
     pub(super) fn lose_process(&mut self, medium: &mut Medium, side: Side) {
         match self.end(side).state {
             State::Open if medium.coin() => {
@@ -98,7 +98,7 @@ impl Connection {
         }
     }
 
-    /// The host loses its power: what it has not put on the wire is lost, and nobody says so.
+    /// Handles a power failure of the host. Data that it has not transmitted is lost, and the peer is not notified.
     pub(super) fn lose_power(&mut self, medium: &mut Medium, side: Side) {
         match self.end(side).state {
             State::Unborn | State::Gone => return,
@@ -114,13 +114,13 @@ impl Connection {
         }
         let (node, peer) = self.nodes(side);
         match self.end(side.other()).state {
-            // Within a host both die.
+            // If both ends are on the same host, both fail, so the connection is not half-open.
             State::Open if peer != node => {
                 medium.strike(NetFault::HalfOpen, peer, Some(self.number));
                 self.probe(medium, side.other());
             }
             State::Connecting => {
-                // It goes on asking, and whoever is there then answers.
+                // The client keeps retransmitting its SYN, and any listener that exists when it arrives responds.
                 self.clear(medium, side);
                 if self.lane(side.other()).is_empty() {
                     self.send(medium, side.other(), Segment::Syn(Fate::Made));
@@ -130,7 +130,7 @@ impl Connection {
         }
     }
 
-    /// Does not wait for the connection any more: nobody will ever use its other end.
+    /// Abandons a connection attempt. The server end will never be used.
     fn abandon(&mut self, client: Side) {
         self.end_mut(client).let_go(State::Gone);
         self.end_mut(client.other()).let_go(State::Gone);

@@ -6,8 +6,8 @@
 //!             <- lane of the server: SynAck .. Data, Data, Reset
 //! ```
 //!
-//! An end speaks only through its lane, so whatever happens to one is known to the other no earlier than a segment can
-//! tell it, and never if the network is cut or the power has failed.
+//! An end communicates only through its lane. The other end therefore learns of an event no sooner than a segment can
+//! arrive, and never during a partition or after a power failure.
 
 use rustix::io::Errno;
 
@@ -17,16 +17,16 @@ use super::medium::{Due, Medium, Token};
 use crate::sim::faults::NetFault;
 use crate::sim::trace::{NodeId, TraceKind};
 
-/// Longest time in nanoseconds that a sender goes on repeating what does not get through. A kernel takes 15 minutes
-/// by default; 1 minute keeps simulated partitions short.
+/// Time in nanoseconds after which a sender stops retransmitting. A kernel takes 15 minutes by default, but one minute
+/// keeps simulated partitions short.
 const HELD_NANOS_MAX: u64 = 60_000_000_000;
 
-/// One end of a connection, or the lane from it to the other.
+/// Identifies one end of a connection, or the lane that this end sends on.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Side {
-    /// Asked for the connection.
+    /// The end that initiated the connection.
     Client,
-    /// Accepted it.
+    /// The end that accepted the connection.
     Server,
 }
 
@@ -48,14 +48,14 @@ impl Side {
     }
 }
 
-/// See the module.
+/// A simulated TCP connection. See the module documentation.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// The same at both ends, and never that of another.
+    /// The unique number of the connection, which is the same at both ends.
     pub(super) number: u64,
     ends: [End; 2],
     lanes: [Lane; 2],
-    /// When waiting for an answer ends.
+    /// The scheduled timeout of the connection attempt.
     pub(super) deadline: Option<Token>,
 }
 
@@ -81,17 +81,17 @@ impl Connection {
         &mut self.lanes[side.index()]
     }
 
-    /// Sender and receiver of a lane.
+    /// Returns the sending and the receiving node of a lane.
     pub(super) fn nodes(&self, side: Side) -> (NodeId, NodeId) {
         (self.end(side).node, self.end(side.other()).node)
     }
 
-    /// Whether anybody will ever look at either end again.
+    /// Returns whether either end may still be used.
     pub(super) fn is_wanted(&self) -> bool {
         self.ends.iter().any(End::is_wanted)
     }
 
-    /// Takes back all that is due.
+    /// Cancels all scheduled events.
     pub(super) fn cancel(&mut self, medium: &mut Medium) {
         medium.cancel(&mut self.deadline);
         for lane in &mut self.lanes {
@@ -101,7 +101,7 @@ impl Connection {
 
     // Lanes.
 
-    /// Sends a segment, and returns when it arrives; `None` if the network holds it.
+    /// Sends a segment and returns its arrival time, or `None` if the network holds it back.
     pub(super) fn send(
         &mut self,
         medium: &mut Medium,
@@ -128,7 +128,7 @@ impl Connection {
         }
     }
 
-    /// Has the first segment of a lane arrive in its time.
+    /// Schedules the arrival of the first segment of a lane.
     pub(super) fn expect_arrival(&mut self, medium: &mut Medium, side: Side) {
         let number = self.number;
         let lane = self.lane_mut(side);
@@ -141,13 +141,14 @@ impl Connection {
     }
 
     fn note_held(medium: &mut Medium, number: u64, from: NodeId, to: NodeId) {
-        // Not if the host is off: that has other names.
+        // A host without power is reported as a different fault.
         if medium.is_cut(from, to) {
             medium.strike(NetFault::Held, from, Some(number));
         }
     }
 
-    /// The network does not carry what is in a lane; its sender repeats it in vain, for a time.
+    /// Holds back the segments of a lane because the network cannot deliver them. The sender retransmits until it times
+    /// out.
     pub(super) fn hold(&mut self, medium: &mut Medium, side: Side) {
         let (number, (from, to)) = (self.number, self.nodes(side));
         let lane = self.lane_mut(side);
@@ -161,7 +162,7 @@ impl Connection {
         Self::note_held(medium, number, from, to);
     }
 
-    /// The network carries the lane again, if nothing else holds it.
+    /// Resumes delivery on a held lane, unless the lane is still blocked.
     pub(super) fn release(&mut self, medium: &mut Medium, side: Side) {
         let (from, to) = self.nodes(side);
         let now = medium.now;
@@ -175,19 +176,19 @@ impl Connection {
         self.expect_arrival(medium, side);
     }
 
-    /// Loses what is in a lane.
+    /// Discards all segments in a lane.
     pub(super) fn clear(&mut self, medium: &mut Medium, side: Side) {
         self.lane_mut(side).clear(medium);
         let receiver = self.end_mut(side.other());
         if matches!(receiver.state, State::Answered(_)) {
-            // What it waits for will not come.
+            // The final ACK that the server waits for will never arrive.
             receiver.state = State::Gone;
         }
     }
 
-    // Windows.
+    // Flow control.
 
-    /// How many more bytes a side may send: its own buffer and the peer's hold them.
+    /// Returns how many more bytes a side may send before its send buffer and the peer's receive buffer are full.
     pub(super) fn room(&self, side: Side) -> usize {
         self.capacity(side).saturating_sub(self.lane(side).used)
     }
@@ -196,8 +197,8 @@ impl Connection {
         self.end(side).send_buffer + self.end(side.other()).receive_buffer
     }
 
-    /// `reader` has read `count` bytes. The sender is told when it waits for that, or when much was read: as a kernel
-    /// does, and most reads then cost nothing.
+    /// Records that `reader` has read `count` bytes. Like a kernel, this sends a window update only if the sender is
+    /// waiting or a quarter of the window was read, so most reads cost nothing.
     pub(super) fn has_read(&mut self, medium: &mut Medium, reader: Side, count: usize) {
         let sender = reader.other();
         let quarter = self.capacity(sender) / 4;
@@ -208,9 +209,9 @@ impl Connection {
         }
     }
 
-    /// Begins to tell `sender` what was read.
+    /// Sends a window update to `sender`.
     pub(super) fn tell(&mut self, medium: &mut Medium, sender: Side) {
-        // The news travel against the data.
+        // The window update travels in the opposite direction to the data.
         let (from, to) = self.nodes(sender.other());
         let number = self.number;
         let lane = self.lane_mut(sender);
@@ -226,7 +227,7 @@ impl Connection {
         lane.credit = Some(medium.schedule(medium.now + wait, number, Due::Credit(sender)));
     }
 
-    /// The network can tell `sender` again.
+    /// Resends a blocked window update to `sender` once the network can deliver it.
     pub(super) fn retell(&mut self, medium: &mut Medium, sender: Side) {
         let (from, to) = self.nodes(sender.other());
         let lane = self.lane_mut(sender);
@@ -236,7 +237,7 @@ impl Connection {
         }
     }
 
-    /// What was on its way to `sender` is there, or has not found a way.
+    /// Handles the arrival of a window update at `sender`, or its timeout if the network blocked it.
     pub(super) fn told(&mut self, medium: &mut Medium, sender: Side) {
         let lane = self.lane_mut(sender);
         lane.credit = None;
@@ -251,14 +252,14 @@ impl Connection {
         }
     }
 
-    /// Lets a sender that waits for room try again.
+    /// Wakes a sender that is waiting for room.
     pub(super) fn admit(&mut self, medium: &mut Medium, sender: Side) {
         self.lane_mut(sender).is_full = false;
         medium.wake(&mut self.end_mut(sender).writer);
     }
 
-    /// A sender that waits for room asks whether somebody is there, if nothing else of it is on its way: a reader that
-    /// lost its power will never make room.
+    /// Sends a window probe if the sender is waiting for room and has nothing else in flight. Without a probe, the
+    /// sender would wait forever for a reader that lost power.
     pub(super) fn probe(&mut self, medium: &mut Medium, side: Side) {
         let sender_waits = self.lane(side).is_full && self.end(side).state == State::Open;
         if sender_waits
@@ -269,9 +270,9 @@ impl Connection {
         }
     }
 
-    // Ends without order.
+    // Resets and timeouts.
 
-    /// Sends a reset behind an arbitrary part of what is in the lane of `side`.
+    /// Keeps a random prefix of the lane of `side` and sends a reset after it.
     pub(super) fn send_reset(&mut self, medium: &mut Medium, side: Side) {
         if !self.lane(side).is_reset() {
             self.lane_mut(side).truncate(medium);
@@ -279,19 +280,19 @@ impl Connection {
         }
     }
 
-    /// Something has reached the end of `side`, which does not know the connection or wants no more of it.
+    /// Responds with a reset to a segment that reached `side`, for which the connection is unknown or shut down.
     pub(super) fn answer_reset(&mut self, medium: &mut Medium, side: Side) {
         self.lane_mut(side.other()).is_rejected = true;
         self.reject(medium, side);
     }
 
-    /// The end of `side` does not know the connection, or wants no more of it, and says so.
+    /// Sends a reset from `side`, for which the connection is unknown or no longer wanted.
     pub(super) fn reject(&mut self, medium: &mut Medium, side: Side) {
         let number = self.number;
         let end = self.end_mut(side);
         match end.state {
             State::Open => {
-                // The application has shut both directions: nobody waits.
+                // The application has shut down both directions, so no task has to be woken.
                 end.state = State::Broken;
             }
             State::Broken => {}
@@ -302,7 +303,7 @@ impl Connection {
         self.send_reset(medium, side);
     }
 
-    /// The kernel of `side` forgets the connection because of `error`, and says nothing to its peer.
+    /// Aborts the connection at `side` with `error`, without notifying the peer.
     pub(super) fn fail(&mut self, medium: &mut Medium, side: Side, error: Errno) {
         let number = self.number;
         let end = self.end_mut(side);
@@ -318,22 +319,23 @@ impl Connection {
         let node = end.node;
         medium.note(Some(node), TraceKind::Reset { connection: number });
         medium.cancel(&mut self.deadline);
-        // What it has not sent yet nobody sends. A reset in the lane is not its own, but the network's.
+        // Unsent data is discarded. A reset in the lane is kept, because it comes from the network and not from this
+        // end.
         if !self.lane(side).is_reset() {
             self.clear(medium, side);
         }
         self.probe(medium, side.other());
     }
 
-    /// `side` has repeated itself in vain for too long.
+    /// Handles the retransmission timeout of `side`.
     pub(super) fn give_up(&mut self, medium: &mut Medium, side: Side) {
         match self.end(side).state {
-            // The client has a deadline of its own, and until then asks and is answered again and again.
+            // The client has its own connect timeout. Until then, both ends keep retransmitting the handshake.
             State::Connecting | State::Answered(_) => {}
             State::Open | State::Orphan => self.fail(medium, side, Errno::TIMEDOUT),
             State::Unborn | State::Broken | State::Gone => {
-                // A reset is lost. Who made it necessary has repeated itself for as long and not been heard; who has
-                // sent nothing since does not know.
+                // The reset is lost. A peer whose segment triggered the reset has retransmitted for just as long and
+                // also times out. A peer that has sent nothing since does not notice.
                 self.clear(medium, side);
                 if self.lane(side.other()).is_rejected {
                     self.fail(medium, side.other(), Errno::TIMEDOUT);

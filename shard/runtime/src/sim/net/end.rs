@@ -1,4 +1,4 @@
-//! One end of a connection, as the kernel of its host keeps it.
+//! The kernel state of one end of a connection.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -10,51 +10,51 @@ use super::ListenerId;
 use super::medium::Medium;
 use crate::sim::trace::NodeId;
 
-/// Size of a send or receive buffer in bytes when nobody asks for another.
+/// Default size of a send or receive buffer in bytes.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// What an end is.
+/// The state of one end of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum State {
-    /// Not there yet.
+    /// The end does not exist yet.
     Unborn,
-    /// Has asked for the connection.
+    /// The client has sent a SYN.
     Connecting,
-    /// Has agreed, and knows whom to tell when the other end does.
+    /// The server has sent a SYN-ACK. This listener is notified when the client acknowledges it.
     Answered(ListenerId),
-    /// Usable; the application has it, or it waits to be accepted.
+    /// The connection is established. The application owns this end, or it is waiting to be accepted.
     Open,
-    /// The application has it, but the kernel has forgotten the connection.
+    /// The application still owns this end, but the kernel has dropped the connection.
     Broken,
-    /// The application has let go in order; the kernel still sends what it was given.
+    /// The application has closed this end gracefully. The kernel still sends the buffered data.
     Orphan,
-    /// Not there any more.
+    /// The end no longer exists.
     Gone,
 }
 
-/// See the module.
+/// One end of a simulated connection.
 #[derive(Debug)]
 pub(super) struct End {
     pub(super) node: NodeId,
     pub(super) address: SocketAddr,
     pub(super) state: State,
-    /// Told once, to the first who asks.
+    /// The pending error, which is reported once, to the next call.
     pub(super) error: Option<Errno>,
-    /// Arrived and not read; the first piece from `consumed` on.
+    /// Received data that has not been read. The first `consumed` bytes of the first piece were already read.
     received: VecDeque<Vec<u8>>,
     consumed: usize,
     unread: usize,
-    /// Whether the peer sends nothing more.
+    /// Whether the peer has finished sending.
     pub(super) finished: bool,
-    /// Whether we do not want to read more.
+    /// Whether this end has shut down reading.
     pub(super) read_shut: bool,
-    /// Whether we send nothing more.
+    /// Whether this end has shut down writing.
     pub(super) write_shut: bool,
     pub(super) send_buffer: usize,
     pub(super) receive_buffer: usize,
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,
-    /// Waits for the connection.
+    /// The waker of the task that waits for the connection to be established.
     pub(super) opener: Option<Waker>,
 }
 
@@ -79,7 +79,7 @@ impl End {
         }
     }
 
-    /// Whether anybody will ever look at it again.
+    /// Returns whether this end may still be used.
     pub(super) fn is_wanted(&self) -> bool {
         use State::{Answered, Broken, Connecting, Gone, Open, Orphan, Unborn};
         match self.state {
@@ -88,23 +88,23 @@ impl End {
         }
     }
 
-    /// Bytes that wait to be read.
+    /// Returns the number of received bytes that have not been read.
     pub(super) fn unread(&self) -> usize {
         self.unread
     }
 
-    /// Bytes have arrived.
+    /// Appends received bytes to the receive buffer.
     pub(super) fn receive(&mut self, bytes: Vec<u8>) {
         self.unread += bytes.len();
         self.received.push_back(bytes);
     }
 
-    /// Reads as much as fits into `bytes`, which must not be more than there is.
+    /// Fills `bytes`, which must not be longer than the unread data.
     pub(super) fn read(&mut self, mut bytes: &mut [u8]) {
-        assert!(bytes.len() <= self.unread, "{} of {} bytes", bytes.len(), self.unread);
+        assert!(bytes.len() <= self.unread, "cannot read {} bytes: only {} are unread", bytes.len(), self.unread);
         self.unread -= bytes.len();
         while !bytes.is_empty() {
-            let piece = self.received.front().expect("unread bytes are in pieces");
+            let piece = self.received.front().expect("the receive buffer holds all unread bytes");
             let count = bytes.len().min(piece.len() - self.consumed);
             bytes[..count].copy_from_slice(&piece[self.consumed..self.consumed + count]);
             bytes = &mut bytes[count..];
@@ -116,14 +116,14 @@ impl End {
         }
     }
 
-    /// Wakes everybody who waits for this end.
+    /// Wakes all tasks that wait for this end.
     pub(super) fn wake_all(&mut self, medium: &mut Medium) {
         for waker in [&mut self.reader, &mut self.writer, &mut self.opener] {
             medium.wake(waker);
         }
     }
 
-    /// The application lets go: nobody reads or waits any more.
+    /// Releases this end: enters `state` and discards the unread data and the wakers.
     pub(super) fn let_go(&mut self, state: State) {
         self.state = state;
         self.received.clear();

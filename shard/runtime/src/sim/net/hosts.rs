@@ -1,4 +1,4 @@
-//! Hosts, their addresses, and who listens there.
+//! Simulated hosts, their addresses and their listeners.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -11,14 +11,14 @@ use super::StreamId;
 use super::medium::Medium;
 use crate::sim::trace::NodeId;
 
-/// First port of a listener that asks for any.
+/// First port that is assigned to a listener that binds port 0.
 const LISTEN_PORT_MIN: u16 = 30_000;
-/// First port of the calling end of a connection; above those of listeners that ask for any.
+/// First ephemeral port for outgoing connections. It is above the ports assigned to listeners.
 const CONNECT_PORT_MIN: u16 = 40_000;
-/// Last port of the calling end of a connection, as Linux has it; then they begin anew.
+/// Last ephemeral port for outgoing connections, as in Linux. Allocation then wraps around.
 const CONNECT_PORT_MAX: u16 = 60_999;
 
-/// A socket that listens.
+/// The id of a listening socket.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct ListenerId(u64);
 
@@ -32,23 +32,23 @@ struct Listener {
     address: SocketAddr,
     reuse_port: bool,
     backlog: usize,
-    /// Connections to be accepted.
+    /// Connections waiting to be accepted.
     waiting: VecDeque<StreamId>,
     waker: Option<Waker>,
 }
 
-/// What becomes of somebody who knocks.
+/// A host's response to a connection request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Answer {
-    /// Come in.
+    /// This listener takes the connection.
     By(ListenerId),
-    /// Nobody listens there.
+    /// No socket listens on the address.
     Nobody,
-    /// Too many are waiting already: try again.
+    /// The backlog is full, so the client must retry.
     Full,
 }
 
-/// See the module.
+/// All hosts and listeners of a simulated network.
 #[derive(Default)]
 pub(super) struct Hosts {
     by_node: BTreeMap<NodeId, Host>,
@@ -60,17 +60,17 @@ pub(super) struct Hosts {
 impl Hosts {
     pub(super) fn add(&mut self, node: NodeId, address: IpAddr) {
         let before = self.by_address.insert(address, node);
-        assert!(before.is_none(), "{address} is taken by {before:?}");
+        assert!(before.is_none(), "{address} is already used by {before:?}");
         let host = Host { address, next_connect_port: CONNECT_PORT_MIN };
         let before = self.by_node.insert(node, host);
-        assert!(before.is_none(), "{node} is a host already");
+        assert!(before.is_none(), "{node} was already added as a host");
     }
 
     fn host(&mut self, node: NodeId) -> &mut Host {
-        self.by_node.get_mut(&node).expect("a host was added before it is used")
+        self.by_node.get_mut(&node).expect("a host must be added before it is used")
     }
 
-    /// Opens a socket that listens.
+    /// Opens a listening socket.
     pub(super) fn bind(
         &mut self,
         node: NodeId,
@@ -99,7 +99,7 @@ impl Hosts {
         Ok(id)
     }
 
-    /// Whether a listener of the host stands in the way of another at `address`.
+    /// Returns whether an existing listener of the host conflicts with a new listener on `address`.
     fn is_taken(&self, node: NodeId, address: SocketAddr, reuse_port: bool) -> bool {
         let ip = address.ip();
         self.listeners.values().any(|listener| {
@@ -115,7 +115,7 @@ impl Hosts {
         Ok(self.listeners.get(&id).ok_or(Errno::BADF)?.address)
     }
 
-    /// The next connection of a listener; if there is none, `waker` is kept for the next.
+    /// Returns the next waiting connection of a listener. If there is none, stores `waker` until one arrives.
     pub(super) fn accept(&mut self, id: ListenerId, waker: &Waker) -> io::Result<Option<StreamId>> {
         let listener = self.listeners.get_mut(&id).ok_or(Errno::BADF)?;
         let stream = listener.waiting.pop_front();
@@ -125,17 +125,18 @@ impl Hosts {
         Ok(stream)
     }
 
-    /// Closes a listener and returns the connections nobody accepted.
+    /// Closes a listener and returns the connections that were not accepted.
     pub(super) fn unbind(&mut self, id: ListenerId) -> VecDeque<StreamId> {
         self.listeners.remove(&id).map(|listener| listener.waiting).unwrap_or_default()
     }
 
-    /// Closes the listeners of a host. Their connections die with those of the host.
+    /// Closes all listeners of a host. Their waiting connections end together with the host's other connections.
     pub(super) fn unbind_all(&mut self, node: NodeId) {
         self.listeners.retain(|_, listener| listener.node != node);
     }
 
-    /// Where a call of `node` to `address` goes, and the address it comes from.
+    /// Routes a connection from `node` to `address`. Returns the target node, the source address and the destination
+    /// address.
     pub(super) fn route(
         &mut self,
         node: NodeId,
@@ -143,7 +144,7 @@ impl Hosts {
     ) -> Option<(NodeId, SocketAddr, SocketAddr)> {
         let mut to = address;
         if to.ip().is_unspecified() {
-            // As Linux does: this host.
+            // As in Linux, the unspecified address means this host.
             to.set_ip(match to.ip() {
                 IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
                 IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
@@ -157,7 +158,8 @@ impl Hosts {
         Some((target, SocketAddr::new(from, port), to))
     }
 
-    /// Who answers a call that has reached `node`: a random one of the listeners that share the address.
+    /// Returns the response of `node` to a connection request. If several listeners share the address, picks one at
+    /// random.
     pub(super) fn answer(&self, node: NodeId, to: SocketAddr, medium: &mut Medium) -> Answer {
         let at = |ip: IpAddr| {
             self.listeners.iter().filter(move |(_, listener)| {
@@ -166,7 +168,7 @@ impl Hosts {
                     && listener.address.ip() == ip
             })
         };
-        // A listener of just this address comes before one of all addresses.
+        // A listener on this exact address takes precedence over a wildcard listener.
         let mut found: Vec<_> = at(to.ip()).collect();
         if found.is_empty() {
             found.extend(at(Ipv4Addr::UNSPECIFIED.into()));
@@ -181,7 +183,7 @@ impl Hosts {
         if listener.waiting.len() > listener.backlog { Answer::Full } else { Answer::By(*id) }
     }
 
-    /// Queues a connection to be accepted; false if its listener is gone.
+    /// Queues a connection to be accepted. Returns `false` if its listener is closed.
     pub(super) fn push(&mut self, id: ListenerId, stream: StreamId, medium: &mut Medium) -> bool {
         let Some(listener) = self.listeners.get_mut(&id) else { return false };
         listener.waiting.push_back(stream);

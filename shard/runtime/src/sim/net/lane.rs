@@ -1,71 +1,71 @@
-//! One direction of a connection: what is on its way, in order, and how much more its window takes.
+//! One direction of a connection: its segments in flight, in order, and its flow control window.
 
 use std::collections::VecDeque;
 
 use super::medium::{Medium, Token};
 
-/// What one end sends to the other.
+/// A TCP segment.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum Segment {
-    /// Asks for a connection.
+    /// Requests a connection.
     Syn(Fate),
-    /// Agrees.
+    /// Accepts the connection request.
     SynAck,
-    /// Agrees to that.
+    /// Acknowledges the SYN-ACK and completes the handshake.
     Ack,
-    /// Bytes; none of them are a probe, which only asks whether somebody is there.
+    /// Carries data. An empty segment is a probe that checks whether the peer still exists.
     Data(Vec<u8>),
-    /// Nothing more will be sent.
+    /// Signals that the sender will send no more data.
     Fin,
-    /// There is no such connection. Nothing follows it.
+    /// Signals that the connection does not exist. No segment follows it.
     Reset,
 }
 
-/// What becomes of a connection that is asked for.
+/// The predetermined outcome of a connection attempt.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Fate {
-    /// It is made if somebody listens.
+    /// The connection is established if a socket is listening.
     Made,
-    /// Refused, whoever listens.
+    /// The connection is refused even if a socket is listening.
     Refused,
-    /// Broken as soon as it is made.
+    /// The connection is reset as soon as it is established.
     Broken,
 }
 
-/// A segment on its way.
+/// A segment in flight.
 #[derive(Debug)]
 struct Flight {
-    /// Means nothing while the lane is held.
+    /// The arrival time, which is meaningless while the lane is held.
     arrives: u64,
     segment: Segment,
 }
 
-/// See the module. Segments arrive in order: a late one delays those behind it.
+/// One direction of a connection. Segments arrive in order, so a late segment delays all later ones.
 ///
-/// Invariant: `used` is the bytes in flight, those unread at the receiver, and those read of which the sender does not
-/// know yet; until something is lost, which the sender does not outlive.
+/// Invariant: `used` is the sum of the bytes in flight, the bytes unread at the receiver, and the bytes read but not
+/// yet reported to the sender. This holds until data is lost, which also ends the sender's connection.
 #[derive(Debug, Default)]
 pub(super) struct Lane {
     flights: VecDeque<Flight>,
-    /// When the last of them arrives: none that follows may arrive before.
+    /// Arrival time of the last segment. No later segment may arrive earlier.
     last_arrival: u64,
-    /// The arrival of the first of them.
+    /// The scheduled arrival of the first segment.
     pub(super) arrival: Option<Token>,
-    /// Whether the network keeps all of them back.
+    /// Whether the network holds back all segments of this lane.
     pub(super) held: bool,
-    /// Until when it may.
+    /// The scheduled timeout of a held lane.
     pub(super) timeout: Option<Token>,
-    /// How much of the window is taken.
+    /// Number of bytes of the window that are in use.
     pub(super) used: usize,
-    /// Whether something of it was answered with a reset.
+    /// Whether a segment of this lane has triggered a reset.
     pub(super) is_rejected: bool,
-    /// Whether the sender waits for room.
+    /// Whether the sender is waiting for room.
     pub(super) is_full: bool,
-    /// Bytes read, but not told to the sender.
+    /// Number of bytes that were read but not yet reported to the sender.
     pub(super) read: usize,
-    /// Bytes read, and being told.
+    /// Number of read bytes that the window update in flight reports.
     pub(super) told: usize,
-    /// When they are known, or when waiting for a way to tell ends.
+    /// The scheduled arrival of the window update, or its timeout if the network blocks it.
     pub(super) credit: Option<Token>,
 }
 
@@ -74,12 +74,12 @@ impl Lane {
         self.flights.is_empty()
     }
 
-    /// Whether it ends with a reset: whatever followed would arrive nowhere.
+    /// Returns whether the last segment is a reset, after which nothing can be delivered.
     pub(super) fn is_reset(&self) -> bool {
         self.flights.back().is_some_and(|last| last.segment == Segment::Reset)
     }
 
-    /// Appends a segment that takes `delay`, and returns when it arrives if nothing holds it.
+    /// Appends a segment with the given `delay`, and returns the time at which it arrives unless the lane is held.
     pub(super) fn push(&mut self, segment: Segment, now: u64, delay: u64) -> u64 {
         let arrives = self.last_arrival.max(now + delay);
         self.last_arrival = arrives;
@@ -87,25 +87,25 @@ impl Lane {
         arrives
     }
 
-    /// Puts a segment before all others.
+    /// Inserts a segment before all others.
     pub(super) fn push_first(&mut self, segment: Segment, arrives: u64) {
         self.last_arrival = self.last_arrival.max(arrives);
         self.flights.push_front(Flight { arrives, segment });
     }
 
-    /// When the first segment arrives.
+    /// Returns the arrival time of the first segment.
     pub(super) fn first_arrival(&self) -> Option<u64> {
         self.flights.front().map(|flight| flight.arrives)
     }
 
-    /// The first segment, if it has arrived.
+    /// Removes and returns the first segment if it has arrived.
     pub(super) fn pop_arrived(&mut self, now: u64) -> Option<Segment> {
-        assert!(!self.held, "what is held does not arrive");
+        assert!(!self.held, "no segment arrives while the lane is held");
         let flight = self.flights.pop_front_if(|flight| flight.arrives <= now)?;
         Some(flight.segment)
     }
 
-    /// Sends all segments anew: each takes another `delay`.
+    /// Retransmits all segments, each with a new `delay`.
     pub(super) fn restart(&mut self, now: u64, mut delay: impl FnMut() -> u64) {
         let mut last = now;
         for flight in &mut self.flights {
@@ -115,7 +115,7 @@ impl Lane {
         self.last_arrival = last;
     }
 
-    /// Loses everything.
+    /// Discards all segments.
     pub(super) fn clear(&mut self, medium: &mut Medium) {
         self.flights.clear();
         self.held = false;
@@ -123,8 +123,8 @@ impl Lane {
         medium.cancel(&mut self.timeout);
     }
 
-    /// Loses everything behind a random byte. Handshakes, which come before all bytes, stay; the end, which comes
-    /// after, stays by chance if all bytes do.
+    /// Discards all data after a random byte. Handshake segments precede the data and are kept. A FIN follows the data
+    /// and is kept at random, but only if all data is kept.
     pub(super) fn truncate(&mut self, medium: &mut Medium) {
         let bytes: usize = self.flights.iter().map(Flight::len).sum();
         let kept = medium.below(bytes + 1);
@@ -137,7 +137,7 @@ impl Lane {
         }
     }
 
-    /// Loses all bytes behind the first `kept`, and the end if there was one such byte.
+    /// Discards all bytes after the first `kept`. If any byte is discarded, the FIN is discarded too.
     fn cut_off(&mut self, mut kept: usize) {
         let mut whole = true;
         self.flights.retain_mut(|flight| match &mut flight.segment {
@@ -153,7 +153,7 @@ impl Lane {
         });
     }
 
-    /// Takes back all that is due.
+    /// Cancels all scheduled events.
     pub(super) fn cancel(&mut self, medium: &mut Medium) {
         for token in [&mut self.arrival, &mut self.timeout, &mut self.credit] {
             medium.cancel(token);
@@ -162,7 +162,7 @@ impl Lane {
 }
 
 impl Flight {
-    /// Its bytes.
+    /// Returns the number of data bytes in the segment.
     fn len(&self) -> usize {
         if let Segment::Data(bytes) = &self.segment { bytes.len() } else { 0 }
     }

@@ -1,4 +1,4 @@
-//! What all connections of a network share: its time, what is due, the cuts, and the dice.
+//! State shared by all connections of a network: time, scheduled events, partitions and random streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Waker;
@@ -8,31 +8,32 @@ use crate::rng::Rng;
 use crate::sim::faults::{NetFault, NetFaults};
 use crate::sim::trace::{NodeId, TraceKind};
 
-/// By how much the delays within a host are shorter than those between hosts: microseconds rather than tens of them.
+/// Factor by which delays within a host are shorter than delays between hosts: microseconds instead of tens of
+/// microseconds.
 const LOOPBACK_DIVISOR: u64 = 10;
 
-/// Rates of faults are per this many operations.
+/// The denominator of fault rates.
 const MILLION: u64 = 1_000_000;
 
-/// What happens to a connection at a point in time.
+/// A scheduled event of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Due {
-    /// The first segment that this side has sent arrives.
+    /// The first segment in flight from this side arrives.
     Arrival(Side),
-    /// What this side has sent was held for too long.
+    /// The segments from this side were held back until the retransmission timeout.
     HeldTooLong(Side),
-    /// This side learns that its peer has read, or has waited for that too long.
+    /// A window update reaches this side, or times out.
     Credit(Side),
-    /// Nobody has answered the client.
+    /// The client's connection attempt times out.
     Deadline,
 }
 
-/// A thing that is due, to take it back: its time and a number.
+/// The key for cancelling a scheduled event: its time and a sequence number.
 pub(super) type Token = (u64, u64);
 
-/// See the module.
+/// The state shared by all connections of a network.
 pub(super) struct Medium {
-    /// The latest time that anybody has told.
+    /// The current time in nanoseconds, which is the latest time that any caller has passed.
     pub(super) now: u64,
     pub(super) faults: NetFaults,
     /// Tasks to wake.
@@ -45,11 +46,11 @@ pub(super) struct Medium {
     struck: BTreeMap<NetFault, u64>,
     delays: Rng,
     details: Rng,
-    /// One stream per fault: a fault that never struck may be switched off, and the run stays the same.
+    /// One random stream per fault, so that disabling a fault that never occurred does not change the run.
     strikes: Strikes,
 }
 
-/// The dice of the faults that strike at random.
+/// The random streams that decide when each fault is injected.
 struct Strikes {
     delayed: Rng,
     reset: Rng,
@@ -84,14 +85,14 @@ impl Medium {
         }
     }
 
-    /// Time goes on; never back.
+    /// Advances the time to `now`. Time never moves backwards.
     pub(super) fn reach(&mut self, now: u64) {
         self.now = self.now.max(now);
     }
 
-    // What is due.
+    // Scheduled events.
 
-    /// Has `due` happen to a connection at `at`.
+    /// Schedules `due` for a connection at time `at`.
     pub(super) fn schedule(&mut self, at: u64, connection: u64, due: Due) -> Token {
         let token = (at, self.next_due);
         self.next_due += 1;
@@ -99,19 +100,19 @@ impl Medium {
         token
     }
 
-    /// Takes back what is due, if it is.
+    /// Cancels the event of `token`, if there is one.
     pub(super) fn cancel(&mut self, token: &mut Option<Token>) {
         if let Some(token) = token.take() {
             self.due.remove(&token);
         }
     }
 
-    /// When the first thing is due.
+    /// Returns the time of the next scheduled event.
     pub(super) fn next_due(&self) -> Option<u64> {
         self.due.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// The next thing that is due by `now`. Time is then when it was due.
+    /// Removes and returns the next event that is due by `now`, and advances the time to that event.
     pub(super) fn pop_due(&mut self, now: u64) -> Option<(u64, Due)> {
         let entry = self.due.first_entry().filter(|entry| entry.key().0 <= now)?;
         let at = entry.key().0;
@@ -120,9 +121,9 @@ impl Medium {
         Some(due)
     }
 
-    // Cuts and hosts without power.
+    // Partitions and hosts without power.
 
-    /// Returns false if it was so already.
+    /// Partitions the direction from `from` to `to`. Returns `false` if it was already partitioned.
     pub(super) fn cut(&mut self, from: NodeId, to: NodeId) -> bool {
         let new = self.cuts.insert((from, to));
         if new {
@@ -131,7 +132,7 @@ impl Medium {
         new
     }
 
-    /// Returns false if it was so already.
+    /// Ends the partition from `from` to `to`. Returns `false` if there was none.
     pub(super) fn heal(&mut self, from: NodeId, to: NodeId) -> bool {
         let healed = self.cuts.remove(&(from, to));
         if healed {
@@ -144,19 +145,19 @@ impl Medium {
         self.cuts.contains(&(from, to))
     }
 
-    /// Returns false if it was so already.
+    /// Sets whether a host is powered off. Returns `false` if its state did not change.
     pub(super) fn set_off(&mut self, node: NodeId, off: bool) -> bool {
         if off { self.off.insert(node) } else { self.off.remove(&node) }
     }
 
-    /// Whether nothing gets through, and senders repeat themselves.
+    /// Returns whether segments from `from` to `to` cannot be delivered, so that the sender retransmits.
     pub(super) fn is_blocked(&self, from: NodeId, to: NodeId) -> bool {
         self.off.contains(&to) || self.is_cut(from, to)
     }
 
-    // Dice.
+    // Random choices.
 
-    /// How long a segment is on its way: at least a nanosecond.
+    /// Returns a random transit time for a segment, of at least one nanosecond.
     pub(super) fn delay(&mut self, from: NodeId, to: NodeId) -> u64 {
         let divisor = if from == to { LOOPBACK_DIVISOR } else { 1 };
         let low = (self.faults.delay_min / divisor).max(1);
@@ -164,7 +165,7 @@ impl Medium {
         low + self.delays.below(high - low + 1)
     }
 
-    /// Same, and sometimes much longer.
+    /// Returns a random transit time like `delay`, but sometimes injects a much longer delay.
     pub(super) fn delay_of_segment(&mut self, from: NodeId, to: NodeId, connection: u64) -> u64 {
         let usual = self.delay(from, to);
         if !chance(&mut self.strikes.delayed, self.faults.delayed) {
@@ -175,7 +176,7 @@ impl Medium {
         usual + self.details.below(longer.saturating_add(1).max(1))
     }
 
-    /// Whether a connection breaks with this segment of `node`.
+    /// Decides whether the connection is reset with this segment from `node`.
     pub(super) fn resets(&mut self, node: NodeId, connection: u64) -> bool {
         let struck = chance(&mut self.strikes.reset, self.faults.reset);
         if struck {
@@ -184,7 +185,7 @@ impl Medium {
         struck
     }
 
-    /// Whether a connection that `node` asks for cannot be made.
+    /// Decides whether a connection attempt of `node` fails.
     pub(super) fn fails_to_connect(&mut self, node: NodeId, connection: u64) -> bool {
         let struck = chance(&mut self.strikes.connect_failed, self.faults.connect_failed);
         if struck {
@@ -193,7 +194,7 @@ impl Medium {
         struck
     }
 
-    /// How many of `len` bytes a read gives.
+    /// Decides how many of `len` bytes a read returns.
     pub(super) fn short_read(&mut self, len: usize, node: NodeId, connection: u64) -> usize {
         if len < 2 || !chance(&mut self.strikes.short_read, self.faults.short_read) {
             return len;
@@ -202,7 +203,7 @@ impl Medium {
         1 + self.below(len - 1)
     }
 
-    /// How many of `len` bytes a write takes.
+    /// Decides how many of `len` bytes a write accepts.
     pub(super) fn short_write(&mut self, len: usize, node: NodeId, connection: u64) -> usize {
         if len < 2 || !chance(&mut self.strikes.short_write, self.faults.short_write) {
             return len;
@@ -211,20 +212,20 @@ impl Medium {
         1 + self.below(len - 1)
     }
 
-    /// A number uniform in `0..bound`.
+    /// Returns a number that is uniformly distributed in `0..bound`.
     pub(super) fn below(&mut self, bound: usize) -> usize {
         let drawn = self.details.below(bound as u64);
-        usize::try_from(drawn).expect("below a usize")
+        usize::try_from(drawn).expect("the value is below a bound of type usize")
     }
 
-    /// One side of a coin.
+    /// Returns a random boolean.
     pub(super) fn coin(&mut self) -> bool {
         self.details.below(2) == 0
     }
 
-    // Notes.
+    // Tracing.
 
-    /// Counts and notes a fault.
+    /// Counts a fault and records a trace event for it.
     pub(super) fn strike(&mut self, fault: NetFault, node: NodeId, connection: Option<u64>) {
         *self.struck.entry(fault).or_default() += 1;
         self.note(Some(node), TraceKind::NetFault { fault, connection });
@@ -242,13 +243,13 @@ impl Medium {
         std::mem::take(&mut self.events)
     }
 
-    /// Wakes who waits there.
+    /// Moves `waker`, if it is set, to the list of tasks to wake.
     pub(super) fn wake(&mut self, waker: &mut Option<Waker>) {
         self.woken.extend(waker.take());
     }
 }
 
-/// Throws a die that shows a strike `rate` times in a million; none is thrown at a rate of zero.
+/// Returns `true` with a probability of `rate` per million. A rate of zero consumes no random number.
 fn chance(rng: &mut Rng, rate: u32) -> bool {
     rate > 0 && rng.below(MILLION) < u64::from(rate)
 }

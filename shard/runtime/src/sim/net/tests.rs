@@ -1,4 +1,4 @@
-//! Tests of the network model, one file per kind of thing that happens.
+//! Tests of the network model, with one file per kind of event.
 
 mod breaking;
 mod connecting;
@@ -24,10 +24,10 @@ const B: NodeId = NodeId(1);
 const US: u64 = 1_000;
 const MS: u64 = 1_000_000;
 const S: u64 = 1_000_000_000;
-/// Always.
+/// The rate at which a fault affects every operation.
 const ALWAYS: u32 = 1_000_000;
 
-/// A waker that counts.
+/// A waker that counts its wake-ups.
 #[derive(Default)]
 struct Count(AtomicUsize);
 
@@ -43,12 +43,12 @@ impl Count {
     }
 }
 
-/// A network of two hosts, and its time.
+/// A network of two hosts, with its current time.
 struct World {
     net: Network,
     now: u64,
     events: Vec<(Option<NodeId>, TraceKind)>,
-    /// Counts who is woken.
+    /// The number of wake-ups.
     count: Arc<Count>,
 }
 
@@ -61,7 +61,7 @@ fn kind_of<T>(result: io::Result<T>) -> ErrorKind {
     result.map(|_| ()).unwrap_err().kind()
 }
 
-/// `len` bytes that tell where they stand.
+/// Returns `len` bytes whose values depend on their position.
 fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|i| u8::try_from((i + i / 251) % 256).unwrap()).collect()
 }
@@ -82,7 +82,7 @@ impl World {
         world
     }
 
-    /// Lets `nanos` pass.
+    /// Advances the time by `nanos`.
     fn run(&mut self, nanos: u64) {
         let end = self.now + nanos;
         while let Some(at) = self.net.next_event().filter(|at| *at <= end) {
@@ -94,7 +94,7 @@ impl World {
         self.events.extend(self.net.drain_events());
     }
 
-    /// Long enough for everything that is not held.
+    /// Advances the time until all segments that are not held have arrived.
     fn settle(&mut self) {
         self.run(10 * MS);
     }
@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// A connection from A to B.
+    /// Establishes a connection from A to B.
     fn pair(&mut self) -> (StreamId, StreamId) {
         let listener = self.net.bind(B, address(B, 0), false, 128).unwrap();
         let to = self.net.local_addr_of_listener(listener).unwrap();
@@ -137,7 +137,7 @@ impl World {
         self.net.poll_write(self.now, stream, &mut Context::from_waker(&waker), &parts)
     }
 
-    /// Writes all of `bytes`, which there must be room for.
+    /// Writes all of `bytes`, which must fit in the window.
     fn write(&mut self, stream: StreamId, bytes: &[u8]) {
         match self.poll_write(stream, bytes) {
             Poll::Ready(result) => assert_eq!(result.unwrap(), bytes.len()),
@@ -150,7 +150,8 @@ impl World {
         self.net.poll_read(stream, &mut Context::from_waker(&waker), bytes)
     }
 
-    /// What can be read now, up to the end of the stream (`true`), an error, or nothing more.
+    /// Reads all available bytes. The second value is `Some(Ok(()))` at the end of the stream, `Some(Err(_))` after an
+    /// error, and `None` if the read would block.
     fn read(&mut self, stream: StreamId) -> (Vec<u8>, Option<Result<(), ErrorKind>>) {
         let mut all = Vec::new();
         let mut bytes = [0; 4096];
@@ -168,7 +169,7 @@ impl World {
         self.net.struck().get(&fault).copied().unwrap_or(0)
     }
 
-    /// Nothing is left over.
+    /// Asserts that no connection or scheduled event remains.
     fn assert_forgotten(&self) {
         assert_eq!(self.net.connections.len(), 0);
         assert_eq!(self.net.next_event(), None);

@@ -1,4 +1,4 @@
-//! Opening, locks, names as the process sees them, and a death between two calls.
+//! Tests of opening, locking, the visible directory tree, and crashes between two calls.
 
 use super::*;
 
@@ -145,7 +145,7 @@ fn an_open_file_outlives_its_name() {
     let in_flight = disk.begin_write(handle, 0, &[3; BLOCK], true);
     disk.close(handle);
     assert_eq!(disk.finish_write(in_flight).unwrap(), BLOCK);
-    assert_eq!(disk.files.len(), 0, "nobody can reach it");
+    assert_eq!(disk.files.len(), 0, "an unreachable file is deleted");
 }
 
 #[test]

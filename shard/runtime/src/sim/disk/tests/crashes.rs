@@ -1,4 +1,4 @@
-//! What crashes leave, and that they leave all that they may.
+//! Tests that crashes leave only permitted states, and that every permitted state occurs.
 
 use super::*;
 
@@ -131,7 +131,7 @@ fn an_unsynced_length_may_be_lost() {
         assert_eq!(disk.strikes_of(DiskFault::LengthLost) == 1, content.len() != 512);
         (content.len(), content.contains(&1))
     });
-    // What was cut off is gone or there, with the length.
+    // The truncated data is lost or restored together with the length.
     let expected = [(0, false), (512, false), (BLOCK, true)];
     assert_eq!(seen.into_keys().collect::<Vec<_>>(), expected);
 }
@@ -159,7 +159,7 @@ fn what_stays_after_a_loss_of_power_stays_after_the_next() {
     }
 }
 
-/// How many versions the disk keeps of one file.
+/// Returns the number of unsynced page versions that the disk keeps for one file.
 fn versions(disk: &Disk, handle: Handle) -> usize {
     disk.files[&disk.inode(handle).unwrap()].content.versions()
 }

@@ -1,4 +1,4 @@
-//! Faults that strike single operations.
+//! Tests of faults that affect single operations.
 
 use super::*;
 use std::rc::Rc;

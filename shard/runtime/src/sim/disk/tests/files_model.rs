@@ -1,14 +1,14 @@
-//! Random operations on files, compared with a model that knows of each sector only what was written to it, and when.
+//! Random file operations, compared with a model that tracks only the history of writes to each sector.
 
 use super::*;
 use quickcheck::{Arbitrary, Gen, quickcheck};
 use std::collections::BTreeSet;
 
-/// Sectors of the largest file of the model: a few pages.
+/// Maximum size of a model file in sectors, which is a few pages.
 const SECTORS: usize = 40;
 const FILES: [&str; 2] = ["/f", "/g"];
 
-/// What one step does, to a file, at a sector, over some sectors.
+/// The action of one step. The step also specifies the file, the first sector and the number of sectors.
 #[derive(Clone, Copy, Debug)]
 enum Act {
     Write { sync: bool },
@@ -57,20 +57,20 @@ impl Arbitrary for Step {
     }
 }
 
-/// A value that a sector or a length has had.
+/// One historical value of a sector or a length.
 #[derive(Clone, Copy, Debug)]
 struct Moment {
     seq: u64,
     value: u64,
-    /// Whether it was there for certain once it was written; after an error it may be.
+    /// Whether the value was certainly applied. After a failed write, it may or may not have been.
     certain: bool,
-    /// A sync that covered it has failed.
+    /// Whether a sync that covered the value has failed.
     forsaken: bool,
-    /// That does not matter: it is a page that was cut off.
+    /// Whether the value comes from truncating a whole page, in which case a failed sync does not affect it.
     journalled: bool,
 }
 
-/// All values that something has had since the one that is durable, which is the first.
+/// The history of a sector or a length, starting with its durable value.
 #[derive(Clone, Debug)]
 struct Past(Vec<Moment>);
 
@@ -83,7 +83,7 @@ impl Past {
         self.0.push(Moment { seq, value, certain, forsaken, journalled: false });
     }
 
-    /// What of it a reader may see.
+    /// Returns the values that a reader may see.
     fn visible(&self) -> BTreeSet<u64> {
         let newest = self.0.iter().rposition(|value| value.certain).unwrap();
         self.0[newest..].iter().map(|value| value.value).collect()
@@ -100,7 +100,7 @@ impl Past {
         covered.for_each(|value| value.forsaken = !value.journalled);
     }
 
-    /// Whether it may be `found` after a loss of power.
+    /// Returns whether `found` is a permitted value after a power failure, and resets the history to `found`.
     fn settle(&mut self, found: u64, in_flight: &[u64]) -> bool {
         let allowed = self.0.iter().any(|v| v.value == found) || in_flight.contains(&found);
         *self = Self::new(found);
@@ -111,7 +111,7 @@ impl Past {
 struct ModelFile {
     handle: Handle,
     sectors: Vec<Past>,
-    /// In sectors.
+    /// History of the file length, in sectors.
     len: Past,
     flying: Vec<(WriteId, Step, u64)>,
     syncing: Vec<(SyncId, u64)>,
@@ -123,7 +123,7 @@ struct Model {
     seq: u64,
 }
 
-/// What a step writes to a sector: never the same twice, so that it can be told where it came from.
+/// Returns the data that a step writes. The data is unique per `tag`, so a sector reveals which step wrote it.
 fn text(tag: u64, step: Step) -> Vec<u8> {
     let tag = if step.zeros { 0 } else { tag };
     let sector = tag.to_le_bytes().repeat(SECTOR / 8);
@@ -132,7 +132,7 @@ fn text(tag: u64, step: Step) -> Vec<u8> {
 
 fn tag_of(sector: &[u8]) -> Option<u64> {
     let tag = u64::from_le_bytes(sector[..8].try_into().unwrap());
-    // The same eight bytes throughout.
+    // A valid sector repeats the same eight bytes.
     (sector[8..] == sector[..SECTOR - 8]).then_some(tag)
 }
 
@@ -154,7 +154,8 @@ impl Model {
         usize::try_from(self.disk.len(self.files[file].handle).unwrap()).unwrap() / SECTOR
     }
 
-    /// Notes what a write that ended has done. One that syncs and fails is seen whole or in part, and forsaken.
+    /// Records the effect of a finished write. A failed synced write is fully or partly visible, and no later sync
+    /// makes it durable.
     fn landed(&mut self, step: Step, tag: u64, sync: bool, result: io::Result<usize>) {
         self.seq += 1;
         let (seq, tag) = (self.seq, if step.zeros { 0 } else { tag });
@@ -175,7 +176,7 @@ impl Model {
         }
         file.len.push(seq, grown, true, false);
         if ok && sync {
-            // Shorter than what is durable it cannot be.
+            // The file can no longer become shorter than its durable data.
             let end = (step.at + taken) as u64;
             let durable = file.len.0[0].value.max(end);
             let since = file.len.0[1..].iter().filter(|len| len.value >= end).copied();
@@ -268,14 +269,14 @@ impl Model {
     fn found(&mut self, file: usize) -> Option<Vec<u64>> {
         let handle = self.files[file].handle;
         let (len, half) = (self.file_len(file), SECTORS / 2);
-        // In two pieces, one of them not at a page.
+        // Read in two parts, one of which is not page-aligned.
         let mut bytes = self.disk.read(handle, 0, half * SECTOR).unwrap();
         bytes.extend(self.disk.read(handle, (half * SECTOR) as u64, SECTORS * SECTOR).unwrap());
         assert_eq!(bytes.len(), len * SECTOR);
         bytes.chunks(SECTOR).map(tag_of).collect()
     }
 
-    /// Whether a reader sees the newest values.
+    /// Returns whether a reader sees the newest values.
     fn is_seen(&mut self, file: usize) -> bool {
         let Some(found) = self.found(file) else { return false };
         let file = &self.files[file];
@@ -303,7 +304,7 @@ impl Model {
 }
 
 impl ModelFile {
-    /// Whether a crash may leave `found`. From then on that is what the file holds.
+    /// Returns whether a crash may leave `found`, and adopts `found` as the file's content.
     fn settle(
         &mut self,
         found: &[u64],
@@ -316,11 +317,11 @@ impl ModelFile {
                 return past.settle(found, &in_flight);
             }
             let allowed = past.visible().contains(&found) || in_flight.contains(&found);
-            // Any of those in flight may have been there for a moment.
+            // Any of the writes in flight may have been applied briefly.
             for value in in_flight {
                 past.push(seq, value, false, false);
             }
-            // What a failed sync has forsaken stays so: the system has not died.
+            // The effect of a failed sync persists, because the operating system did not crash.
             let forsaken = past.0.iter().any(|value| value.forsaken);
             past.push(seq, found, true, forsaken);
             allowed

@@ -1,4 +1,4 @@
-//! Full disks, files that are too large, and how little zeros cost.
+//! Tests of full disks, file size limits, and the low cost of storing zeros.
 
 use super::*;
 

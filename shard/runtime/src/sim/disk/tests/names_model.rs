@@ -1,4 +1,4 @@
-//! Random changes of names, compared with a model that knows of each name only what it has meant, and when.
+//! Random directory changes, compared with a model that tracks only the history of each name.
 
 use super::*;
 use quickcheck::{Arbitrary, Gen, quickcheck};
@@ -33,19 +33,20 @@ impl Arbitrary for Step {
     }
 }
 
-/// A file of the model, known by what it holds; never the same twice.
+/// A unique value that identifies a model file by its content.
 type Tag = u64;
 
 struct Model {
     disk: Disk,
-    /// What each name may mean after a loss of power: what it durably means, and everything since. The last is what it
-    /// means now.
+    /// The files that each name may refer to after a power failure: the durable one and all later ones. The last is the
+    /// current one.
     names: BTreeMap<(usize, usize), Vec<Option<Tag>>>,
-    /// Where each file was made.
+    /// The directory in which each file was created.
     made: BTreeMap<Tag, usize>,
-    /// Files that are somewhere whatever happens: their first name was synced, and nobody has removed them.
+    /// Files that must survive any crash, because their first name was synced and they were not removed.
     sure: BTreeSet<Tag>,
-    /// Names whose last change is a rename to or from another directory: not durable with one directory alone.
+    /// Names whose last change is a rename between two directories, which a sync of only one directory does not make
+    /// durable.
     half: BTreeMap<(usize, usize), BTreeSet<usize>>,
     next: Tag,
 }
@@ -166,7 +167,7 @@ impl Model {
             past.contains(&found) && found.is_none_or(|tag| seen.insert(tag))
         });
         let nothing_missing = self.sure.is_subset(&seen);
-        // What is there now is durable.
+        // The current state is now durable.
         self.sure = seen;
         self.half.clear();
         right && nothing_missing
@@ -182,7 +183,7 @@ quickcheck! {
     }
 
     fn trees_stay_trees(seed: u64, steps: Vec<(u8, u8, u8)>) -> bool {
-        // Directories are moved into one another, replaced, removed and synced; the disk asserts what it relies on.
+        // Directories are randomly nested, replaced, removed and synced. The disk asserts its own invariants.
         let mut disk = Disk::new(seed);
         let path = |n: u8| {
             let parts = [n & 3, n >> 2 & 3, n >> 4 & 3];
@@ -192,7 +193,7 @@ quickcheck! {
         };
         for (what, one, other) in steps {
             let (one, other) = (path(one), path(other));
-            // Most of them fail, as most of the names are not there.
+            // Most calls fail, because most of the paths do not exist.
             match what % 8 {
                 0 | 1 => drop(disk.create_dir(&one)),
                 2 => drop(disk.open(&one, How::OpenOrCreate)),

@@ -1,8 +1,8 @@
-//! What is durable when.
+//! Tests of which data is durable at which point.
 
 use super::*;
 
-/// What a file holds after a loss of power, in every world.
+/// Returns the contents that a file has after a power failure, counted over all seeds.
 fn contents_after_power_loss(make: impl Fn(&mut Disk, Handle)) -> BTreeMap<Vec<u8>, usize> {
     outcomes(|seed| {
         let (mut disk, handle) = with_file(seed, 2);

@@ -1,4 +1,4 @@
-//! Connections that the network breaks.
+//! Tests of connections that the network resets.
 
 use super::*;
 

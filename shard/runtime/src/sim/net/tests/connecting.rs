@@ -1,4 +1,4 @@
-//! Asking for connections.
+//! Tests of connection establishment.
 
 use super::*;
 
@@ -104,7 +104,7 @@ fn connecting_through_a_cut_times_out_after_two_minutes() {
         assert_eq!(kind_of(result), ErrorKind::TimedOut);
         world.net.heal(world.now, from, to);
         world.settle();
-        // An answer that comes too late makes no connection.
+        // A response that arrives too late does not establish the connection.
         assert_eq!(world.read(client), (vec![], Some(Ok(()))));
         world.net.close(world.now, client);
         world.assert_forgotten();
@@ -170,7 +170,7 @@ fn connect_failed_refuses_or_breaks() {
         let mut world = World::with(seed, faults);
         let listener = world.listen(B, 80);
         let client = world.connect(A, address(B, 80));
-        // Asks all the time, so that it also sees a connection that breaks after it was made.
+        // Poll continuously, to also observe a connection that is reset right after it was established.
         let result = loop {
             world.run(US);
             if let Poll::Ready(result) = world.connected(client) {

@@ -1,4 +1,4 @@
-//! Partitions.
+//! Tests of network partitions.
 
 use super::*;
 
@@ -66,7 +66,7 @@ fn sender_gives_up_after_a_minute_and_its_peer_is_half_open() {
     world.net.heal(world.now, A, B);
     world.settle();
     assert_eq!(world.read(server), (vec![], None));
-    // Whoever speaks learns of it.
+    // The server learns of the failure when it sends data.
     world.write(server, b"anybody there?");
     world.settle();
     assert_eq!(world.read(server), (vec![], Some(Err(ErrorKind::ConnectionReset))));

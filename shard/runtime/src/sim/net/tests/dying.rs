@@ -1,4 +1,4 @@
-//! Processes that are killed, and hosts without power.
+//! Tests of killed processes and hosts that lose power.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn killed_process_ends_its_connections_in_order_or_not() {
         assert_eq!(world.struck(NetFault::HalfOpen), 0);
         world.net.close(world.now, client);
         world.assert_forgotten();
-        // Destructors of the dead may still run.
+        // Destructors of the crashed process may still run.
         world.net.close(world.now, server);
         world.assert_forgotten();
     }

@@ -1,4 +1,4 @@
-//! Who listens where.
+//! Tests of listeners and their addresses.
 
 use super::*;
 

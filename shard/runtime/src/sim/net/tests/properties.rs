@@ -1,4 +1,4 @@
-//! Random transfers, with and without faults, by tasks that go on only when they are woken.
+//! Random transfers, with and without faults, by tasks that only run when they are woken.
 
 use super::*;
 use crate::rng::Rng;
@@ -6,16 +6,16 @@ use quickcheck::{Arbitrary, Gen, QuickCheck};
 use std::net::Shutdown;
 use std::rc::Rc;
 
-/// What one end sends, and how it reads.
+/// The sending and reading behavior of one end.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
-    /// All that it sends.
+    /// Total number of bytes to send.
     total: usize,
     /// Bytes per write.
     write: usize,
     /// Bytes per read.
     read: usize,
-    /// Sizes of its buffers.
+    /// Size of the send and receive buffers in bytes.
     buffers: Option<usize>,
 }
 
@@ -32,17 +32,18 @@ impl Arbitrary for Plan {
     }
 }
 
-/// Half of what an end does: it writes all of its plan and ends, or reads until the end.
+/// The writer or the reader of one end. A writer sends all planned bytes and shuts down. A reader reads to the end of
+/// the stream.
 struct Task {
     stream: StreamId,
     node: NodeId,
     plan: Plan,
     writes: bool,
-    /// What is to be written, or read.
+    /// The bytes to write, or the bytes that the reader expects.
     bytes: Rc<[u8]>,
-    /// Bytes so far.
+    /// Number of bytes transferred so far.
     done: usize,
-    /// How it ended.
+    /// The result, once the task has ended.
     end: Option<Result<(), ErrorKind>>,
     woken: Arc<Count>,
     seen: usize,
@@ -60,7 +61,7 @@ impl Task {
         Self { stream, node, plan, writes, bytes, done: 0, end: None, woken, seen: 0 }
     }
 
-    /// Goes on if it was woken; whether it was.
+    /// Runs the task if it was woken, and returns whether it was.
     fn go_on(&mut self, world: &mut World) -> bool {
         if self.end.is_some() || self.seen == self.woken.get() {
             return false;
@@ -102,7 +103,7 @@ impl Task {
             Poll::Pending => return false,
             Poll::Ready(Ok(0)) => self.end = Some(Ok(())),
             Poll::Ready(Ok(count)) => {
-                // Compared as slices: this is most of what the tests do.
+                // Compare whole slices, because this comparison dominates the run time of the tests.
                 let expected = self.bytes.get(self.done..self.done + count);
                 assert!(expected == Some(&bytes[..count]), "other bytes than were written");
                 self.done += count;
@@ -113,7 +114,7 @@ impl Task {
     }
 }
 
-/// Bytes that nothing else sends.
+/// Returns random bytes that are unique to `stream`.
 fn noise(stream: StreamId, len: usize) -> Rc<[u8]> {
     let mut bytes = vec![0; len];
     let side = u64::from(stream.side == super::super::Side::Server);
@@ -121,7 +122,7 @@ fn noise(stream: StreamId, len: usize) -> Rc<[u8]> {
     bytes.into()
 }
 
-/// Two tasks at each end of as many connections as there are pairs of plans.
+/// Creates one connection per pair of plans, with a writer and a reader at each end.
 fn transfers(world: &mut World, plans: &[(Plan, Plan)]) -> Vec<Task> {
     let mut tasks = Vec::new();
     for (client_plan, server_plan) in plans {
@@ -139,7 +140,7 @@ fn transfers(world: &mut World, plans: &[(Plan, Plan)]) -> Vec<Task> {
     tasks
 }
 
-/// Lets time pass until `end`, tasks go on when they are woken.
+/// Advances the time to `end` and runs tasks when they are woken.
 fn run(world: &mut World, tasks: &mut [Task], end: u64) {
     loop {
         while tasks.iter_mut().fold(false, |any, task| task.go_on(world) | any) {}
@@ -151,7 +152,7 @@ fn run(world: &mut World, tasks: &mut [Task], end: u64) {
     world.run(end.saturating_sub(world.now));
 }
 
-/// Bytes that the peer of a reader has written.
+/// Returns the number of bytes that the peer of `reader` has written.
 fn written(tasks: &[Task], reader: &Task) -> usize {
     let writer = tasks.iter().find(|task| task.writes && task.stream == peer(reader.stream));
     writer.unwrap().done
@@ -191,7 +192,7 @@ fn without_faults_everything_arrives_and_ends() {
     QuickCheck::new().tests(40).quickcheck(property as fn(_, _, _));
 }
 
-/// What somebody does to the network.
+/// An action that the test applies to the network.
 #[derive(Clone, Copy, Debug)]
 enum Blow {
     Cut(NodeId, NodeId),
@@ -200,7 +201,7 @@ enum Blow {
     Up(NodeId),
     /// Closes the stream of a task.
     Close(usize),
-    /// Resets happen or do not.
+    /// Enables or disables random resets.
     Resets(bool),
     Pass(u64),
 }
@@ -221,10 +222,10 @@ impl Arbitrary for Blow {
     }
 }
 
-/// What the application of an end has gone through.
+/// The failures that the applications have experienced.
 #[derive(Default)]
 struct Fates {
-    /// Streams that were closed or whose process or host died.
+    /// Streams that were closed, or whose process or host crashed.
     ended: Vec<StreamId>,
 }
 
@@ -272,7 +273,7 @@ fn under_faults_readers_see_a_prefix_and_nobody_waits_for_nothing() {
         for blow in blows {
             strike(&mut world, &mut tasks, &mut fates, blow);
         }
-        // Faults stop.
+        // Stop all faults.
         let calm =
             [Blow::Resets(false), Blow::Up(A), Blow::Up(B), Blow::Heal(A, B), Blow::Heal(B, A)];
         for blow in calm.into_iter().chain([Blow::Pass(1_000 * S)]) {
@@ -293,20 +294,20 @@ fn judge(world: &World, task: &Task, tasks: &[Task], fates: &Fates) {
     let mine = || tasks.iter().filter(|other| other.stream == task.stream);
     let broke = |task: &Task| matches!(task.end, Some(Err(_)));
     if task.writes {
-        // It hears of everything, because it speaks.
+        // A writer detects every failure because it sends data, so it must have ended.
         assert!(task.end.is_some());
         return;
     }
     assert!(task.done <= written(tasks, task));
     match task.end {
-        // Half open: the other end is gone, and could not say so.
+        // The connection is half-open: the other end is gone and could not notify this end.
         None => {
             let forgotten = TraceKind::Reset { connection: task.stream.connection };
             let node = if task.node == A { B } else { A };
             let is_gone = world.events.contains(&(Some(node), forgotten));
             assert!(is_gone || fates.ended.contains(&peer(task.stream)));
         }
-        // A whole end, unless the writer of this end took the error.
+        // A clean end of stream means that all data arrived, unless this end's writer consumed the error.
         Some(Ok(())) if !mine().any(broke) => assert_eq!(task.done, written(tasks, task)),
         Some(_) => {}
     }

@@ -1,9 +1,9 @@
-//! Slow readers.
+//! Tests of flow control with slow readers.
 
 use super::*;
 use crate::sim::net::connection::Side;
 
-/// Writes as much as there is room for.
+/// Writes until the window is full.
 fn fill(world: &mut World, stream: StreamId) -> usize {
     let mut total = 0;
     while let Poll::Ready(count) = world.poll_write(stream, &[7; 10_000]) {
@@ -76,7 +76,7 @@ fn sender_that_waits_for_a_peer_that_gave_up_learns_of_it() {
     world.write(client, b"x");
     let woken = world.count.get();
     world.run(60 * S);
-    // The client's kernel has given up; its reset is held, and then lost, too.
+    // The client's kernel has timed out. Its reset is held back and then lost as well.
     assert_eq!(world.count.get(), woken);
     world.run(61 * S);
     assert_eq!(world.count.get(), woken + 1);
@@ -95,7 +95,7 @@ fn window_opens_again_and_again() {
         sent += fill(&mut world, client);
         world.run(300 * US);
         received += world.read(server).0.len();
-        // The news of reading may take two turns.
+        // The window may need two updates to reopen fully.
         world.run(600 * US);
     }
     assert_eq!(sent, 500_000);
@@ -193,7 +193,7 @@ fn sender_that_waits_for_a_killed_peer_learns_of_it_through_a_cut() {
     world.net.cut(world.now, B, A);
     world.net.crash(world.now, B, false);
     let woken = world.count.get();
-    // One reset is lost after a minute, and another one that it then asks for.
+    // The first reset is lost after one minute. The sender's probe then triggers a second reset, which is lost too.
     world.run(121 * S);
     assert_eq!(world.count.get(), woken + 1);
     let Poll::Ready(result) = world.poll_write(client, b"x") else { panic!("waits") };
