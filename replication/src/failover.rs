@@ -1,13 +1,14 @@
-//! Gives every partition of a group a leader: the decisions of the group's coordinator, which is its Raft leader.
+//! Elects a leader for every partition of a Raft group. This is the decision logic of the coordinator, which is the
+//! Raft leader.
 //!
-//! When a partition needs another leader, its replicas are asked to seal the epoch that counts, so that they take nothing more
-//! from its leader. Each answers how far its log goes. The next epoch begins when the answers prove that a replica has every
-//! record that may be final; see [`has_finals`]. All partitions that need a leader go through this together, with one request for
-//! each node and one command for the group.
+//! When a partition needs a new leader, the coordinator asks its replicas to seal the current epoch, so that they
+//! accept nothing more from the old leader. Each replica reports how far its log extends. The next epoch starts when
+//! the responses prove that one replica has every record that may be committed; see [`has_finals`]. All partitions that
+//! need a leader are batched, with one request per node and one Raft command.
 //!
-//! [`Failover::plan`] compares what is with what should be, each time from the beginning, so a lost event delays it and cannot
-//! mislead it. Nothing here is needed for safety beyond the answers to seals and the condition in [`epochs`]: several coordinators
-//! at once, or one with an old view, only get in each other's way.
+//! [`Failover::plan`] compares the actual state with the desired state from scratch on every call, so a lost event can
+//! delay it but not mislead it. Safety depends only on the seal responses and on the condition in [`epochs`].
+//! Concurrent coordinators, or a coordinator with a stale view, only slow each other down.
 
 mod pace;
 
@@ -23,141 +24,147 @@ use crate::ids::{NodeId, PartitionKey};
 use crate::limits::QUORUM_SETS_MAX;
 use crate::quorum::Quorum;
 
-/// How long a better candidate is waited for once one is found: some syncs.
+/// Time to wait for a better candidate once an eligible one is found: the duration of a few fsyncs.
 const CANDIDATE_WAIT: Duration = Duration::from_millis(50);
-/// When a replica is asked again that could not seal: by then a full queue is empty.
+/// Delay before a failed seal request is retried. It is long enough for a full queue to drain.
 const SEAL_RETRY: Duration = Duration::from_millis(100);
-/// When a command is proposed again that had no effect: far longer than a group takes to agree.
+/// Delay before a command that had no effect is proposed again. It is far longer than a Raft commit takes.
 const PROPOSAL_WAIT: Duration = Duration::from_secs(1);
-/// Pause before a partition without a leader gets the next one, if the last one was of no use. It doubles up to the second value.
+/// Initial and maximum backoff between elections for a leaderless partition. The backoff doubles while new leaders keep
+/// failing.
 const URGENT_PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(5)];
-/// The same for a leader that works and should be another one: each attempt interrupts writes for some milliseconds.
+/// Initial and maximum backoff between attempts to replace a working leader. Each attempt interrupts writes for a few
+/// milliseconds.
 const PLANNED_PAUSE: [Duration; 2] = [Duration::from_secs(1), Duration::from_mins(5)];
-/// Without trouble for so long, a partition or group is taken to be well again.
+/// Time without a failure after which a partition or Raft group is considered healthy again.
 const CALM: Duration = Duration::from_secs(10);
-/// How many leaders go back to the nodes that should lead at the same time, and the pause before the next ones.
+/// Maximum number of leaderships that move back to their preferred nodes at once. `BALANCE_PAUSE` separates these
+/// rounds.
 const BALANCED_AT_ONCE: usize = 16;
 const BALANCE_PAUSE: Duration = Duration::from_secs(1);
-/// Pause before a node is to lead again that lacked records the last time: it takes some time to get them.
+/// Initial and maximum backoff before leadership is offered again to a node that lacked records. The node needs time to
+/// catch up.
 const LAGGING_PAUSE: [Duration; 2] = [CALM, Duration::from_mins(10)];
-/// Attempts to make the node lead that an operator named.
+/// Maximum number of attempts to move leadership to the node that an operator chose.
 const MOVE_ATTEMPTS: u32 = 5;
 
-/// What a node hears of another one.
+/// The health of a node, as observed by another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
-    /// Nothing yet.
+    /// The node's health is not known yet.
     #[default]
     Unknown,
-    /// It answers.
+    /// The node responds.
     Alive {
-        /// The random number that its process drew at its start.
+        /// The node's incarnation: a random number that its process generated at startup.
         life: u64,
     },
-    /// It does not answer.
+    /// The node does not respond.
     Silent,
-    /// Its process has ended.
+    /// The node's process has exited.
     Gone,
 }
 
-/// How a partition should be replicated.
+/// The desired replication of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// Its replicas, and how many of them must have a record.
+    /// The replicas and the size of their write quorum.
     pub quorum: Quorum,
-    /// The same replicas, the one first that should lead.
+    /// The same replicas as in `quorum`, with the preferred leader first.
     pub order: Vec<NodeId>,
-    /// The node that wrote its records alone before it had replicas.
+    /// The node that stored the partition alone before it was replicated.
     pub origin: Option<NodeId>,
 }
 
-/// What the coordinator knows.
+/// The coordinator's view of the cluster.
 pub struct View<'a> {
-    /// The state of the group.
+    /// The replicated state of the Raft group.
     pub epochs: &'a Epochs,
-    /// The partitions of the group.
+    /// The Raft group's partitions and their desired replication.
     pub wanted: &'a BTreeMap<PartitionKey, Wanted>,
     /// The health of all members, this node included.
     pub health: &'a BTreeMap<NodeId, Health>,
-    /// Whether a node should not lead a partition if another can.
+    /// Returns whether a node should lead a partition only if no other node can.
     pub avoids: &'a dyn Fn(PartitionKey, NodeId) -> bool,
-    /// Whether a node has stopped leading a partition because of its disk. It cannot always report that itself.
+    /// Returns whether a node has stopped leading a partition because of its disk. The node cannot always report this
+    /// itself.
     pub has_handed_over: &'a dyn Fn(PartitionKey, NodeId) -> bool,
-    /// Nodes that were members and will never answer again.
+    /// Former members, which will never respond again.
     pub removed: &'a BTreeSet<NodeId>,
-    /// Whether a log was deleted. A log that this node has not heard of yet was not.
+    /// Returns whether a log was deleted. A log that this node does not know yet does not count as deleted.
     pub is_deleted: &'a dyn Fn(LogId) -> bool,
 }
 
-/// What a replica says once it has sealed an epoch.
+/// A replica's response after it has sealed an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sealed {
-    /// [`History::rank`](pyralog_log::partition::History::rank).
+    /// The replica's [`History::rank`](pyralog_log::partition::History::rank).
     pub rank: (Epoch, Offset),
-    /// Whether it still has every record that it ever acknowledged to a leader.
+    /// Whether the replica still has every record that it ever acknowledged to a leader.
     pub has_all: bool,
     /// It has removed the records before.
     pub low: Offset,
 }
 
-/// What the coordinator has others do.
+/// An action that the coordinator asks its caller to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Ask a node to seal these epochs. [`Failover::sealed`] or [`Failover::refused`] must follow for each of them.
+    /// Asks a node to seal epochs. The caller must report each result with [`Failover::sealed`] or
+    /// [`Failover::refused`].
     Seal {
-        /// The node.
+        /// The node to send the request to.
         node: NodeId,
-        /// The partitions and epochs.
+        /// The partitions, each with the epoch to seal.
         partitions: Vec<(PartitionKey, Epoch)>,
     },
-    /// Propose this to the group.
+    /// Proposes a command to the Raft group.
     Propose(epochs::Command),
 }
 
-/// See the module. Made anew when a node becomes the coordinator: leaders then report again what they have established or
-/// given up.
+/// The coordinator's failover state. It is created afresh when a node becomes the coordinator. Leaders then report
+/// again which epochs they have established or given up.
 #[derive(Debug, Default)]
 pub struct Failover {
-    /// Partitions with which something is going on.
+    /// Partitions with a pending or recent election, report or leader move.
     cases: BTreeMap<PartitionKey, Case>,
-    /// When a partition last had no leader, or a replica was out of reach.
+    /// The last time at which a partition had no leader or a replica was unreachable.
     trouble: Monotonic,
-    /// When leaders were last sent back to the nodes that should lead.
+    /// The last time at which leaderships were moved back to their preferred nodes.
     balanced: Monotonic,
-    /// Nodes that lacked records when they were to lead again.
+    /// The backoff of each preferred leader that lacked records when it was due to lead again.
     lagging: BTreeMap<NodeId, Pace>,
 }
 
-/// What is going on with a partition.
+/// The failover state of one partition.
 #[derive(Debug, Default)]
 struct Case {
     round: Option<Round>,
     urgent: Pace,
     planned: Pace,
-    /// The epoch that its leader has given up.
+    /// The epoch that the partition's leader has given up.
     given_up: Epoch,
-    /// The epoch that its leader has established, and when to propose that.
+    /// The epoch that the leader reported as established, and the time to propose this to the Raft group.
     established: (Epoch, Monotonic),
-    /// An operator wants another leader.
+    /// The leader move that an operator has requested, if any.
     moving: Option<Target>,
 }
 
-/// The leader that an operator wants.
+/// The target of a leader move that an operator has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Target {
-    /// Any other replica.
+    /// Any replica other than the current leader.
     Other,
     Node(NodeId),
 }
 
-/// The search for the leader of the next epoch.
+/// The election of the next epoch's leader.
 #[derive(Debug)]
 struct Round {
-    /// The epoch that is sealed.
+    /// The epoch being sealed.
     epoch: Epoch,
     cause: Cause,
     began: Monotonic,
-    /// When the next leader may be proposed, or proposed again.
+    /// The earliest time to propose the next leader, or to repeat the proposal.
     propose: Monotonic,
     replies: BTreeMap<NodeId, Reply>,
 }
@@ -169,18 +176,18 @@ enum Reply {
     Sealed(Sealed),
 }
 
-/// Why a partition needs another leader.
+/// The reason why a partition needs a new leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
-    /// No node leads it.
+    /// The partition has no leader.
     Leaderless,
-    /// Its leader or its replicas should be others.
+    /// The leader or the replica set should change.
     Planned,
-    /// Its leader leads more than its share, and the node that should lead it less.
+    /// The leader has more than its share of leaderships, and the preferred leader has fewer.
     Balance,
 }
 
-/// A partition as it is and as it should be.
+/// The current and the desired state of a partition.
 #[derive(Clone, Copy)]
 struct Partition<'a> {
     key: PartitionKey,
@@ -188,27 +195,29 @@ struct Partition<'a> {
     current: Option<&'a Leadership>,
 }
 
-/// One call of [`Failover::plan`], and what is sent when all partitions were looked at.
+/// The state of one [`Failover::plan`] call. It collects the commands to send after all partitions have been checked.
 struct Plan<'a> {
     now: Monotonic,
     view: &'a View<'a>,
-    /// When to look again.
+    /// The time at which to plan again.
     wake: Monotonic,
     seals: BTreeMap<NodeId, Vec<(PartitionKey, Epoch)>>,
     begin: BTreeMap<PartitionKey, Leadership>,
     establish: BTreeMap<PartitionKey, Epoch>,
-    /// How many partitions each node leads.
+    /// The number of partitions that each node leads.
     leads: BTreeMap<NodeId, usize>,
-    /// How many leaders go back to the nodes that should lead.
+    /// The number of leaderships that this call moves back to their preferred nodes.
     returned: usize,
 }
 
-/// Whether a replica of this rank has every record that may be final in one of the `sets`, so that it may lead.
+/// Returns whether a replica with this rank has every record that may be committed in any of the `sets`, and may
+/// therefore lead.
 ///
-/// A final record was on a write quorum of a set. So it is enough if no write quorum consists only of replicas that may have had
-/// a record that the candidate lacks: those with a higher rank, those that have not answered, and those that have lost records.
-/// If no replica is left that could answer, nothing more can be learned, and the replica that has most may lead: what it lacks was
-/// lost by a whole write quorum. A rank counts damaged records, too: they may be final, and damage never proves that they are not.
+/// A committed record was stored on a write quorum of some set. It is therefore enough that no write quorum consists
+/// only of replicas that may have had a record that the candidate lacks. These are replicas that have a higher rank,
+/// have not responded, or have lost records. If no other replica can ever respond, nothing more can be learned, and the
+/// highest-ranked replica may lead: a whole write quorum has lost any record that it lacks. A rank includes corrupt
+/// records, because corruption never proves that a record is uncommitted.
 fn has_finals(
     rank: (Epoch, Offset),
     sets: &[Quorum],
@@ -223,7 +232,8 @@ fn has_finals(
             && answers.values().all(|other| other.rank <= rank)
 }
 
-/// Up to where others have removed records that the next leader still has, or zero: who was answered relies on a write quorum.
+/// Returns the highest low watermark of the replicas if the next leader still has records below it, and zero otherwise.
+/// A client whose truncation was acknowledged relies on a write quorum, which need not include that leader.
 fn low_for(leader: NodeId, replies: &BTreeMap<NodeId, Reply>) -> Offset {
     let low_of = |(node, reply): (&NodeId, &Reply)| match reply {
         Reply::Sealed(sealed) => Some((sealed.low, *node == leader)),
@@ -233,8 +243,9 @@ fn low_for(leader: NodeId, replies: &BTreeMap<NodeId, Reply>) -> Offset {
 }
 
 impl Failover {
-    /// What to do now. Returns when to call this again at the latest. Call it when anything in `view` has changed and when an
-    /// answer or a report has come: once for all that came meanwhile, because it looks at every partition.
+    /// Appends the commands to execute now to `out`, and returns the latest time for the next call. Also call this when
+    /// `view` changes or a response or report arrives. It scans every partition, so call it once for all events that
+    /// have accumulated.
     pub fn plan(&mut self, now: Monotonic, view: &View<'_>, out: &mut Vec<Command>) -> Monotonic {
         let mut plan = Plan::new(now, view);
         if self.trouble == Monotonic::ZERO {
@@ -253,14 +264,14 @@ impl Failover {
         plan.finish(out)
     }
 
-    /// A node has sealed these epochs.
+    /// Records that a node has sealed these epochs.
     pub fn sealed(&mut self, node: NodeId, partitions: &[(PartitionKey, Epoch, Sealed)]) {
         for (key, epoch, sealed) in partitions {
             self.replied(node, (*key, *epoch), Reply::Sealed(*sealed));
         }
     }
 
-    /// A node was asked to seal these epochs and did not, or it is not known whether it did.
+    /// Records that a seal request for these epochs failed or has an unknown outcome.
     pub fn refused(&mut self, now: Monotonic, node: NodeId, partitions: &[(PartitionKey, Epoch)]) {
         for partition in partitions {
             self.replied(node, *partition, Reply::Refused { retry: now + SEAL_RETRY });
@@ -274,29 +285,31 @@ impl Failover {
         }
     }
 
-    /// The leader of an epoch says that the newest quorum set has everything that is final, and that it counts no other.
+    /// Records a leader's report that the newest quorum set has every committed record, and that the leader no longer
+    /// counts other sets.
     pub fn established(&mut self, partition: PartitionKey, epoch: Epoch) {
         self.cases.entry(partition).or_default().established = (epoch, Monotonic::ZERO);
     }
 
-    /// The leader of an epoch does not lead it any more, or cannot.
+    /// Records that the leader of an epoch has stopped leading it, or cannot lead it.
     pub fn given_up(&mut self, partition: PartitionKey, epoch: Epoch) {
         let case = self.cases.entry(partition).or_default();
-        // It says so too when its epoch is sealed. Then it may well lead the next one.
+        // A leader also reports this when its epoch is being sealed. In that case it is still a good candidate for the
+        // next epoch.
         if case.round.as_ref().is_none_or(|round| round.epoch != epoch) {
             case.given_up = epoch;
         }
     }
 
-    /// An operator wants another node to lead: `to`, or any other replica. It is given up after some attempts in which that node
-    /// lacked records.
+    /// Starts an operator's leader move to `to`, or to any other replica if `to` is `None`. The move is abandoned after
+    /// several attempts in which the target lacked records.
     pub fn move_leader(&mut self, partition: PartitionKey, to: Option<NodeId>) {
         let case = self.cases.entry(partition).or_default();
         let target = to.map_or(Target::Other, Target::Node);
         (case.moving, case.planned) = (Some(target), Pace::default());
     }
 
-    /// Has a partition get another leader if it needs one.
+    /// Starts or continues an election if the partition needs a new leader.
     fn pursue(&mut self, plan: &mut Plan<'_>, partition: Partition<'_>, case: &mut Case) {
         let (now, epoch) = (plan.now, partition.epoch());
         if !partition.wanted.order.iter().all(|node| plan.life(*node).is_some()) {
@@ -325,7 +338,7 @@ impl Failover {
         }
     }
 
-    /// Why a partition needs another leader, if it does.
+    /// Returns the reason why a partition needs a new leader, if it needs one.
     fn cause(
         &mut self,
         plan: &mut Plan<'_>,
@@ -343,8 +356,8 @@ impl Failover {
             self.trouble = now;
             return Some(Cause::Leaderless);
         };
-        // A replica that does not answer may be what a seal needs, and nothing undoes a seal. So a leader that works is
-        // replaced only if all replicas are there.
+        // An election may depend on the seal of an unresponsive replica, and a seal cannot be undone. A working leader
+        // is therefore replaced only while all replicas respond.
         let is_there =
             |node: &NodeId| plan.life(*node).is_some() || plan.view.removed.contains(node);
         let mut replicas = current.quorums.iter().flat_map(|set| &set.replicas);
@@ -390,7 +403,7 @@ impl Failover {
 }
 
 impl Case {
-    /// Whether it must be remembered.
+    /// Returns whether this state is still needed.
     fn is_open(&self, now: Monotonic) -> bool {
         let reports = self.given_up.max(self.established.0);
         let is_recent = |pace: &Pace| pace.attempts > 0 && now < pace.next + CALM;
@@ -403,12 +416,12 @@ impl Case {
 }
 
 impl Partition<'_> {
-    /// The epoch that counts.
+    /// Returns the current epoch.
     fn epoch(&self) -> Epoch {
         self.current.map_or(Epoch::ZERO, |current| current.epoch)
     }
 
-    /// The replicas that may hold what is final; none for a new partition.
+    /// Returns the quorum sets that may hold committed records. A new partition has none.
     fn quorums(&self) -> Vec<Quorum> {
         let origin = self.wanted.origin.map(|node| Quorum { replicas: vec![node], writes: 1 });
         let current = self.current.map(|current| current.quorums.clone());
@@ -439,7 +452,7 @@ impl<'a> Plan<'a> {
         if self.view.removed.contains(&node) { Health::Gone } else { heard }
     }
 
-    /// The life of a node that answers.
+    /// Returns the incarnation of a node if the node responds.
     fn life(&self, node: NodeId) -> Option<u64> {
         if let Health::Alive { life } = self.health(node) { Some(life) } else { None }
     }
@@ -454,7 +467,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Proposes what the leader has reported, and forgets reports about epochs that are over.
+    /// Proposes the epoch that the leader reported as established, and discards reports about past epochs.
     fn establish(&mut self, partition: Partition<'_>, case: &mut Case) {
         let Some(current) = partition.current else { return };
         if case.given_up < current.epoch {
@@ -472,15 +485,16 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Whether an epoch with these quorum sets may be followed by one with other replicas: the last change is over, or never will
-    /// be, because one of the new replicas was removed.
+    /// Returns whether the epoch after one with these quorum sets may have different replicas. It may if the previous
+    /// reassignment has finished, or can never finish because one of its new replicas was removed.
     fn may_change(&self, quorums: &[Quorum]) -> bool {
         let newest = quorums.last().into_iter().flat_map(|set| &set.replicas);
         let is_stuck = newest.into_iter().any(|node| self.view.removed.contains(node));
         quorums.len() == 1 || is_stuck && quorums.len() < QUORUM_SETS_MAX
     }
 
-    /// The replicas of the next epoch. Others than now only if they may change and the new ones are there.
+    /// Returns the quorum set of the next epoch. It differs from the current set only if a change is allowed and the
+    /// new replicas respond.
     fn next_quorum<'b>(&self, partition: Partition<'b>) -> &'b Quorum {
         let wanted = &partition.wanted.quorum;
         let Some(current) = partition.current else { return wanted };
@@ -490,7 +504,8 @@ impl<'a> Plan<'a> {
         if changes { wanted } else { newest }
     }
 
-    /// Has replicas seal the epoch, and proposes the next one once a replica may lead it. Returns the leader if it does so now.
+    /// Asks the replicas to seal the epoch, and proposes the next epoch once a replica is eligible to lead. Returns the
+    /// new leader if this call proposes one.
     fn advance(&mut self, partition: Partition<'_>, case: &mut Case) -> Option<NodeId> {
         let (now, key) = (self.now, partition.key);
         let sets = partition.quorums();
@@ -522,7 +537,7 @@ impl<'a> Plan<'a> {
         Some(leader)
     }
 
-    /// The best of the replicas that may lead the next epoch, unless a better one may still answer.
+    /// Returns the best replica that is eligible to lead the next epoch, unless a better one may still respond.
     fn choose(&mut self, partition: Partition<'_>, case: &Case, sets: &[Quorum]) -> Option<NodeId> {
         let (round, order) = (case.round.as_ref()?, &partition.wanted.order);
         if self.now < round.propose {
@@ -537,7 +552,8 @@ impl<'a> Plan<'a> {
         let last = partition.current.filter(|current| current.epoch == case.given_up);
         let preference = |node: &NodeId| {
             let has_given_up = last.is_some_and(|last| last.leader == *node);
-            // Maybe because its records are damaged. Who has least has nothing to send to a write quorum, so no damage stops it.
+            // The last leader may have given up because of corrupt records. Prefer the replica with the shortest log:
+            // it has nothing to send to a write quorum, so corruption cannot block it.
             let rank = last.and_then(|_| answers.get(node)).map(|own| own.rank);
             let place = order.iter().position(|other| other == node).unwrap_or(order.len());
             let is_avoided = (self.view.avoids)(partition.key, *node);
@@ -567,7 +583,7 @@ impl<'a> Plan<'a> {
         Some(best)
     }
 
-    /// Sends what has come together.
+    /// Appends the collected commands to `out`, and returns the time at which to plan again.
     fn finish(self, out: &mut Vec<Command>) -> Monotonic {
         let Self { view, wake, seals, begin, establish, .. } = self;
         out.extend(seals.into_iter().map(|(node, partitions)| Command::Seal { node, partitions }));

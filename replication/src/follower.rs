@@ -1,4 +1,5 @@
-//! What a replica does for the leader of an epoch and for who chooses the next one, on the core that owns it.
+//! The follower side of replication: handles requests from the leader and the coordinator on the core that owns the
+//! replica.
 
 use std::time::Duration;
 
@@ -10,42 +11,45 @@ use pyralog_runtime::time;
 
 use crate::leader::{FollowError, Position};
 
-/// How long a leader waits for an answer at most while batches have not reached their level. The answer then says how far they
-/// have come, and the leader asks again: so it can tell a slow disk from a dead node.
+/// Maximum time that a follower delays its response while batches have not reached their durability level. The follower
+/// then reports its progress and the leader asks again. This lets the leader distinguish a slow disk from a dead node.
 ///
-/// 250 ms: a quarter of the silence after which a node counts as dead.
+/// 250 ms is a quarter of the timeout after which an unresponsive node is considered dead.
 pub const ANSWER_WITHIN: Duration = Duration::from_millis(250);
 
-/// Seals `epoch`, and says what the replica has: nothing more comes from the leaders of that epoch and those before.
+/// Seals `epoch` and returns the replica's history. The replica accepts nothing more from the leaders of this or
+/// earlier epochs.
 ///
 /// # Errors
-/// If a later epoch is sealed, or the disk fails.
+/// Fails if a later epoch is already sealed, or if the disk fails.
 pub async fn seal(partition: &Partition, epoch: Epoch) -> Result<History, ReplicaError> {
     partition.seal(epoch).await?;
     Ok(partition.history())
 }
 
-/// Follows the leader of `epoch`. Returns the partition to go on with, which may be another one, and how far it has come.
+/// Starts following the leader of `epoch`. Returns the partition handle to use from now on, which may be a new one, and
+/// the replica's position.
 ///
 /// # Errors
-/// If another epoch counts here, the leader lacks records that are final, or the disk fails; see [`Partition::follow`].
+/// Fails if the replica is in a different epoch, the leader lacks committed records, or the disk fails; see
+/// [`Partition::follow`].
 pub async fn follow(
     partition: &Partition,
     epoch: Epoch,
     leader: &History,
 ) -> Result<(Partition, Position), FollowError> {
     let partition = partition.follow(epoch, leader).await?;
-    // Whatever level the leader thinks of, this is not too much.
+    // The synced offset is safe to report for any durability level that the leader uses.
     let reached = partition.reached(Durability::Synced);
     let position = Position { end: partition.watermarks().end, reached };
     Ok((partition, position))
 }
 
-/// Takes what the leader of `epoch` sent, which may be no batch at all, and its commit point. Returns the offset to wait for at
-/// `level` with [`reach`].
+/// Appends the batches from the leader of `epoch`, if there are any, and applies its commit point. Returns the offset
+/// to wait for at `level` with [`reach`].
 ///
 /// # Errors
-/// If another epoch counts here, the batches do not begin where the log ends, or it cannot take them now.
+/// Fails if the replica is in a different epoch, the batches do not start at its log end, or it cannot accept them now.
 pub fn take(
     partition: &Partition,
     epoch: Epoch,
@@ -60,10 +64,11 @@ pub fn take(
     Ok(partition.watermarks().end)
 }
 
-/// Waits until every record below `offset` has reached `level`, or for [`ANSWER_WITHIN`], and says how far the replica has come.
+/// Waits until every record below `offset` has reached `level`, for at most [`ANSWER_WITHIN`], and returns the
+/// replica's position.
 ///
 /// # Errors
-/// If the disk fails or has no space.
+/// Fails if the disk fails or is full.
 pub async fn reach(
     partition: &Partition,
     offset: Offset,
@@ -72,15 +77,16 @@ pub async fn reach(
     if let Ok(reached) = time::timeout(ANSWER_WITHIN, partition.reach(offset, level)).await {
         reached.map_err(ReplicaError::Append)?;
     }
-    // Meanwhile the replica may have followed the next leader: what it got from that one is not what this one has there.
+    // The replica may have switched to the next leader during the wait. Records from that leader must not be reported
+    // to this one, whose records at those offsets differ.
     let reached = partition.reached(level).min(offset);
     Ok(Position { end: partition.watermarks().end, reached })
 }
 
-/// Takes over the commit point of the leader of `epoch`, and removes what that one has removed from the front.
+/// Applies the commit point of the leader of `epoch`, and removes the records below the leader's low watermark.
 ///
 /// # Errors
-/// If another epoch counts here, or the disk fails.
+/// Fails if the replica is in a different epoch, or if the disk fails.
 pub async fn commit(
     partition: &Partition,
     epoch: Epoch,

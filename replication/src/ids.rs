@@ -1,21 +1,21 @@
-//! What nodes, groups and partitions are called in a cluster.
+//! Cluster-wide identifiers of nodes, Raft groups and partitions.
 
 use std::fmt;
 
 use pyralog_log::ids::{LogId, PartitionId};
 
-/// A node of the cluster: the `node_id` of its data directory.
+/// The id of a cluster node: the `node_id` of its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(u64);
 
 impl NodeId {
-    /// The node with this id.
+    /// Creates a node id from its number.
     #[must_use]
     pub const fn new(id: u64) -> Self {
         Self(id)
     }
 
-    /// The number.
+    /// Returns the id as a number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
@@ -34,21 +34,21 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A Raft group. Each has a log and a leader of its own.
+/// The id of a Raft group. Each group has its own log and leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(u32);
 
 impl GroupId {
-    /// The group of the whole cluster: members, logs, and which group has which partition.
+    /// The global Raft group, which stores the members, the logs, and the assignment of partitions to Raft groups.
     pub const GLOBAL: Self = Self(0);
 
-    /// The group with this number.
+    /// Creates a Raft group id from its number.
     #[must_use]
     pub const fn new(id: u32) -> Self {
         Self(id)
     }
 
-    /// The number.
+    /// Returns the id as a number.
     #[must_use]
     pub const fn get(self) -> u32 {
         self.0
@@ -61,12 +61,12 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// A partition of the cluster.
+/// The cluster-wide identifier of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionKey {
-    /// Its log.
+    /// The log that the partition belongs to.
     pub log: LogId,
-    /// Its number within the log.
+    /// The partition's number within the log.
     pub partition: PartitionId,
 }
 

@@ -1,13 +1,15 @@
-//! The leader of an epoch, on the core that owns the partition: its records reach the other replicas, and become final.
+//! The leader side of replication: sends records to the followers and commits them. It runs on the core that owns the
+//! partition.
 //!
-//! One task sends each follower what the log has. It sends what the partition's writer has taken, in the same groups: so the bytes
-//! are not copied, both disks work at the same time, and all that arrives during one write is one message. Several messages are
-//! on their way at once. A follower answers when its batches have reached the level that counts, and each answer may move the
-//! [commit point](CommitPoint), which answers producers. The next batches tell the followers of it, or a message of its own
-//! if none come. Nothing is sent while nothing happens.
+//! One task per follower sends the log. It sends the same write groups that the partition's writer writes. The bytes
+//! are therefore not copied, both disks work in parallel, and all appends that arrive during one write form one
+//! message. Several messages can be in flight. A follower responds when its batches have reached the required
+//! durability level. Each response may advance the [commit point](CommitPoint), which acknowledges appends to
+//! producers. Followers learn the commit point with the next batches, or from a separate message if none follow. An
+//! idle partition sends nothing.
 //!
-//! The leader ends its epoch when a replica knows of a later one, when it hears from too few of them, when its own disk fails, or when
-//! records are damaged there that too many replicas lack.
+//! The leader resigns when a replica reports a later epoch, when too few replicas respond, when its own disk fails, or
+//! when too many replicas need records that are corrupt on the leader.
 
 mod confirming;
 mod shipping;
@@ -31,40 +33,41 @@ use self::confirming::Rounds;
 use crate::ids::NodeId;
 use crate::quorum::{CommitPoint, Progress, Quorum};
 
-/// How far the log of a replica goes.
+/// The end offset and the durable offset of a replica's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     /// Offset after its last record.
     pub end: Offset,
-    /// Every record below it has reached the level that was asked for.
+    /// Every record below this offset has reached the requested durability level.
     pub reached: Offset,
 }
 
-/// Why a follower did not do what its leader asked for.
+/// The reason why a leader's request to a follower failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowError {
-    /// Another epoch counts there. If it is a lower one, the replica was restarted and has to follow first.
+    /// The follower is in a different epoch. If that epoch is lower, the replica has restarted and needs a `follow`
+    /// request first.
     WrongEpoch {
-        /// The epoch that counts.
+        /// The follower's current epoch.
         current: Epoch,
     },
-    /// The batches do not begin where its log ends.
+    /// The batches do not start at the end of the follower's log.
     OutOfTurn {
-        /// Where it ends.
+        /// The follower's log end offset.
         expected: Offset,
     },
-    /// There was no answer. It may have done it or not.
+    /// The follower did not respond. It may or may not have executed the request.
     Unreachable,
-    /// It cannot do it now, for this reason.
+    /// The follower cannot execute the request now, for the given reason.
     Refused(String),
 }
 
 impl fmt::Display for FollowError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::WrongEpoch { current } => write!(formatter, "epoch {current} counts there"),
-            Self::OutOfTurn { expected } => write!(formatter, "its log ends at offset {expected}"),
-            Self::Unreachable => formatter.write_str("it does not answer"),
+            Self::WrongEpoch { current } => write!(formatter, "the follower is in epoch {current}"),
+            Self::OutOfTurn { expected } => write!(formatter, "the follower's log ends at offset {expected}"),
+            Self::Unreachable => formatter.write_str("the follower does not respond"),
             Self::Refused(reason) => formatter.write_str(reason),
         }
     }
@@ -72,19 +75,19 @@ impl fmt::Display for FollowError {
 
 impl std::error::Error for FollowError {}
 
-/// The replica on another node. A call that is dropped may have happened or not; calls of one leader should arrive in the order in
-/// which they were first polled. A call to a node that is silent or gone ends as [`FollowError::Unreachable`]; a slow disk or a full
-/// network is no reason for that.
+/// The leader's handle to a replica on another node. A dropped call may or may not have taken effect. Calls from one
+/// leader should arrive in the order in which they were first polled. A call to an unresponsive or dead node fails with
+/// [`FollowError::Unreachable`]; a slow disk or a congested network must not cause that error.
 pub trait Follower: 'static {
-    /// Has it follow this leader, as [`follower::follow`](crate::follower::follow) does.
+    /// Makes the replica follow this leader; see [`follower::follow`](crate::follower::follow).
     fn follow(
         &self,
         epoch: Epoch,
         leader: History,
     ) -> LocalBoxFuture<'static, Result<Position, FollowError>>;
 
-    /// Has it take batches and the commit point. Resolves when all that it has taken has reached `level`, or
-    /// [a little later](crate::follower::ANSWER_WITHIN) if it has not.
+    /// Sends batches and the commit point to the replica. Resolves when all records that it has accepted have reached
+    /// `level`, or after [a short timeout](crate::follower::ANSWER_WITHIN).
     fn take(
         &self,
         epoch: Epoch,
@@ -93,7 +96,7 @@ pub trait Follower: 'static {
         batches: Vec<Slice>,
     ) -> LocalBoxFuture<'static, Result<Position, FollowError>>;
 
-    /// Tells it what is final, and where the log begins.
+    /// Sends the commit point and the low watermark to the replica.
     fn commit(
         &self,
         epoch: Epoch,
@@ -102,37 +105,39 @@ pub trait Follower: 'static {
     ) -> LocalBoxFuture<'static, Result<(), FollowError>>;
 }
 
-/// What a node is to lead.
+/// The parameters of an epoch that this node leads.
 #[derive(Clone, Debug)]
 pub struct Leadership {
     /// The epoch.
     pub epoch: Epoch,
-    /// The node that leads it: this one.
+    /// The id of this node, which is the leader.
     pub node: NodeId,
-    /// What makes records final, the newest quorum last; see [`CommitPoint`].
+    /// The quorum sets that can commit records, with the newest last; see [`CommitPoint`].
     pub quorums: Vec<Quorum>,
-    /// The records before it were removed. This replica may still have them.
+    /// The records below this offset have been removed from the log, although this replica may still have them.
     pub low: Offset,
-    /// A follower counts as silent when its calls have failed for so long. If too few are left, the leader gives up.
+    /// A follower is considered unresponsive once calls to it have failed for this long. The leader resigns if too few
+    /// followers remain.
     pub silence: Duration,
 }
 
-/// How far an epoch is.
+/// The state of an epoch on its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EpochState {
-    /// Not everything that the leader began with is final, or not all replicas that count have removed the same records: readers would not
-    /// see what they have seen before, or what was removed.
+    /// The leader does not serve clients yet. Its initial records are not all committed, or a write quorum has not yet
+    /// removed the same records. Readers could miss records that they saw before, or see removed ones.
     Beginning,
-    /// It serves clients.
+    /// The leader serves clients.
     Serving,
-    /// It serves clients, and a quorum of the newest replicas has everything that is final and nothing that was removed.
+    /// The leader serves clients, and a quorum of the newest replica set has every committed record and no removed
+    /// record.
     Established,
-    /// This replica does not lead it any more.
+    /// This replica no longer leads the epoch.
     Over,
 }
 
-/// An epoch that this core leads. Dropped, the replica keeps its role but sends nothing any more: seal the epoch, or follow another
-/// one.
+/// A handle to an epoch that this core leads. If it is dropped, the replica keeps its role but stops replicating, so
+/// the caller must seal the epoch or follow another one.
 #[derive(Debug)]
 pub struct Leading {
     leader: Rc<Leader>,
@@ -140,13 +145,13 @@ pub struct Leading {
 }
 
 impl Leading {
-    /// How far it is.
+    /// Returns the state of the epoch.
     #[must_use]
     pub fn state(&self) -> EpochState {
         self.leader.state.get()
     }
 
-    /// Whether clients may read and append.
+    /// Returns whether clients may read and append.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         self.leader.is_serving()
@@ -157,18 +162,20 @@ impl Leading {
         self.leader.changed.listen()
     }
 
-    /// Removes the records before `low`, which [may go](Partition::permit_truncation): first from other replicas, and here once a write
-    /// quorum is without them. So no reader who is told that they are gone sees them again under a later leader.
+    /// Removes the records before `low`, whose removal [must be permitted](Partition::permit_truncation). The followers
+    /// remove them first, and the leader does so once that completes a write quorum. A reader that was told that the
+    /// records are gone therefore never sees them again under a later leader.
     pub fn remove_before(&self, low: Offset) {
         let leader = &self.leader;
         if leader.removing.get() < low {
             leader.removing.set(low);
             leader.look();
-            leader.removed.notify_all(); // It may be for this replica alone to do.
+            leader.removed.notify_all(); // This replica may be a write quorum by itself.
         }
     }
 
-    /// Resolves when the records before `low` are [gone](Self::remove_before) for good. False if the epoch is over before that is known.
+    /// Resolves when the records before `low` are permanently [removed](Self::remove_before). Returns `false` if the
+    /// epoch ends before the removal is confirmed.
     pub async fn has_removed(&self, low: Offset) -> bool {
         loop {
             let removed = self.leader.removed.listen();
@@ -182,7 +189,7 @@ impl Leading {
         }
     }
 
-    /// How far each follower has come, as it said last: `reached` at the level of the log.
+    /// Returns the position that each follower last reported. `reached` refers to the log's durability level.
     #[must_use]
     pub fn progress(&self) -> Vec<(NodeId, Position)> {
         let level = self.leader.log.get().level;
@@ -190,27 +197,29 @@ impl Leading {
         self.leader.peers.iter().map(position).collect()
     }
 
-    /// Whether this replica leads its epoch at a moment after the call: then no other leader has acknowledged anything until now, and
-    /// what readers see here has every record that is final. Asks the followers; calls at the same time share their answers.
+    /// Returns whether this replica still leads its epoch at some moment after the call. If so, no later leader has
+    /// acknowledged anything yet, and reads from this replica include every committed record. This queries the
+    /// followers; concurrent calls share the responses.
     pub async fn confirm(&self) -> bool {
         self.leader.confirm().await
     }
 
-    /// Ends the epoch at once, also if the disk is stalled.
+    /// Ends the epoch immediately, even if the disk is stalled.
     pub fn give_up(&self) {
         self.leader.enter(EpochState::Over);
         self.leader.partition.stop_leading(self.leader.leadership.epoch);
     }
 
-    /// Calls followers at once that did not answer: one of them may be there again.
+    /// Retries unresponsive followers without waiting for the backoff. Call this when one of them may be reachable
+    /// again.
     pub fn call_again(&self) {
         self.leader.call_again.notify_all();
     }
 }
 
-/// Leads an epoch that was agreed on, with the replicas on other nodes as followers. If the partition cannot lead it, it is
-/// [over](EpochState::Over) soon.
-#[must_use = "dropping it ends the epoch"]
+/// Starts leading an epoch that the Raft group has committed, with the replicas on other nodes as followers. If the
+/// partition cannot lead, the state soon becomes [`Over`](EpochState::Over).
+#[must_use = "dropping the handle ends the epoch"]
 pub fn lead(
     partition: Partition,
     leadership: Leadership,
@@ -220,7 +229,7 @@ pub fn lead(
     let leader = Rc::new(Leader {
         partition,
         peers: peers.collect(),
-        // Until it is known where the epoch begins nothing is final.
+        // Nothing can be committed until the epoch's start offset is known.
         commit_point: RefCell::new(CommitPoint::new(leadership.quorums.clone(), Offset::MAX)),
         low: Cell::new(leadership.low),
         removing: Cell::default(),
@@ -237,29 +246,29 @@ pub fn lead(
     Leading { leader, _task: task }
 }
 
-/// A replica on another node, as its leader knows it.
+/// The leader's state for one follower.
 struct Peer {
     node: NodeId,
     follower: Rc<dyn Follower>,
-    /// Where its log ends.
+    /// The follower's log end offset.
     end: Cell<Offset>,
-    /// Up to where its records have reached each level, weakest first.
+    /// The offset that the follower has reached at each durability level, weakest first.
     reached: Cell<[Offset; 3]>,
     is_following: Cell<bool>,
-    /// All that the log has is on its way there.
+    /// Whether the whole log has been sent to the follower.
     keeps_up: Cell<bool>,
-    /// It has caught up, and no call to it has failed since: appends may wait for it.
+    /// Whether the follower has caught up and no call to it has failed since. Appends may wait for such a follower.
     is_in_sync: Cell<bool>,
-    /// What it knows of the commit point.
+    /// The commit point last sent to the follower.
     told: Cell<Offset>,
-    /// It has removed the records before.
+    /// The follower has removed the records below this offset.
     low: Cell<Offset>,
-    /// When the first call went out that it has not answered.
+    /// The time of the first call that the follower has not responded to.
     unanswered_since: Cell<Option<Monotonic>>,
     is_silent: Cell<bool>,
-    /// The records that it lacks first are damaged here.
+    /// Whether the next records that the follower needs are corrupt on the leader.
     lacks_damaged: Cell<bool>,
-    /// Calls that failed since the last one that did not.
+    /// The number of consecutive failed calls.
     failures: Cell<u32>,
 }
 
@@ -282,7 +291,7 @@ impl Peer {
         }
     }
 
-    /// Notes that it is called.
+    /// Records that a call to the follower has started.
     fn calls(&self) {
         let since = self.unanswered_since.get();
         self.unanswered_since.set(since.or_else(|| Some(time::now())));
@@ -292,7 +301,7 @@ impl Peer {
         Position { end: self.end.get(), reached: self.reached.get()[level as usize] }
     }
 
-    /// Notes how far it has come, at `level` and so at every weaker one.
+    /// Records the follower's position at `level` and at every weaker durability level.
     fn note(&self, position: Position, level: Durability) {
         self.end.set(position.end);
         let mut reached = self.reached.get();
@@ -309,16 +318,16 @@ impl fmt::Debug for Peer {
     }
 }
 
-/// What of the log concerns the followers.
+/// The part of the leader's log state that the replication tasks watch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Log {
-    /// What is to be sent ends here.
+    /// The end offset of the records that are ready to send.
     departed: Offset,
     committed: Offset,
     low: Offset,
-    /// The followers are to remove the records before it.
+    /// The followers must remove the records below this offset.
     removing: Offset,
-    /// What records have to reach on the followers.
+    /// The durability level that records must reach on the followers.
     level: Durability,
 }
 
@@ -328,31 +337,31 @@ struct Leader {
     leadership: Leadership,
     peers: Vec<Peer>,
     commit_point: RefCell<CommitPoint>,
-    /// Records before it go before this replica serves.
+    /// Records below this offset must be removed before this replica serves clients.
     low: Cell<Offset>,
-    /// Records before it go here once a write quorum has removed them.
+    /// Records below this offset are removed locally once a write quorum has removed them.
     removing: Cell<Offset>,
     log: Cell<Log>,
-    /// `log` or the state has changed.
+    /// Notified when `log` or the state changes.
     moved: Event,
     state: Cell<EpochState>,
     changed: Event,
-    /// A follower has removed records, or the epoch is over.
+    /// Notified when a follower has removed records or the epoch ends.
     removed: Event,
     call_again: Event,
     rounds: Rounds,
 }
 
 impl Leader {
-    /// Leads until this replica leads no more.
+    /// Runs the leader until this replica loses its leadership.
     async fn run(self: Rc<Self>) {
         let Leadership { epoch, quorums, .. } = &self.leadership;
         if let Err(error) = self.partition.lead(*epoch).await {
-            tracing::warn!(partition = ?self.partition, %epoch, %error, "cannot lead");
+            tracing::warn!(partition = ?self.partition, %epoch, %error, "cannot become the partition's leader");
             return self.enter(EpochState::Over);
         }
         let began = self.partition.history().epochs.last().map(|began| began.start);
-        let began = began.expect("the epoch that it leads is in its history");
+        let began = began.expect("the leader's history contains its own epoch");
         self.commit_point.replace(CommitPoint::new(quorums.clone(), began));
         self.low.set(self.leadership.low.min(began));
         let attend = |at| spawn_into(Class::Replication, Rc::clone(&self).attend(at));
@@ -363,21 +372,21 @@ impl Leader {
             self.look();
             if let Some(low) = self.removable() {
                 if let Err(error) = self.partition.truncate_before(low).await {
-                    return self.resign(&format!("it cannot remove records: {error}")).await;
+                    return self.resign(&format!("the leader cannot remove records: {error}")).await;
                 }
                 tracing::info!(partition = ?self.partition, %low, "removed the oldest records");
                 self.removed.notify_all();
                 continue;
             }
             if self.partition.lacks_space() && self.peers.iter().any(|peer| peer.keeps_up.get()) {
-                return self.resign("there is no space on its disk").await;
+                return self.resign("the leader's disk is full").await;
             }
             select(stepped, removed).await;
         }
         self.enter(EpochState::Over);
     }
 
-    /// The low watermark that this replica should have by now, if it has a lower one.
+    /// Returns the offset to which this replica should now raise its low watermark, if any.
     fn removable(&self) -> Option<Offset> {
         let point = self.commit_point.borrow();
         let removing = Some(self.removing.get()).filter(|low| self.has_removed(&point, *low));
@@ -385,7 +394,7 @@ impl Leader {
         (point.covers_start() && self.partition.watermarks().low < low).then_some(low)
     }
 
-    /// Tells the followers' tasks what has changed.
+    /// Updates `log` from the partition, and wakes the replication tasks if it changed.
     fn look(&self) {
         let marks = self.partition.watermarks();
         let log = Log {
@@ -408,7 +417,7 @@ impl Leader {
         }
     }
 
-    /// Moves the commit point as far as the replicas have come.
+    /// Advances the commit point according to the progress of the replicas.
     fn advance(&self) {
         let (level, mut point) = (self.partition.level_wanted(), self.commit_point.borrow_mut());
         let before = point.committed();
@@ -421,7 +430,8 @@ impl Leader {
             None => Progress::default(),
         });
         let has_removed = || self.has_removed(&point, self.partition.watermarks().low);
-        // A follower that has removed records may lead before a quorum has. The next leader would show them again.
+        // A follower that has removed records may become the leader before a quorum has removed them. It must not serve
+        // yet, because the next leader could expose those records again.
         let can_serve =
             self.is_serving() || point.covers_start() && !self.has_too_much() && has_removed();
         let was_established = self.state.get() == EpochState::Established;
@@ -437,18 +447,18 @@ impl Leader {
         let everywhere = in_sync.map(|peer| peer.position(level).reached).min();
         self.partition.note_everywhere(self.leadership.epoch, everywhere.unwrap_or(Offset::MAX));
         if committed > before {
-            // Err: it does not lead any more, as `run` is about to see.
+            // An error means that this replica no longer leads, which `run` is about to notice.
             self.partition.commit(self.leadership.epoch, committed).ok();
         }
         self.enter(state);
     }
 
-    /// Whether it still has records that were removed before it led.
+    /// Returns whether this replica still has records that were removed before it became the leader.
     fn has_too_much(&self) -> bool {
         self.partition.watermarks().low < self.low.get()
     }
 
-    /// Whether a write quorum has removed the records before `low`.
+    /// Returns whether a write quorum has removed the records before `low`.
     fn has_removed(&self, point: &CommitPoint, low: Offset) -> bool {
         let peer = |node| self.peers.iter().find(|peer| peer.node == node);
         point.can_advance(|node| {
@@ -460,17 +470,17 @@ impl Leader {
         matches!(self.state.get(), EpochState::Serving | EpochState::Established)
     }
 
-    /// Ends the epoch, so that clients look for another leader.
+    /// Ends the epoch, so that clients look for a new leader.
     async fn resign(&self, reason: &str) {
         let epoch = self.leadership.epoch;
-        tracing::info!(partition = ?self.partition, %epoch, reason, "leads no more");
+        tracing::info!(partition = ?self.partition, %epoch, reason, "resigning as the partition's leader");
         if let Err(error) = self.partition.seal(epoch).await {
-            tracing::debug!(partition = ?self.partition, %epoch, %error, "the epoch is over already");
+            tracing::debug!(partition = ?self.partition, %epoch, %error, "the epoch has already ended");
         }
         self.enter(EpochState::Over);
     }
 
-    /// A follower answered, or not: notes since when it is silent.
+    /// Records whether a call got a response, and updates whether the follower counts as unresponsive.
     fn hear(&self, peer: &Peer, is_answered: bool) {
         if is_answered {
             peer.unanswered_since.set(None);
@@ -479,7 +489,7 @@ impl Leader {
         peer.is_silent.set(silence.is_some_and(|silence| silence >= self.leadership.silence));
     }
 
-    /// Whether enough replicas answer and can get from this one what they lack.
+    /// Returns whether enough replicas respond and can get their missing records from this leader.
     fn can_go_on(&self) -> bool {
         let can_follow = |node| {
             let peer = self.peers.iter().find(|peer| peer.node == node);

@@ -1,6 +1,6 @@
-//! How nodes agree: Raft groups, who leads which epoch of a partition, and how its records reach the other replicas.
+//! Consensus and replication: Raft groups, leader election for partitions, and the replication of records to followers.
 //!
-//! Nothing here knows a socket or a message of the wire protocol: the `shard` package carries bytes between the nodes.
+//! This crate does not use sockets or wire protocol messages. The `shard` package carries the bytes between nodes.
 
 #![forbid(unsafe_code)]
 

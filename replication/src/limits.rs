@@ -8,47 +8,49 @@ declare_limits! {
     /// All limits, in the order in which they are printed.
     list LISTED;
 
-    /// Longest command of a group: it is stored as one record, with its place in the log in front.
+    /// Maximum size of a Raft command. A command is stored as one record, prefixed with its position in the Raft log.
     pub const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX - 64, "bytes";
 
-    /// Largest snapshot of a group, with what describes it: a small file that is read as a whole.
+    /// Maximum size of a Raft snapshot, including its metadata. A snapshot is a small file that is read whole.
     pub const SNAPSHOT_BYTES_MAX: usize = SMALL_FILE_BYTES_MAX, "bytes";
 
-    /// Bytes of commands from which a message to another node takes no further entry.
+    /// A Raft message accepts no further entry once its commands total this many bytes.
     pub const SENT_ENTRIES_BYTES: usize = 1 << 20, "bytes";
 
-    /// Bytes of a snapshot in one message to another node: as many as of commands.
+    /// Maximum snapshot bytes in one Raft message. It equals the limit for commands.
     pub const SNAPSHOT_PIECE_BYTES: usize = SENT_ENTRIES_BYTES, "bytes";
 
-    /// Longest message to another node: almost a full message of commands, the longest command, and as much again for what
-    /// describes them.
+    /// Maximum size of a Raft message: an almost full message of commands plus the largest command, doubled to allow
+    /// for metadata.
     pub const MESSAGE_BYTES_MAX: usize = 2 * (SENT_ENTRIES_BYTES + COMMAND_BYTES_MAX), "bytes";
 
-    /// Length of the segments of the Raft log, and so what it takes on disk at least.
+    /// Segment size of the Raft log, and therefore its minimum size on disk.
     pub const RAFT_SEGMENT_BYTES: u64 = 4 << 20, "bytes";
 
-    /// By how much the Raft log grows, besides twice the length of what it must keep, before that is written again and the rest
-    /// given up: a few segments, so that idle groups are seldom written again.
+    /// Growth of the Raft log, beyond twice the size of its live data, after which the live data is rewritten and the
+    /// rest is discarded. It spans a few segments, so that idle Raft groups are rarely rewritten.
     pub const RAFT_LOG_GROWTH_BYTES: u64 = 4 * RAFT_SEGMENT_BYTES, "bytes";
 
-    /// Objects in the object store that the partitions of a group have together: half of a snapshot, 100 bytes each. 300 TB in segments of
-    /// 1 GiB; beyond that segments stay on the nodes.
+    /// Maximum number of objects in the object store for all partitions of a Raft group. At 100 bytes each, they fill
+    /// half of a snapshot. This is 300 TB in segments of 1 GiB; further segments stay on the nodes.
     pub const OBJECTS_MAX: usize = 300_000, "objects";
 
-    /// Nodes of a cluster. Each has 32 of the 1024 slots of ids.
+    /// Maximum number of nodes in a cluster. Each node owns 32 of the 1024 id slots.
     pub const MEMBERS_MAX: u16 = 32, "nodes";
 
-    /// Counters of a cluster: as many as one core of a single node has. With the longest names they take a quarter of a snapshot.
+    /// Maximum number of counters in a cluster, the same as on one core of a single node. With the longest names they
+    /// fill a quarter of a snapshot.
     pub const COUNTERS_MAX: usize = 65_536, "counters";
 
-    /// Nodes of a copyset, and nodes with a vote in a group: more votes slow agreement down.
+    /// Maximum number of nodes in a copyset, and of voters in a Raft group. More voters would slow down consensus.
     pub const COPYSET_NODES_MAX: usize = 7, "nodes";
 
-    /// Replicas of a partition. Seven survive the loss of three; each more slows every write down.
+    /// Maximum number of replicas of a partition. Seven survive the loss of three, and each additional replica slows
+    /// down every write.
     pub const REPLICAS_MAX: usize = 7, "replicas";
 
-    /// Quorum sets of an epoch. Replicas change only when there is one, so there are two; the others are room for several
-    /// coordinators that get in each other's way.
+    /// Maximum number of quorum sets in an epoch. A reassignment starts only when there is one set, which gives two.
+    /// The rest is headroom for competing coordinators.
     pub const QUORUM_SETS_MAX: usize = 4, "sets";
 }
 

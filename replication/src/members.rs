@@ -1,8 +1,8 @@
-//! The nodes of a cluster, and which of them keep which partitions: what group 0 agrees on besides the logs.
+//! Cluster membership and partition placement. The global Raft group replicates this state together with the catalog.
 //!
-//! Nodes are divided into copysets, each with a Raft group of its own that decides who leads the partitions in it. A partition
-//! belongs to one copyset for good; its replicas are on some of that copyset's nodes. A log without a place was there before the
-//! cluster: it is on the first node only, and in no copyset.
+//! Nodes are divided into copysets. Each copyset has its own Raft group, which elects the leaders of its partitions. A
+//! partition belongs to one copyset permanently, and its replicas are on some of that copyset's nodes. A log without a
+//! placement predates the cluster: it exists only on the first node and belongs to no copyset.
 
 mod recovery;
 
@@ -19,42 +19,44 @@ use crate::quorum::Quorum;
 use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_fields, encode_variants, read_tag};
 
-/// The newest level of what nodes agree on that this release knows. A release that adds a command or a field to the state of a group
-/// raises it, and uses neither before [`Members::level`] has come that far: older members would have to stop.
+/// The newest feature level of the replicated state that this release supports. A release that adds a command or a
+/// field to a Raft group's state raises this level. It must not use the addition until [`Members::level`] has reached
+/// the new level, because older members would have to stop.
 pub const FEATURE_LEVEL: u32 = 6;
 
-/// A node, as it described itself when it was started last.
+/// The description that a node gave of itself at its most recent start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeInfo {
-    /// For people.
+    /// A human-readable name.
     pub name: String,
-    /// What it shares a power supply or a switch with; empty if that is not known.
+    /// The failure domain of nodes that share a power supply or a switch. Empty if unknown.
     pub rack: String,
-    /// Where it listens for nodes.
+    /// The address on which the node listens for other nodes.
     pub address: String,
-    /// Where each of its cores listens for clients: host and port.
+    /// The host and port on which each of the node's cores listens for clients.
     pub shards: Vec<(String, u16)>,
-    /// The public key that it proves its identity with.
+    /// The public key that authenticates the node.
     pub key: [u8; 32],
-    /// The [`FEATURE_LEVEL`] of its release.
+    /// The [`FEATURE_LEVEL`] of the node's release.
     pub level: u32,
-    /// What it takes of others.
+    /// The limits on what the node accepts from other nodes.
     pub limits: NodeLimits,
-    /// Whether it has an object store.
+    /// Whether the node has an object store.
     pub has_store: bool,
 }
 
-/// What a node takes at most. It belongs to its release, and neighbouring releases may differ: all heed the smallest.
+/// The limits of a node's release. Consecutive releases may differ, so all nodes observe the smallest limits in the
+/// cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeLimits {
-    /// Bytes of a batch. A message has room for two.
+    /// Maximum size of a batch, in bytes. A message has room for two batches.
     pub batch_bytes: u32,
-    /// Partitions of a log.
+    /// Maximum number of partitions in a log.
     pub partitions: u32,
 }
 
 impl NodeLimits {
-    /// The smaller ones of both.
+    /// Returns the minimum of each limit in `self` and `other`.
     #[must_use]
     pub fn smallest(self, other: Self) -> Self {
         Self {
@@ -64,103 +66,105 @@ impl NodeLimits {
     }
 }
 
-/// What a node is in the cluster.
+/// The state of a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// It takes its part.
+    /// The node participates normally.
     Active,
-    /// It should lead nothing.
+    /// The node should not lead any partition.
     Draining,
 }
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its small number. That of a removed node is dealt again as late as possible, because ids carry it.
+    /// The node's member slot, a small number. Ids contain it, so the slot of a removed node is reused as late as
+    /// possible.
     pub slot: u16,
-    /// What it said of itself.
+    /// The description that the node gave of itself.
     pub info: NodeInfo,
-    /// What it is.
+    /// Whether the node is active or draining.
     pub state: MemberState,
 }
 
-/// Where the partitions of a log are.
+/// The placement of a log's partitions on nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// How many replicas must have a record before it is final.
+    /// The number of replicas that must have a record before it is committed.
     pub writes: u32,
-    /// The node that wrote the log alone before it had replicas.
+    /// The node that stored the log alone before it was replicated.
     pub origin: Option<NodeId>,
-    /// The partitions, by number.
+    /// The placement of each partition, indexed by partition number.
     pub partitions: Vec<PartitionPlace>,
 }
 
-/// Where a partition is.
+/// The placement of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionPlace {
-    /// The copyset that it belongs to.
+    /// The copyset that the partition belongs to.
     pub group: GroupId,
-    /// The nodes that have a replica; the first one should lead.
+    /// The nodes that have a replica, with the preferred leader first.
     pub order: Vec<NodeId>,
 }
 
-/// A change of [`Members`].
+/// A command that changes [`Members`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// A node joins, or was started again. It stays out if there are [`MEMBERS_MAX`], if it was removed: others count on it that
-    /// its records are gone, or if its release is too old to know what the others agree on or to take what they have.
+    /// Adds a node, or updates it after a restart. A new node is rejected if the cluster already has [`MEMBERS_MAX`]
+    /// members, or if it was removed earlier, because other nodes rely on its records being gone. A node is also
+    /// rejected if its release is too old for the cluster's feature level or limits.
     Join {
-        /// The node.
+        /// The node to send the request to.
         node: NodeId,
-        /// What it says of itself.
+        /// The description that the node gives of itself.
         info: NodeInfo,
     },
-    /// A node should lead nothing, or may lead again.
+    /// Starts or stops draining a node. A draining node should not lead any partition.
     Drain {
-        /// The node.
+        /// The node to send the request to.
         node: NodeId,
-        /// Whether it is to be drained.
+        /// `true` to drain the node, `false` to let it lead again.
         is_drained: bool,
     },
-    /// A node that keeps no partition is forgotten.
+    /// Removes a node from the cluster, provided that it has no replicas.
     Remove {
-        /// The node.
+        /// The node to send the request to.
         node: NodeId,
     },
-    /// The partitions of a log are here from now on.
+    /// Sets the placement of a log's partitions.
     Place {
         /// The log.
         log: LogId,
-        /// Where they are.
+        /// The new placement.
         place: Place,
     },
-    /// A log was deleted.
+    /// Removes the placement of a deleted log.
     Forget {
         /// The log.
         log: LogId,
     },
-    /// Nodes need this to join.
+    /// Sets the token that nodes need in order to join.
     Token {
         /// The token.
         token: String,
     },
-    /// No node has issued an id with its time or a later one.
+    /// Raises the high-water marks of ids. No node has issued an id with a timestamp at or after its mark.
     Ids {
-        /// Times of nodes, in milliseconds since 1970.
+        /// The mark of each node, in milliseconds since 1970.
         until: BTreeMap<NodeId, u64>,
     },
 }
 
-/// Why a node cannot be forgotten.
+/// The reason why a node cannot be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Irreplaceable {
-    /// No other node has the records of a log.
+    /// The node has the only replica of one of a log's partitions.
     OnlyReplica {
         /// The log.
         log: LogId,
     },
-    /// No other node is free to take over its replicas of a log.
+    /// No other node is available to take over the node's replicas of a log.
     TooFewNodes {
         /// The log.
         log: LogId,
@@ -176,7 +180,7 @@ impl fmt::Display for Irreplaceable {
             ),
             Self::TooFewNodes { log } => write!(
                 formatter,
-                "no other node can take over its replicas of log {log}: add a node first"
+                "no other node can take over this node's replicas of log {log}: add a node first"
             ),
         }
     }
@@ -184,25 +188,28 @@ impl fmt::Display for Irreplaceable {
 
 impl std::error::Error for Irreplaceable {}
 
-/// The state. The same on all nodes after the same commands.
+/// The membership and placement state. It is identical on all nodes that have applied the same commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     nodes: BTreeMap<NodeId, Member>,
-    /// The slot after the one that was dealt last.
+    /// The slot after the most recently allocated one.
     next_slot: u16,
     copysets: BTreeMap<GroupId, BTreeSet<NodeId>>,
-    /// Who begins the group of a copyset. Always the same node, or there would be two such groups.
+    /// The node that initializes each copyset's Raft group. It must always be the same node, or two such groups could
+    /// form.
     founders: BTreeMap<GroupId, NodeId>,
     places: BTreeMap<LogId, Place>,
     token: String,
     removed: BTreeSet<NodeId>,
-    /// By small number: no node that had it has issued an id with this time or a later one.
+    /// The high-water mark of ids for each member slot. No holder of the slot has issued an id with this timestamp or a
+    /// later one.
     ids_until: BTreeMap<u16, u64>,
-    /// Has the logs without a place.
+    /// The first node, which stores the logs that have no placement.
     first: Option<NodeId>,
-    /// The lowest level of all members, once they had it.
+    /// The highest feature level that all members have supported at the same time.
     level: u32,
-    /// The smallest of all members. A node with smaller ones may not be able to copy what there is.
+    /// The smallest limits among all members. A node with smaller limits might be unable to replicate the existing
+    /// data.
     limits: NodeLimits,
 }
 
@@ -271,11 +278,11 @@ impl Command {
 }
 
 impl Members {
-    /// Applies a command. One that does not fit changes nothing.
+    /// Applies an encoded command. A command that is invalid in the current state changes nothing.
     ///
     /// # Errors
-    /// If the bytes are no command that this release knows. Nothing has changed, and this node must not go on: the others have
-    /// applied it.
+    /// Fails if the bytes are not a command that this release supports. The state is then unchanged, and this node must
+    /// stop, because the other nodes have applied the command.
     pub fn apply(&mut self, command: &[u8]) -> Result<(), Malformed> {
         match decode(command)? {
             Command::Join { node, info } => self.join(node, info),
@@ -290,7 +297,7 @@ impl Members {
                 for (group, nodes) in &mut self.copysets {
                     nodes.remove(&node);
                     if nodes.is_empty() {
-                        self.founders.remove(group); // the next node begins it anew
+                        self.founders.remove(group); // The next node to join initializes a new group.
                     }
                 }
                 if self.first == Some(node) {
@@ -304,7 +311,7 @@ impl Members {
                         && !partition.order.is_empty()
                         && partition.order.iter().all(|node| self.nodes.contains_key(node))
                 };
-                // One that was found before the log got more partitions would lose these.
+                // Ignore a placement that was computed before the log grew, because it would drop the new partitions.
                 let present = self.places.get(&log).map_or(0, |place| place.partitions.len());
                 if place.partitions.len() >= present && place.partitions.iter().all(fits) {
                     for partition in &place.partitions {
@@ -353,13 +360,13 @@ impl Members {
         }
     }
 
-    /// Whether a node with this release can be a member.
+    /// Returns whether a node's feature level and limits allow it to be a member.
     #[must_use]
     pub fn fits(&self, info: &NodeInfo) -> bool {
         info.level >= self.level && info.limits.smallest(self.limits) == self.limits
     }
 
-    /// All members may have a newer release now.
+    /// Recomputes the cluster's feature level and limits, because all members may now run a newer release.
     fn follow_releases(&mut self) {
         let infos = || self.nodes.values().map(|member| &member.info);
         let lowest = infos().map(|info| info.level).min();
@@ -368,21 +375,21 @@ impl Members {
             infos().map(|info| info.limits).reduce(NodeLimits::smallest).unwrap_or_default();
     }
 
-    /// Puts a log that was just created where [`Place::encode`] says.
+    /// Sets the placement of a newly created log from the output of [`Place::encode`].
     ///
     /// # Errors
-    /// As [`Members::apply`].
+    /// Fails in the same cases as [`Members::apply`].
     pub fn put(&mut self, log: LogId, place: &[u8]) -> Result<(), Malformed> {
         self.apply(&Command::Place { log, place: decode(place)? }.encode())
     }
 
-    /// The member with this id.
+    /// Returns the member with this id.
     #[must_use]
     pub fn get(&self, node: NodeId) -> Option<&Member> {
         self.nodes.get(&node)
     }
 
-    /// The members, in order of slot.
+    /// Returns the members, sorted by slot.
     #[must_use]
     pub fn by_slot(&self) -> Vec<(NodeId, &Member)> {
         let mut members: Vec<_> = self.nodes.iter().map(|(node, it)| (*node, it)).collect();
@@ -390,73 +397,75 @@ impl Members {
         members
     }
 
-    /// The node that has the logs without a place: the first one, or the next after it was removed.
+    /// Returns the node that stores the logs without a placement: the first node to join, or its successor if it was
+    /// removed.
     #[must_use]
     pub const fn first(&self) -> Option<NodeId> {
         self.first
     }
 
-    /// Up to which [`FEATURE_LEVEL`] the members agree on things: all of them know it. It never falls.
+    /// Returns the cluster's [`FEATURE_LEVEL`], which all members support. It never decreases.
     #[must_use]
     pub const fn level(&self) -> u32 {
         self.level
     }
 
-    /// What all members take.
+    /// Returns the limits that all members support.
     #[must_use]
     pub const fn limits(&self) -> NodeLimits {
         self.limits
     }
 
-    /// Whether no node has joined yet.
+    /// Returns `true` if no node has joined yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// Nodes that were members and will never come back.
+    /// Returns the former members, which can never rejoin.
     #[must_use]
     pub fn removed(&self) -> &BTreeSet<NodeId> {
         &self.removed
     }
 
-    /// No node that had this small number has issued an id with this time, in milliseconds since 1970, or a later one. The next node
-    /// with that number, and so with the same slots of ids, begins there.
+    /// Returns the high-water mark of ids for a member slot, in milliseconds since 1970. No holder of the slot has
+    /// issued an id with this timestamp or a later one. The next holder inherits the same id slots and starts at this
+    /// mark.
     #[must_use]
     pub fn ids_until(&self, slot: u16) -> u64 {
         self.ids_until.get(&slot).copied().unwrap_or_default()
     }
 
-    /// What a node needs to join.
+    /// Returns the token that a node needs in order to join.
     #[must_use]
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// The copysets and their nodes.
+    /// Returns the copysets and their nodes.
     pub fn copysets(&self) -> impl Iterator<Item = (GroupId, &BTreeSet<NodeId>)> {
         self.copysets.iter().map(|(group, nodes)| (*group, nodes))
     }
 
-    /// Whether this node begins the group of a copyset.
+    /// Returns whether `node` is the one that initializes a copyset's Raft group.
     #[must_use]
     pub fn founds(&self, node: NodeId, group: GroupId) -> bool {
         self.founders.get(&group) == Some(&node)
     }
 
-    /// Where a log is; `None` if it is on the first node only.
+    /// Returns the placement of a log, or `None` if the log exists only on the first node.
     #[must_use]
     pub fn place(&self, log: LogId) -> Option<&Place> {
         self.places.get(&log)
     }
 
-    /// Where a partition is; `None` if it is on the first node only.
+    /// Returns the placement of a partition, or `None` if the partition exists only on the first node.
     #[must_use]
     pub fn partition(&self, key: PartitionKey) -> Option<&PartitionPlace> {
         self.place(key.log)?.partitions.get(key.partition.get() as usize)
     }
 
-    /// Whether a node has a replica of a partition, or all of it.
+    /// Returns whether a node stores a replica or the only copy of a partition.
     #[must_use]
     pub fn keeps(&self, node: NodeId, key: PartitionKey) -> bool {
         match self.partition(key) {
@@ -470,7 +479,7 @@ impl Members {
         partitions.any(|partition| partition.order.contains(&node))
     }
 
-    /// How the partitions of a copyset should be replicated.
+    /// Returns the desired replication of each partition in a copyset.
     #[must_use]
     pub fn wanted(&self, group: GroupId) -> BTreeMap<PartitionKey, Wanted> {
         let mut wanted = BTreeMap::new();
@@ -485,12 +494,12 @@ impl Members {
         wanted
     }
 
-    /// A place for a log: `replicas` nodes for each of its partitions, of which `writes` must have a record. What the log has now
-    /// stays where it is, and gets more replicas or more partitions. Drained and `unavailable` nodes get a replica only if the others
-    /// are too few.
+    /// Computes a placement for a log, with `replicas` nodes per partition and a write quorum of `writes`. Existing
+    /// replicas stay where they are, and replicas or partitions are added as needed. Drained and `unavailable` nodes
+    /// get a replica only if there are too few other nodes.
     ///
     /// # Errors
-    /// How many nodes there are, if they are too few.
+    /// Returns the number of nodes if there are too few.
     pub fn find_place(
         &self,
         log: Option<LogId>,
@@ -501,11 +510,11 @@ impl Members {
         placement::find(self, log, partitions, (replicas, writes), unavailable)
     }
 
-    /// What to agree on, all at once, to forget a node that will not come back: others take its replicas over. The caller makes sure
-    /// that no log without a place is lost with it.
+    /// Returns the commands that remove a permanently lost node and reassign its replicas. They must be committed
+    /// atomically. The caller must make sure that no log without a placement is lost with the node.
     ///
     /// # Errors
-    /// Why it has to stay.
+    /// Returns `Irreplaceable` if the node's replicas cannot be reassigned.
     pub fn replace(&self, node: NodeId) -> Result<Vec<Command>, Irreplaceable> {
         let mut commands = Vec::new();
         for (log, place) in &self.places {
@@ -524,7 +533,7 @@ impl Members {
         Ok(commands)
     }
 
-    /// All places.
+    /// Returns the placements of all logs.
     pub(crate) fn places(&self) -> impl Iterator<Item = &Place> {
         self.places.values()
     }
@@ -545,13 +554,13 @@ impl Members {
 }
 
 impl Place {
-    /// What goes through group 0 with the creation of the log.
+    /// Encodes the placement for the global Raft group's command that creates the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Returns how many replicas each partition has.
+    /// Returns the number of replicas of each partition.
     #[must_use]
     pub fn replicas(&self) -> u32 {
         let replicas = self.partitions.first().map_or(1, |partition| partition.order.len());
@@ -564,7 +573,7 @@ impl Place {
         Wanted {
             quorum: Quorum { replicas, writes: self.writes as usize },
             order: partition.order.clone(),
-            // Partitions that the log got later may be elsewhere, and were never alone.
+            // Partitions that were added later may be on other nodes, and were replicated from the start.
             origin: self.origin.filter(|origin| partition.order.contains(origin)),
         }
     }

@@ -1,9 +1,10 @@
-//! Which nodes form a copyset, which of them keep a partition, and which vote.
+//! Assigns nodes to copysets and replicas to nodes, and chooses the Raft voters.
 //!
-//! Nodes that fail together lose what only they have. If every partition had a set of nodes of its own, almost any few nodes
-//! would be all that some partition has ([Copysets](https://www.usenix.org/conference/atc13/technical-sessions/presentation/cidon),
-//! 2013). So a partition is on neighbours in the ring of a copyset: `n` nodes have `n` such sets, whatever the number of partitions,
-//! and each node shares partitions with a few others that can restore it.
+//! Data is lost when all nodes that store it fail together. If each partition had an arbitrary replica set, almost any
+//! small set of nodes would hold all replicas of some partition
+//! ([Copysets](https://www.usenix.org/conference/atc13/technical-sessions/presentation/cidon), 2013). A partition is
+//! therefore placed on adjacent nodes in the ring of a copyset. Then `n` nodes form only `n` replica sets, regardless
+//! of the number of partitions, and each node shares partitions with a few others that can restore it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +14,14 @@ use crate::ids::{GroupId, NodeId};
 use crate::limits::COPYSET_NODES_MAX;
 use crate::members::{Member, MemberState, Members, PartitionPlace, Place};
 
-/// Nodes that a further copyset begins with: as many as the usual number of replicas.
+/// Initial number of nodes in an additional copyset. It equals the usual number of replicas.
 const COPYSET_NODES_MIN: usize = 3;
 
-/// Puts a new node into a copyset: the smallest one, or a new one that it shares with nodes which are in few.
+/// Adds a new node to the smallest copyset. If all are full, creates a copyset of the new node and the nodes that are
+/// in the fewest copysets.
 ///
-/// All nodes do this for themselves and must come to the same result, also if their releases differ: it cannot be changed
-/// without a new command.
+/// Every node runs this function and must get the same result, even on a different release. Changing the algorithm
+/// requires a new command.
 pub(crate) fn admit(
     node: NodeId,
     members: &BTreeMap<NodeId, Member>,
@@ -66,7 +68,7 @@ pub(crate) fn find(
         if let [_, others @ ..] = &mut place.order[..]
             && !others.is_empty()
         {
-            // If its first node fails, each of the others takes over as many partitions.
+            // Rotate the followers, so that a failed leader's partitions are spread evenly over the other nodes.
             others.rotate_left(number / ring.preferred.len() % others.len());
         }
         places.push(place);
@@ -74,7 +76,7 @@ pub(crate) fn find(
     Ok(Place { writes, origin, partitions: places })
 }
 
-/// Where the partitions of a log are once `node` is gone for good, if others can take its place everywhere.
+/// Returns a log's placement without `node`, or `None` if other nodes cannot take over all of its replicas.
 pub(crate) fn replace(members: &Members, place: &Place, node: NodeId) -> Option<Place> {
     let mut ring = Ring::new(members, &[node].into());
     ring.preferred.retain(|other| *other != node);
@@ -88,12 +90,12 @@ pub(crate) fn replace(members: &Members, place: &Place, node: NodeId) -> Option<
     Some(place)
 }
 
-/// The nodes that may get replicas, by slot.
+/// The nodes that may receive replicas, in slot order.
 struct Ring {
     /// The nodes that are neither drained nor unavailable; all nodes if there is no such node.
     preferred: Vec<NodeId>,
-    /// The other nodes, drained ones first. They get a replica only if a partition would have too few without them: a log that is
-    /// created during maintenance must be as safe afterwards as any other.
+    /// The remaining nodes, drained ones first. They get a replica only if a partition would otherwise have too few. A
+    /// log that is created during maintenance must be as safe afterwards as any other log.
     spare: Vec<NodeId>,
 }
 
@@ -113,8 +115,8 @@ impl Ring {
     }
 }
 
-/// How many partitions of a log each node should lead. Every log begins with another node, so that logs with one partition are
-/// spread too.
+/// The number of a log's partitions that each node is the preferred leader of. Each log starts at a different node, so
+/// that single-partition logs are spread too.
 struct Leads(Vec<(NodeId, usize)>);
 
 impl Leads {
@@ -126,7 +128,7 @@ impl Leads {
         Self(leads)
     }
 
-    /// A place for the next partition: with the node that should lead it, and with `origin`, which has its records.
+    /// Returns the initial placement of the next partition: its preferred leader, plus `origin`, which has its records.
     fn next(&mut self, members: &Members, origin: Option<NodeId>) -> Result<PartitionPlace, usize> {
         let copyset_of = |node| {
             let has_both = |(_, nodes): &(GroupId, &BTreeSet<NodeId>)| {
@@ -144,11 +146,12 @@ impl Leads {
     }
 }
 
-/// Gives a partition more replicas, or fewer. The first ones stay, so that records move only to new ones. These are on the next
-/// nodes of the copyset in the ring, in other racks as far as there are some. Other nodes help out if the copyset is too small.
+/// Adds or removes replicas until a partition has `replicas` of them. The first replicas stay, so that records are
+/// copied only to new ones. New replicas go to the copyset's next nodes in the ring, in different racks where possible.
+/// Nodes outside the copyset are used if it is too small.
 ///
 /// # Errors
-/// How many nodes there are, if they are too few.
+/// Returns the number of nodes if there are too few.
 fn fill(
     members: &Members,
     Ring { preferred: ring, spare }: &Ring,
@@ -174,8 +177,8 @@ fn fill(
     Ok(())
 }
 
-/// Returns the replica count of internal logs in a cluster of this size. Every client depends on them, so they survive the loss
-/// of two nodes as soon as group 0 does.
+/// Returns the replica count of internal logs in a cluster of this size. Every client depends on these logs, so they
+/// survive the loss of two nodes whenever the global Raft group does.
 #[must_use]
 pub const fn internal_replicas(nodes: usize) -> u32 {
     match nodes {
@@ -186,7 +189,8 @@ pub const fn internal_replicas(nodes: usize) -> u32 {
     }
 }
 
-/// The place of an internal log once `node` is removed, if the remaining cluster wants fewer replicas than the log has.
+/// Returns the placement of an internal log after `node` is removed, if the smaller cluster needs fewer replicas than
+/// the log has.
 #[must_use]
 pub fn shrink_internal(members: &Members, log: LogId, node: NodeId) -> Option<Place> {
     let replicas = internal_replicas(members.by_slot().len().saturating_sub(1));
@@ -198,15 +202,15 @@ pub fn shrink_internal(members: &Members, log: LogId, node: NodeId) -> Option<Pl
     Some(Place { writes: replicas / 2 + 1, ..place })
 }
 
-/// The nodes that should vote in group 0.
+/// Returns the nodes that should vote in the global Raft group.
 #[must_use]
 pub fn voters(members: &Members) -> BTreeSet<NodeId> {
     voters_of(members, &members.by_slot().iter().map(|(node, _)| *node).collect())
 }
 
-/// The nodes that should vote in a group of these: 1, 3, 5 or 7, in as many racks as possible, and otherwise the first by slot, so
-/// that a new member changes little. A node that has not said yet where it is gets no vote: if those that know it were lost, it could
-/// not be asked.
+/// Chooses 1, 3, 5 or 7 voters for a Raft group of `nodes`. It covers as many racks as possible and otherwise prefers
+/// low slots, so that a new member changes little. A node that has not published its address gets no vote, because it
+/// would be unreachable if the nodes that know the address were lost.
 #[must_use]
 pub fn voters_of(members: &Members, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let mut racks = BTreeMap::<&str, usize>::new();

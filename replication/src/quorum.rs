@@ -1,33 +1,33 @@
-//! How many replicas have to have a record before it is final.
+//! Write quorums and the commit point that follows from them.
 
 use pyralog_log::ids::Offset;
 
 use crate::ids::NodeId;
 
-/// Replicas, and how many of them must have a record before it is final.
+/// A quorum set: the replicas, and the number of them that must have a record before it is committed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Quorum {
-    /// The replicas, ascending.
+    /// The replicas, in ascending order.
     pub replicas: Vec<NodeId>,
-    /// The write quorum: so many of them, whichever they are.
+    /// The size of a write quorum. Any subset of this many replicas is one.
     pub writes: usize,
 }
 
 impl Quorum {
-    /// Whether those for which `has` is true make a write quorum.
+    /// Returns whether the replicas that satisfy `has` form a write quorum.
     #[must_use]
     pub fn is_met(&self, has: impl Fn(NodeId) -> bool) -> bool {
         self.replicas.iter().filter(|node| has(**node)).count() >= self.writes
     }
 
-    /// Whether every write quorum has one of those for which `has` is true: when they have sealed an epoch, nothing more becomes
-    /// final in it, and one of them has every record that did.
+    /// Returns whether the replicas that satisfy `has` intersect every write quorum. Once such replicas have sealed an
+    /// epoch, nothing more can be committed in it, and one of them has every committed record.
     #[must_use]
     pub fn is_sealed(&self, has: impl Fn(NodeId) -> bool) -> bool {
         !self.is_met(|node| !has(node))
     }
 
-    /// The offset below which a write quorum has every record, by how far each replica has come.
+    /// Returns the offset below which a write quorum has every record, given the offset that each replica has reached.
     #[must_use]
     pub fn reached(&self, position_of: impl Fn(NodeId) -> Offset) -> Offset {
         let positions = self.replicas.iter().map(|node| position_of(*node));
@@ -36,48 +36,51 @@ impl Quorum {
     }
 }
 
-/// How far a replica has come.
+/// The replication progress of one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Every record below it has reached the level that counts.
+    /// Every record below this offset has reached the required durability level.
     pub reached: Offset,
-    /// It takes all that comes, and is behind by no more than what is on its way.
+    /// Whether the replica accepts all new records and lags only by the records in flight.
     pub keeps_up: bool,
 }
 
-/// The commit point of an epoch, as its leader finds it. It never goes back.
+/// The commit point of an epoch, as computed by its leader. It never decreases.
 ///
-/// An epoch has more than one quorum after a change of the replicas, until a quorum of the new ones has what the old ones had.
-/// That may take hours, so each of them counts until then: the coordinator asks replicas of all for the next leader.
+/// After the replica set changes, an epoch has several quorum sets until a quorum of the new replicas has caught up
+/// with the old ones. That may take hours, so until then any of the sets can commit records. The coordinator therefore
+/// consults all sets when it elects the next leader.
 #[derive(Debug)]
 pub struct CommitPoint {
-    /// The newest last.
+    /// The quorum sets, with the newest last.
     quorums: Vec<Quorum>,
     began: Offset,
     committed: Offset,
 }
 
 impl CommitPoint {
-    /// Of an epoch that begins at `began`, where its leader's log ended.
+    /// Creates the commit point of an epoch that starts at `began`, the leader's log end offset at that time.
     ///
     /// # Panics
-    /// Without a quorum.
+    /// Panics if `quorums` is empty.
     #[must_use]
     pub fn new(quorums: Vec<Quorum>, began: Offset) -> Self {
         assert!(!quorums.is_empty(), "an epoch has a quorum");
         Self { quorums, began, committed: Offset::ZERO }
     }
 
-    /// Moves it as far as the replicas have come. Nothing is final before a quorum has all that the leader began with: a replica
-    /// with records of a later epoch than theirs could still become the next leader.
+    /// Advances the commit point according to the progress of the replicas, and returns it. Nothing is committed until
+    /// a quorum has all of the leader's initial records. Before that, a replica with records from a later epoch than
+    /// theirs could still become the next leader.
     ///
     /// # Panics
-    /// Never: there is a quorum from the start.
+    /// Never panics, because there is always at least one quorum set.
     pub fn advance(&mut self, progress_of: impl Fn(NodeId) -> Progress) -> Offset {
         let reached = |quorum: &Quorum| quorum.reached(|node| progress_of(node).reached);
         let (newest, before) = self.quorums.split_last().expect("an epoch has a quorum");
         let by_newest = reached(newest);
-        // While the new replicas are about to catch up, the commit point waits for them: under load they would never reach it.
+        // When the new replicas have almost caught up, the commit point waits for them. Otherwise they would never
+        // reach it under load.
         let waits = newest.is_met(|node| progress_of(node).keeps_up);
         let by_any = before.iter().filter(|_| !waits).map(reached).fold(by_newest, Offset::max);
         if by_any >= self.began {
@@ -89,31 +92,32 @@ impl CommitPoint {
         self.committed
     }
 
-    /// Every record below it is final.
+    /// Returns the offset below which every record is committed.
     #[must_use]
     pub const fn committed(&self) -> Offset {
         self.committed
     }
 
-    /// Offset after the last record that the leader began with.
+    /// Returns the offset after the last record that the leader had when the epoch started.
     #[must_use]
     pub const fn began(&self) -> Offset {
         self.began
     }
 
-    /// Whether everything that the leader began with is final.
+    /// Returns whether all records that the leader had when the epoch started are committed.
     #[must_use]
     pub fn covers_start(&self) -> bool {
         self.committed >= self.began
     }
 
-    /// Whether a quorum of the newest replicas has everything that is final: the earlier ones are not needed any more.
+    /// Returns whether a quorum of the newest replica set has every committed record, so that the earlier sets are no
+    /// longer needed.
     #[must_use]
     pub fn is_established(&self) -> bool {
         self.quorums.len() == 1 && self.covers_start()
     }
 
-    /// Whether those for which `is_heard` is true are enough for records to become final.
+    /// Returns whether the replicas that satisfy `is_heard` are enough to commit records.
     #[must_use]
     pub fn can_advance(&self, is_heard: impl Fn(NodeId) -> bool) -> bool {
         self.quorums.iter().any(|quorum| quorum.is_met(&is_heard))
@@ -146,7 +150,8 @@ mod tests {
         }
     }
 
-    /// Moves the commit point by how far nodes 1, 2, … have come; those above `lagging` keep up.
+    /// Advances the commit point, given the offsets that nodes 1 to 4 have reached. Nodes with an id above `lagging`
+    /// keep up.
     fn advance(point: &mut CommitPoint, reached: [u64; 4], lagging: u64) -> u64 {
         let progress = |node: NodeId| {
             let reached = reached[usize::try_from(node.get() - 1).unwrap()];

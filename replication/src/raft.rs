@@ -1,4 +1,4 @@
-//! Consensus: [openraft](https://docs.rs/openraft) on the cores of a node.
+//! Raft consensus, implemented by running [openraft](https://docs.rs/openraft) on a node's cores.
 
 pub(crate) mod encoding;
 mod error;

@@ -1,4 +1,4 @@
-//! Raft groups on both bodies of the runtime: real cores, files and sockets, and the simulated world.
+//! Tests Raft groups on both runtime backends: with real cores, files and sockets, and in the simulator.
 
 #[cfg(test)]
 #[path = "raft/cores.rs"]

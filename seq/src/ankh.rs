@@ -1,15 +1,16 @@
-//! The Ankh ring: which members a key belongs to, as a pure function of key and members.
+//! The Ankh ring: consistent hashing that maps a key to members, as a pure function of the key and the member set.
 //!
-//! Each member has points on a circle of 2^64 places, [`POINTS_PER_WEIGHT`] for each unit of its weight; a key belongs to the
-//! members whose points follow its own place. A member that joins takes over what precedes its points and nothing else
-//! moves; one that leaves gives up its own. So of N members one that comes or goes moves about 1/N of the keys. With 160
-//! points the shares of equal members deviate from their mean by about 8 percent (the square root of 1/160).
+//! Each member has [`POINTS_PER_WEIGHT`] points per unit of weight on a circle of 2^64 positions. A key belongs to the
+//! members whose points follow the key's position. A joining member takes over only the ranges that precede its points,
+//! and a leaving member gives up only its own. With N members, adding or removing one therefore moves about 1/N of the
+//! keys. With 160 points, the shares of equal members deviate from the mean by about 8 percent (the square root of
+//! 1/160).
 //!
-//! Everybody who knows the same members finds the same ones, in every process and release: the hash, its seeds and the bytes
-//! that are hashed are part of the contract, pinned by a test. The order in which the members are given is not.
+//! The same member set gives the same mapping in every process and release. The hash, its seeds and the hashed bytes
+//! are part of the contract, and a test pins them. The order of the members does not matter.
 //!
-//! The alternative, rendezvous hashing, needs no points and looks at every member for every key; a ring looks at as many as
-//! are asked for. Source: Karger et al., "Consistent Hashing and Random Trees", 1997.
+//! The alternative, rendezvous hashing, needs no points but examines every member for every key. A ring examines only
+//! as many members as are requested. Source: Karger et al., "Consistent Hashing and Random Trees", 1997.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,47 +19,48 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::limits::RING_WEIGHT_MAX;
 
-/// Points of a member of weight one.
+/// The number of points on the ring for a member of weight one.
 pub const POINTS_PER_WEIGHT: u32 = 160;
-/// Seed of the places of points: `AnkhRing` in ASCII.
+/// The hash seed for the positions of points: `AnkhRing` in ASCII.
 const POINT_SEED: u64 = 0x416e_6b68_5269_6e67;
-/// Seed of the places of keys. Another one, so that no key can be made to fall on a point.
+/// The hash seed for the positions of keys. It differs from `POINT_SEED`, so that a key cannot be crafted to land on a
+/// point.
 const KEY_SEED: u64 = 0x416e_6b68_4b65_7973;
 
-/// One of those to whom keys can belong.
+/// A member of the ring, which can own keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Tells it from all others, for as long as it is meant to keep its keys.
+    /// A unique id. It must stay the same for as long as the member should keep its keys.
     pub id: u64,
-    /// What it shares its fate with: copies go to different racks while there are any. `None` is a rack of its own.
+    /// The member's failure domain. Copies go to different racks where possible. `None` counts as a separate rack.
     pub rack: Option<String>,
-    /// Its share of the keys in relation to the others. Zero: none, as when it is being drained.
+    /// The member's relative share of the keys. A member with weight zero, such as a draining one, owns no keys.
     pub weight: u32,
 }
 
 impl Member {
-    /// A member of weight one in a rack of its own.
+    /// Creates a member with weight one and no rack.
     #[must_use]
     pub const fn new(id: u64) -> Self {
         Self { id, rack: None, weight: 1 }
     }
 }
 
-/// Why there is no ring.
+/// The reason why a ring cannot be built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RingError {
-    /// Two members have this id.
+    /// Two members have the same id.
     Twice {
-        /// The id.
+        /// The duplicate id.
         id: u64,
     },
     /// The weights add up to more than [`RING_WEIGHT_MAX`].
     TooHeavy {
-        /// What they add up to.
+        /// The sum of the weights.
         weight: u64,
     },
-    /// There is no member, or none with a weight.
+    /// No member has a nonzero weight.
     Empty,
 }
 
@@ -69,30 +71,32 @@ impl fmt::Display for RingError {
             Self::TooHeavy { weight } => {
                 write!(
                     f,
-                    "the weights of the ring are {weight} together, at most {RING_WEIGHT_MAX}"
+                    "the total weight of the ring is {weight}, but the limit is {RING_WEIGHT_MAX}"
                 )
             }
-            Self::Empty => f.write_str("the ring has no member with a weight"),
+            Self::Empty => f.write_str("the ring has no member with a nonzero weight"),
         }
     }
 }
 
 impl std::error::Error for RingError {}
 
-/// A prepared ring. Invariant: there is a point, and points are sorted by place, then by id of the member.
+/// A consistent hash ring. Invariant: it has at least one point, and the points are sorted by position, then by member
+/// id.
 #[derive(Clone, Debug)]
 pub struct AnkhRing {
-    /// Place, and index of the member.
+    /// The position of each point and the index of its member.
     points: Vec<(u64, u32)>,
-    /// Those with a weight, sorted by id: id, and the index of the first one in the same rack.
+    /// The members with a nonzero weight, sorted by id. Each entry has the id and the index of the first member in the
+    /// same rack.
     members: Vec<(u64, u32)>,
 }
 
 impl AnkhRing {
-    /// The ring of these members, in whichever order they come.
+    /// Builds the ring of these members. Their order does not matter.
     ///
     /// # Errors
-    /// If two have one id, if their weights are more than [`RING_WEIGHT_MAX`] together, or if none has any.
+    /// Fails if two members have the same id, or if the total weight is zero or exceeds [`RING_WEIGHT_MAX`].
     pub fn new(members: &[Member]) -> Result<Self, RingError> {
         let mut sorted: Vec<_> = members.iter().collect();
         sorted.sort_by_key(|member| member.id);
@@ -122,10 +126,11 @@ impl AnkhRing {
         Ok(Self { points, members })
     }
 
-    /// The ids of the `copies` members to whom `key` belongs, all distinct, its owner first; fewer if there are not so many.
+    /// Returns the ids of the `copies` distinct members that `key` belongs to, with its owner first. Returns fewer if
+    /// the ring has too few members.
     ///
-    /// No rack has two of them while another has none, and so on for the third: within that, they are those whose points
-    /// follow the key's place.
+    /// Every rack gets one copy before any rack gets a second, and so on. Subject to that rule, members are chosen in
+    /// ring order after the key's position.
     #[must_use]
     pub fn locate(&self, key: &[u8], copies: usize) -> Vec<u64> {
         let place = xxh3_64_with_seed(key, KEY_SEED);
@@ -135,7 +140,7 @@ impl AnkhRing {
         let mut seen = vec![false; self.members.len()];
         let mut in_rack = vec![0_u32; self.members.len()];
         let mut racks = 0;
-        // How many of its rack come before a member, and its id.
+        // Each entry has the number of earlier members from the same rack, and the member's id.
         let mut found: Vec<(u32, u64)> = Vec::with_capacity(copies);
         for (_, index) in coming.iter().chain(passed) {
             if racks == copies || found.len() == self.members.len() {
@@ -156,7 +161,7 @@ impl AnkhRing {
     }
 }
 
-/// Where a point of a member lies: part of the contract.
+/// Returns the position of a member's point on the ring. This function is part of the contract and must not change.
 fn place_of_point(member: u64, number: u32) -> u64 {
     let mut bytes = [0; 12];
     bytes[..8].copy_from_slice(&member.to_le_bytes());

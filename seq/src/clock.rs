@@ -1,23 +1,24 @@
-//! A wall clock that is followed only as far as it can be believed.
+//! The clock for ids, which follows the wall clock only while the wall clock is plausible.
 //!
-//! The time in an id never guards its uniqueness: the ticks of a slot rise whatever the clock does ([`crate::minter`]). It is
-//! there for people and for order across slots. Two things it must not do: run backwards, and run so far ahead that a
-//! mistaken clock uses up years of ids. So each reading is compared with the one before plus what the monotonic clock
-//! says has passed since, and a clock that strays too far is no longer followed:
+//! The uniqueness of ids never depends on their timestamp, because a slot's ticks increase whatever the clock does
+//! ([`crate::minter`]). The timestamp is for humans and for ordering across slots. It must not run backwards, and a
+//! wrong clock must not push it so far ahead that years of ids are used up. Each reading is therefore compared with the
+//! previous one plus the elapsed monotonic time, and a wall clock that deviates too much is no longer followed:
 //!
-//! | wall clock against what is expected | reading | state |
+//! | wall clock compared with the expected time | reading | state |
 //! |---|---|---|
-//! | more than [`BACK_MS_MAX`] behind | the monotonic clock at half its pace | [`Regressed`](State::Regressed) |
-//! | behind | stays until the wall clock has caught up | [`Steady`](State::Steady) |
-//! | ahead | the wall clock | [`Steady`](State::Steady) |
-//! | more than [`LEAP_MS_MAX`] ahead | the monotonic clock | [`Leapt`](State::Leapt) |
+//! | more than [`BACK_MS_MAX`] behind | follows the monotonic clock at half speed | [`Regressed`](State::Regressed) |
+//! | behind | holds until the wall clock has caught up | [`Steady`](State::Steady) |
+//! | ahead | follows the wall clock | [`Steady`](State::Steady) |
+//! | more than [`LEAP_MS_MAX`] ahead | follows the monotonic clock | [`Leapt`](State::Leapt) |
 //!
-//! Nobody can tell whether the clock is wrong now or was wrong before. At half its pace the reading does not stand still, and
-//! a wall clock that was put right meets it again; if it is the wall clock that is wrong, then it is expected, once mended,
-//! where the monotonic clock says. A leap is not approached: it is the one mistake that cannot be taken back.
+//! After a backward step it is impossible to know whether the wall clock is wrong now or was wrong before. At half
+//! speed the reading keeps advancing, and a wall clock that was just corrected eventually catches up with it. If the
+//! wall clock is wrong now, it is expected to return to the time that the monotonic clock predicts. The reading never
+//! moves toward a forward leap, because that mistake could not be undone.
 //!
-//! Ids are issued whatever the state. To refuse them would protect nothing: they are unique in any case, and a server whose clock
-//! was ahead and has been set right would refuse for hours.
+//! Ids are issued in every state. Rejecting requests would protect nothing, because ids are unique regardless. It would
+//! also block a server for hours after its fast clock was corrected.
 
 use std::fmt;
 use std::time::Duration;
@@ -26,30 +27,30 @@ use pyralog_runtime::time::Monotonic;
 
 use crate::scarab::{EPOCH_UNIX_MS, EXHAUSTED_UNIX_MS, TIME_MS_END};
 
-/// How far a wall clock may step back and still be followed: what a time daemon corrects at once, and the most that a slot
-/// may run ahead of its clock.
+/// The largest backward step of the wall clock that is still followed, in milliseconds. It covers what a time daemon
+/// corrects in one step, and equals the maximum lead of a slot over its clock.
 pub const BACK_MS_MAX: u64 = 5_000;
-/// How far a wall clock may step forward and still be followed: an hour, so that a zone set wrong by one passes; at worst
-/// a burnt hour in the seventy years that ids last.
+/// The largest forward step of the wall clock that is still followed, in milliseconds. One hour tolerates a time zone
+/// that is off by one. At worst this wastes one hour of the seventy years that ids last.
 pub const LEAP_MS_MAX: u64 = 3_600_000;
-/// How long a server may have been down without being asked whether its clock is right: 30 days.
+/// The longest downtime after which the wall clock is trusted without an operator's confirmation: 30 days.
 pub const DOWN_MS_MAX: u64 = 30 * 24 * 3_600_000;
-/// A regressed clock is followed at one part in so many of the pace of the monotonic one.
+/// While the wall clock has regressed, readings advance at the speed of the monotonic clock divided by this number.
 const REGRESSED_PACE: u64 = 2;
 
-/// Whether the clock is followed.
+/// Whether readings follow the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It is.
+    /// Readings follow the wall clock.
     Steady,
-    /// No: it shows less than it has shown.
+    /// The wall clock has stepped back too far and is not followed.
     Regressed {
-        /// By how many milliseconds.
+        /// The size of the deviation, in milliseconds.
         by_ms: u64,
     },
-    /// No: it shows more than can have passed.
+    /// The wall clock has jumped too far ahead and is not followed.
     Leapt {
-        /// By how many milliseconds.
+        /// The size of the deviation, in milliseconds.
         by_ms: u64,
     },
 }
@@ -64,29 +65,29 @@ impl fmt::Display for State {
     }
 }
 
-/// What time it is for ids.
+/// A reading of the clock for ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reading {
-    /// Milliseconds since the Scarab epoch. Never less than in an earlier reading.
+    /// Milliseconds since the Scarab epoch. The value never decreases from one reading to the next.
     pub time_ms: u64,
-    /// Whether the clock was followed.
+    /// Whether this reading followed the wall clock.
     pub state: State,
 }
 
-/// What is known of a clock that shows a time long after the last one on record.
+/// Whether to trust a wall clock that is far ahead of the last recorded time at startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Trust {
-    /// Nothing: it is not followed.
+    /// Such a clock is not followed.
     #[default]
     Bounded,
-    /// It is right: an operator says so, or there is nothing on record to compare it with.
+    /// The clock is trusted, because an operator has confirmed it or there is no recorded time to compare it with.
     Vouched,
 }
 
-/// The clock shows a time for which there are no ids, so it was never set.
+/// The error for a wall clock outside the time range of ids, which means that it was never set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockUnset {
-    /// What it shows.
+    /// The wall clock time, in milliseconds since 1970.
     pub wall_unix_ms: u64,
 }
 
@@ -94,8 +95,8 @@ impl fmt::Display for ClockUnset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the clock shows {} ms since 1970, and ids exist from {EPOCH_UNIX_MS} (2025-01-01) to \
-             {EXHAUSTED_UNIX_MS} (2094-09-07): set the clock",
+            "the system clock shows {} ms since 1970, but ids only cover {EPOCH_UNIX_MS} \
+             (2025-01-01) to {EXHAUSTED_UNIX_MS} (2094-09-07): set the clock",
             self.wall_unix_ms
         )
     }
@@ -103,22 +104,25 @@ impl fmt::Display for ClockUnset {
 
 impl std::error::Error for ClockUnset {}
 
-/// Reads a clock as far as it can be believed. Invariant: readings never run backwards, and none is below the floor.
+/// A clock that follows the wall clock only while it is plausible. Invariant: readings never decrease and are never
+/// below the floor.
 #[derive(Clone, Debug)]
 pub struct Discipline {
     /// The last reading.
     last_ms: u64,
-    /// A reading from which the monotonic clock counts on: the last steady one, or one after a leap.
+    /// The reading from which elapsed monotonic time is counted: the last steady reading, or one taken after a leap.
     anchor: (u64, Monotonic),
 }
 
 impl Discipline {
-    /// Begins to read at a start, when ids with times below `floor_ms` (since the Scarab epoch) may have been dealt.
+    /// Creates the clock at startup. Ids with timestamps below `floor_ms` (since the Scarab epoch) may already have
+    /// been issued.
     ///
-    /// A clock that shows more than [`DOWN_MS_MAX`] after the floor has leapt, unless the operator vouches for it.
+    /// A wall clock that is more than [`DOWN_MS_MAX`] past the floor counts as a leap, unless the operator has
+    /// confirmed it.
     ///
     /// # Errors
-    /// If the clock was never set.
+    /// Returns `ClockUnset` if the wall clock was never set.
     pub fn start(
         floor_ms: u64,
         trust: Trust,
@@ -135,13 +139,13 @@ impl Discipline {
         Ok(Self { last_ms: start_ms, anchor: (start_ms, now) })
     }
 
-    /// What time it is, when the machine's clocks show this.
+    /// Returns the time for ids, given the host's current wall clock and monotonic clock.
     pub fn observe(&mut self, wall_unix_ms: u64, now: Monotonic) -> Reading {
         let (anchor_ms, anchored_at) = self.anchor;
         let passed_ms = now.as_nanos().saturating_sub(anchored_at.as_nanos()) / 1_000_000;
         let expected_ms = anchor_ms + passed_ms;
         let slowed_ms = anchor_ms + passed_ms / REGRESSED_PACE;
-        // Before the epoch is far behind whatever was read since.
+        // Saturating is safe, because a time before the Scarab epoch is far behind any reading.
         let wall_ms = wall_unix_ms.saturating_sub(EPOCH_UNIX_MS);
         let behind_ms = self.last_ms.max(slowed_ms).saturating_sub(wall_ms);
         let ahead_ms = wall_ms.saturating_sub(expected_ms);
@@ -155,11 +159,11 @@ impl Discipline {
         self.last_ms = self.last_ms.max(time_ms).min(TIME_MS_END);
         match state {
             State::Steady => self.anchor = (self.last_ms, now),
-            // Whole milliseconds only: the rest of one counts the next time.
+            // Advance the anchor by whole milliseconds only, so that the remainder counts in the next reading.
             State::Leapt { .. } => {
                 self.anchor = (expected_ms, anchored_at + Duration::from_millis(passed_ms));
             }
-            // Both the slowed and the expected time are counted from where the clock was last believed.
+            // Keep the anchor: both the slowed and the expected time count from the last trusted reading.
             State::Regressed { .. } => {}
         }
         Reading { time_ms: self.last_ms, state }

@@ -1,8 +1,8 @@
-//! A counter at work: one [`Obelisk`] over its [`Reservations`], for the tasks of a core.
+//! A running counter for the tasks of a core: an [`Obelisk`] backed by its [`Reservations`].
 //!
-//! Who takes from a reservation is answered in its own turn, without a task, a message or an allocation. One task, the
-//! keeper, makes reservations: it is woken when one runs low or a request waits, does one extension at a time, and
-//! answers those that it was for.
+//! A request that fits in the current reservation completes synchronously, without a task, a message or an allocation.
+//! One background task, the keeper, makes reservations. It wakes when the reservation runs low or a request is waiting,
+//! performs one extension at a time, and completes the requests that the extension covers.
 //!
 //! ```text
 //!   try_take ----> Obelisk <---- keeper ----> Reservations: an ObeliskFile, or what the nodes of a cluster agree on
@@ -10,7 +10,7 @@
 //!   take, raise ------+--- stirred --+
 //! ```
 //!
-//! The machine is shared between its takers and the keeper, so it is in a `RefCell`; nobody holds it across an `await`.
+//! Callers and the keeper share the state machine through a `RefCell`, which is never borrowed across an `await`.
 
 use std::cell::RefCell;
 use std::error::Error;
@@ -28,26 +28,26 @@ use crate::limits::{VALUE_MAX, WAITING_MAX};
 use crate::obelisk::{Mode, Obelisk, Unqueued};
 use crate::obelisk_file::{ObeliskError, ObeliskFile, Options, Stat};
 
-/// Why a counter dealt nothing.
+/// The reason why a counter issued no numbers.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum CounterError {
-    /// Too many wait already: try again later.
+    /// Too many requests are already waiting. Retry later.
     Busy,
-    /// There are not so many numbers left.
+    /// The counter does not have enough numbers left.
     Exhausted,
-    /// The extension that it waited for has failed. If that is [retryable](ObeliskError::is_retryable), so is this; else
-    /// the counter deals nothing any more until it is opened again.
+    /// The extension that the request waited for has failed. If that error is [retryable](ObeliskError::is_retryable),
+    /// so is this one. Otherwise the counter issues no more numbers until it is reopened.
     Failed(Rc<ObeliskError>),
-    /// It was closed.
+    /// The counter was closed.
     Closed,
 }
 
 impl fmt::Display for CounterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Busy => write!(f, "{WAITING_MAX} requests wait for the counter already"),
-            Self::Exhausted => f.write_str("the counter has not so many numbers left"),
+            Self::Busy => write!(f, "{WAITING_MAX} requests are already waiting for the counter"),
+            Self::Exhausted => f.write_str("the counter does not have enough numbers left"),
             Self::Failed(error) => error.fmt(f),
             Self::Closed => f.write_str("the counter was closed"),
         }
@@ -63,25 +63,25 @@ impl Error for CounterError {
     }
 }
 
-/// Where it is kept up to which value the numbers of a counter are reserved.
+/// Durable storage for the value up to which a counter's numbers are reserved.
 pub trait Reservations: 'static {
-    /// Every number below this is reserved.
+    /// Returns the value below which every number is reserved.
     fn value(&self) -> u64;
 
-    /// Reserves the numbers from [`value`](Self::value) to `value`, or more. When it resolves, no other life of the counter
-    /// issues them.
+    /// Reserves the numbers from [`value`](Self::value) up to at least `value`. Once this resolves, no other
+    /// incarnation of the counter issues them.
     ///
     /// # Errors
-    /// If that is [retryable](ObeliskError::is_retryable), nothing has changed. After any other error the counter ends.
+    /// After a [retryable](ObeliskError::is_retryable) error, nothing has changed. Any other error stops the counter.
     fn extend_to(&mut self, value: u64) -> impl Future<Output = Result<(), ObeliskError>>;
 
-    /// How the file stands, if there is one.
+    /// Returns the status of the counter's file, if it has one.
     fn stat(&self) -> Option<Stat>;
 
-    /// Lets go of the counter, which has issued no number from `unused_from` on.
+    /// Releases the counter, which has issued no number at or above `unused_from`.
     ///
     /// # Errors
-    /// If the rest of the reservation could not be given back: it is skipped.
+    /// Fails if the unused part of the reservation could not be released. Those numbers are then skipped.
     fn close_at(self, unused_from: u64) -> impl Future<Output = Result<(), ObeliskError>>;
 }
 
@@ -103,52 +103,52 @@ impl Reservations for ObeliskFile {
     }
 }
 
-/// How a counter stands.
+/// The status of a counter.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct CounterStat {
-    /// First number that was not dealt.
+    /// The first number that has not been issued.
     pub next: u64,
-    /// Every number below this is on disk; what was found there, before the first extension.
+    /// Every number below this value is reserved on disk. Before the first extension, it is the recovered value.
     pub durable: u64,
-    /// How many requests wait.
+    /// The number of waiting requests.
     pub waiting: usize,
-    /// How its numbers are dealt.
+    /// The counter's durability mode.
     pub mode: Mode,
-    /// Its file after the last extension; `None` of a counter without one.
+    /// The status of the counter's file after the last extension, or `None` if it has no file.
     pub file: Option<Stat>,
 }
 
 type Reply<T> = OnceSender<Result<T, CounterError>>;
 
-/// A counter of this core. Dropping it is a crash of it: who waits is told that it is closed, nothing is noted, and the
-/// file stays locked until an extension under way has come to its end.
+/// A counter owned by this core. Dropping it acts like a crash: waiting requests fail with `Closed`, nothing is
+/// written, and the file stays locked until any extension in flight has finished.
 #[derive(Debug)]
 pub struct Counter {
     shared: Rc<Shared>,
-    /// `None` once it was closed, and of a counter without reservations.
+    /// The background task. `None` after `close`, and for a counter without reservations.
     keeper: RefCell<Option<Task<Result<(), ObeliskError>>>>,
 }
 
 #[derive(Debug)]
 struct Shared {
     state: RefCell<State>,
-    /// There may be something for the keeper.
+    /// Wakes the keeper task when it may have work.
     stirred: Event,
 }
 
 #[derive(Debug)]
 struct State {
     obelisk: Obelisk<Reply<Range<u64>>>,
-    /// Operators that wait until no number below theirs is dealt any more. At most [`WAITING_MAX`].
+    /// Pending `raise` requests, each waiting until no number below its value can be issued. At most [`WAITING_MAX`].
     raises: Vec<(u64, Reply<()>)>,
     file: Option<Stat>,
-    /// Why nothing is dealt any more.
+    /// The reason why the counter has stopped issuing numbers, if it has.
     ended: Option<CounterError>,
-    /// It ends after the extension under way.
+    /// Whether the counter stops after the extension in flight.
     is_closing: bool,
 }
 
-/// What the keeper does next.
+/// The keeper task's next action.
 enum Step {
     Extend(u64),
     Rest(Option<Monotonic>),
@@ -156,15 +156,15 @@ enum Step {
 }
 
 impl Counter {
-    /// Opens the counter `name` in `directory`, or makes it: see [`ObeliskFile::open`]. One that is there stays in the
-    /// mode that it was made in. In the mode `Memory` the file only says that there is such a counter, which begins again
-    /// at zero.
+    /// Opens or creates the counter `name` in `directory`; see [`ObeliskFile::open`]. An existing counter keeps the
+    /// mode that it was created with. In `Memory` mode the file only records that the counter exists, and the counter
+    /// restarts at zero.
     ///
     /// # Errors
-    /// As [`ObeliskFile::open`].
+    /// Fails in the same cases as [`ObeliskFile::open`].
     ///
     /// # Panics
-    /// If `options` are out of range; outside a core.
+    /// Panics if `options` are out of range, or if called outside a core.
     pub async fn open(
         directory: impl AsRef<Path>,
         name: &str,
@@ -174,25 +174,26 @@ impl Counter {
         Ok(Self::over(file))
     }
 
-    /// Opens the counter `name` in `directory`, which was made before: see [`ObeliskFile::open_made`].
+    /// Opens the existing counter `name` in `directory`; see [`ObeliskFile::open_made`].
     ///
     /// # Errors
-    /// As [`ObeliskFile::open_made`].
+    /// Fails in the same cases as [`ObeliskFile::open_made`].
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub async fn open_made(directory: impl AsRef<Path>, name: &str) -> Result<Self, ObeliskError> {
         let (file, _) = ObeliskFile::open_made(directory, name).await?;
         Ok(Self::over(file))
     }
 
-    /// Opens it whatever is found, above `value` and everything that was found: see [`ObeliskFile::raise_to`].
+    /// Opens the counter even if its files are corrupt or outdated, and raises it to at least `value` and above every
+    /// value in its files; see [`ObeliskFile::raise_to`].
     ///
     /// # Errors
-    /// As [`ObeliskFile::raise_to`].
+    /// Fails in the same cases as [`ObeliskFile::raise_to`].
     ///
     /// # Panics
-    /// If `options` are out of range; outside a core.
+    /// Panics if `options` are out of range, or if called outside a core.
     pub async fn open_raised(
         directory: impl AsRef<Path>,
         name: &str,
@@ -203,30 +204,30 @@ impl Counter {
         Ok(Self::over(file))
     }
 
-    /// A counter without a file, at zero.
+    /// Creates a counter that has no file and starts at zero.
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     #[must_use]
     pub fn in_memory() -> Self {
         let shared = Shared::new(Obelisk::new(Mode::Memory, 0), None);
         Self { shared: Rc::new(shared), keeper: RefCell::new(None) }
     }
 
-    /// A counter over an open file, in the mode that the file remembers.
+    /// Creates a counter from an open file, in the mode that is stored with the file.
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     #[must_use]
     pub fn over(file: ObeliskFile) -> Self {
         let mode = file.stat().mode;
         Self::with(mode, file)
     }
 
-    /// A counter that issues the numbers above those that are reserved already.
+    /// Creates a counter that issues the numbers above those already reserved.
     ///
     /// # Panics
-    /// If the mode is not [valid](Mode::is_valid); outside a core.
+    /// Panics if the mode is not [valid](Mode::is_valid), or if called outside a core.
     #[must_use]
     pub fn with(mode: Mode, reservations: impl Reservations) -> Self {
         let value = if mode == Mode::Memory { 0 } else { reservations.value() };
@@ -235,10 +236,11 @@ impl Counter {
         Self { shared, keeper: RefCell::new(Some(keeper)) }
     }
 
-    /// Deals `count` consecutive numbers at once, or `None`: then [`take`](Self::take) waits for them or says why not.
+    /// Issues `count` consecutive numbers without waiting. If this returns `None`, call [`take`](Self::take) to wait
+    /// for them or get an error.
     ///
     /// # Panics
-    /// If `count` exceeds [`TAKE_COUNT_MAX`](crate::limits::TAKE_COUNT_MAX).
+    /// Panics if `count` exceeds [`TAKE_COUNT_MAX`](crate::limits::TAKE_COUNT_MAX).
     #[inline]
     #[must_use]
     pub fn try_take(&self, count: NonZeroU64) -> Option<Range<u64>> {
@@ -252,14 +254,14 @@ impl Counter {
         dealt
     }
 
-    /// Deals `count` consecutive numbers, in the order of the calls. When it resolves, they are as durable as the mode of
-    /// the counter says. Dropped midway, the numbers may have been dealt to nobody.
+    /// Issues `count` consecutive numbers, in call order. On return they are as durable as the counter's mode
+    /// guarantees. If the future is dropped early, the numbers may be skipped.
     ///
     /// # Errors
-    /// See [`CounterError`]; nothing was dealt then.
+    /// See [`CounterError`]. No numbers are issued on error.
     ///
     /// # Panics
-    /// If `count` exceeds [`TAKE_COUNT_MAX`](crate::limits::TAKE_COUNT_MAX).
+    /// Panics if `count` exceeds [`TAKE_COUNT_MAX`](crate::limits::TAKE_COUNT_MAX).
     pub async fn take(&self, count: NonZeroU64) -> Result<Range<u64>, CounterError> {
         if let Some(dealt) = self.try_take(count) {
             return Ok(dealt);
@@ -278,11 +280,11 @@ impl Counter {
         answered.await.unwrap_or(Err(CounterError::Closed))
     }
 
-    /// Sees to it that no number below `value` is dealt any more; resolves when that is so, and as durable as the mode of
-    /// the counter says. Nothing happens to a counter that is above.
+    /// Raises the counter so that it issues no more numbers below `value`. Resolves when the change is in effect and as
+    /// durable as the counter's mode guarantees. Does nothing if the counter is already higher.
     ///
     /// # Errors
-    /// See [`CounterError`]; `Exhausted` if `value` exceeds [`VALUE_MAX`].
+    /// See [`CounterError`]. Returns `Exhausted` if `value` exceeds [`VALUE_MAX`].
     pub async fn raise(&self, value: u64) -> Result<(), CounterError> {
         if value > VALUE_MAX {
             return Err(CounterError::Exhausted);
@@ -302,7 +304,7 @@ impl Counter {
         answered.await.unwrap_or(Err(CounterError::Closed))
     }
 
-    /// How it stands.
+    /// Returns the status of the counter.
     #[must_use]
     pub fn stat(&self) -> CounterStat {
         let state = self.shared.state.borrow();
@@ -316,18 +318,18 @@ impl Counter {
         }
     }
 
-    /// Why it deals nothing any more, if so.
+    /// Returns the reason why the counter has stopped issuing numbers, if it has.
     #[must_use]
     pub fn failure(&self) -> Option<CounterError> {
         self.shared.state.borrow().ended.clone()
     }
 
-    /// Waits for the extension under way, and answers those that it was for: their numbers may be reserved for good. Then it
-    /// deals nothing any more, tells who waits, makes durable what a counter that may repeat has dealt, gives back what is left
-    /// of a reservation, and lets go of the file.
+    /// Closes the counter. First waits for the extension in flight and completes the requests that it covers, because
+    /// their numbers may be permanently reserved. Then stops issuing numbers, fails the remaining requests, persists
+    /// the numbers issued in `UnsafeInterval` mode, releases the unused reservation, and closes the file.
     ///
     /// # Errors
-    /// If the file could not be closed in order: see [`ObeliskFile::close`].
+    /// Fails if the file could not be closed cleanly; see [`ObeliskFile::close`].
     pub async fn close(&self) -> Result<(), ObeliskError> {
         self.shared.state.borrow_mut().is_closing = true;
         self.shared.stirred.notify_all();
@@ -357,7 +359,7 @@ impl Shared {
 }
 
 impl State {
-    /// Whether requests may still wait.
+    /// Returns an error if the counter no longer accepts requests.
     fn check(&self) -> Result<(), CounterError> {
         match &self.ended {
             Some(why) => Err(why.clone()),
@@ -376,7 +378,7 @@ impl State {
         }
     }
 
-    /// An extension has come to its end.
+    /// Handles the result of an extension.
     fn settle(&mut self, result: Result<(), ObeliskError>, reservations: &impl Reservations) {
         self.file = reservations.stat();
         if self.ended.is_some() {
@@ -387,9 +389,9 @@ impl State {
             Err(error) => {
                 let (is_retryable, error) = (error.is_retryable(), Rc::new(error));
                 if matches!(*error, ObeliskError::Superseded) {
-                    tracing::debug!(%error, "a counter has ended");
+                    tracing::debug!(%error, "a counter has stopped");
                 } else {
-                    tracing::error!(%error, "a counter could not be extended");
+                    tracing::error!(%error, "cannot extend a counter's reservation");
                 }
                 if is_retryable {
                     self.obelisk.refused(time::now());
@@ -402,28 +404,28 @@ impl State {
         self.answer();
     }
 
-    /// Answers all who have what they waited for.
+    /// Completes all waiting requests that can now be satisfied.
     fn answer(&mut self) {
         while let Some((waiter, dealt)) = self.obelisk.pop_dealt() {
-            // Err: it was dropped meanwhile, and its numbers with it.
+            // An error means that the request was dropped. Its numbers are skipped.
             waiter.send(Ok(dealt)).ok();
         }
         let next = self.obelisk.next();
         for (_, waiter) in self.raises.extract_if(.., |(value, _)| *value <= next) {
-            waiter.send(Ok(())).ok(); // Err: as above.
+            waiter.send(Ok(())).ok(); // An error means that the request was dropped.
         }
     }
 
     fn fail_waiting(&mut self, why: &CounterError) {
         while let Some(waiter) = self.obelisk.pop_waiting() {
-            waiter.send(Err(why.clone())).ok(); // Err: nobody wants to know.
+            waiter.send(Err(why.clone())).ok(); // An error means that the request was dropped.
         }
         for (_, waiter) in self.raises.drain(..) {
-            waiter.send(Err(why.clone())).ok(); // Err: as above.
+            waiter.send(Err(why.clone())).ok(); // An error means that the request was dropped.
         }
     }
 
-    /// Nothing is dealt from now on.
+    /// Stops issuing numbers, and fails all waiting requests.
     fn end(&mut self, why: &CounterError) {
         self.ended.get_or_insert_with(|| why.clone());
         self.obelisk.stop();
@@ -431,7 +433,7 @@ impl State {
     }
 }
 
-/// Makes reservations whenever the machine asks for them, until the counter ends.
+/// The keeper task: extends the reservation whenever the state machine requests it, until the counter stops.
 async fn keep(shared: Rc<Shared>, mut reservations: impl Reservations) -> Result<(), ObeliskError> {
     loop {
         let stirred = shared.stirred.listen();
@@ -441,13 +443,13 @@ async fn keep(shared: Rc<Shared>, mut reservations: impl Reservations) -> Result
                 let result = reservations.extend_to(value).await;
                 shared.state.borrow_mut().settle(result, &reservations);
             }
-            // Elapsed: that is what it waited for.
+            // A timeout is not an error: the task was waiting for this deadline.
             Step::Rest(Some(deadline)) => time::timeout_at(deadline, stirred).await.unwrap_or(()),
             Step::Rest(None) => stirred.await,
             Step::End => break,
         }
     }
-    // Only a counter that may repeat has dealt more than is durable; in memory, nothing of it ever is.
+    // Only in `UnsafeInterval` mode can there be issued numbers left to persist. `Memory` mode never persists any.
     let (mode, next, unused_from, has_failed) = {
         let mut state = shared.state.borrow_mut();
         state.end(&CounterError::Closed);
@@ -459,6 +461,6 @@ async fn keep(shared: Rc<Shared>, mut reservations: impl Reservations) -> Result
     if is_behind && !has_failed {
         reservations.extend_to(next).await?;
     }
-    // The counter has issued nothing since it ended, so the rest of the reservation can be given back.
+    // The counter has issued nothing since it stopped, so the rest of the reservation can be released.
     reservations.close_at(if mode == Mode::Memory { u64::MAX } else { unused_from }).await
 }

@@ -1,4 +1,4 @@
-//! Every maximum of the sequencers, with unit and derivation.
+//! The limits of the sequencers, each with its unit and derivation.
 
 use std::time::Duration;
 
@@ -9,72 +9,77 @@ declare_limits! {
     /// All limits, in the order in which they are printed.
     list LISTED;
 
-    /// Most values of one generation of an obelisk, and so the longest of its files in bytes: half of what ext4 with blocks
-    /// of 4 KiB takes (2^44 - 4096). At a million numbers a second it lasts 101 days.
+    /// Maximum number of values in one generation of an obelisk, and thus the maximum file length in bytes. It is half
+    /// of the ext4 limit with 4 KiB blocks (2^44 - 4096). At a million numbers per second, a generation lasts 101 days.
     pub const STRIDE_MAX: u64 = 1 << 43, "values";
 
-    /// Least of the same: with it, 2^32 generations are all there are numbers. A file system that cannot have files of 4 GiB
-    /// is FAT, which has no holes either.
+    /// Minimum number of values in one generation of an obelisk. At this stride, 2^32 generations cover all 64-bit
+    /// numbers. The file system that cannot hold 4 GiB files is FAT, which has no sparse files either.
     pub const STRIDE_MIN: u64 = 1 << 32, "values";
 
-    /// Longest name of a counter in bytes: it is the name of a directory (255), with room for a suffix.
+    /// Maximum length of a counter name, in bytes. The name is used for a directory (at most 255 bytes), with room for
+    /// a suffix.
     pub const NAME_BYTES_MAX: usize = 200, "bytes";
 
-    /// Tries to find the files of an obelisk at rest while others open or roll it: each of those ends within a few system
-    /// calls, so what still moves after so many is no accident.
+    /// Maximum number of attempts to get a stable view of an obelisk's files while others open it or roll it over. Each
+    /// of those operations takes a few system calls, so files that are still changing after this many attempts are in
+    /// active use.
     pub const OPEN_TRIES_MAX: u32 = 8, "tries";
 
-    /// Extensions between two notes of how far an obelisk has come. One costs three syncs, so this is 0.3 % of an obelisk
-    /// that syncs for every number.
+    /// Number of extensions between two updates of an obelisk's sidecar. An update costs three fsyncs, which adds 0.3 %
+    /// to an obelisk that syncs for every number.
     pub const EXTENSIONS_PER_NOTE: u32 = 1024, "extensions";
 
-    /// Most numbers of one request: what `wire` takes as well.
+    /// Maximum count of numbers in one request. `wire` has the same limit.
     pub const TAKE_COUNT_MAX: u64 = 1 << 20, "numbers";
 
-    /// Highest value that a counter can be raised to: so many numbers are left above it that none of them runs out.
+    /// Maximum value that a counter can be raised to. Enough numbers remain above it that no counter runs out.
     pub const VALUE_MAX: u64 = 1 << 63, "values";
 
-    /// Numbers of one reservation, if nothing else is asked for: a sync of a millisecond then allows 65 million numbers a
-    /// second, and a crash skips less than a thousandth of what a second at that pace deals.
+    /// Default size of a reservation. With an fsync of one millisecond this allows 65 million numbers per second, and a
+    /// crash skips about a thousandth of one second's numbers at that rate.
     pub const BLOCK_DEFAULT: u64 = 65_536, "numbers";
 
-    /// Most numbers of one reservation: what a crash may skip. With it, a generation is still 2048 blocks.
+    /// Maximum size of a reservation, and thus of the range that a crash may skip. A generation still holds 2048 blocks
+    /// of this size.
     pub const BLOCK_MAX: u64 = 1 << 32, "numbers";
 
-    /// Longest time between two extensions of a counter that may repeat.
+    /// Maximum interval between two extensions of a counter that may repeat numbers after a crash.
     pub const INTERVAL_MAX: Duration = Duration::from_mins(1), "ms";
 
-    /// Time between two tries to make a reservation that nobody waits for yet, after the system has refused one: a disk does
-    /// not become empty within less, and who does wait is answered at once.
+    /// Backoff before a background reservation is retried after the operating system rejected one. A full disk does not
+    /// recover faster, and waiting requests get a response immediately.
     pub const REFUSED_PAUSE: Duration = Duration::from_secs(1), "ms";
 
-    /// Requests that wait for one counter: 64 connections with 16 requests each. The next is told that it is busy.
+    /// Maximum number of requests that wait for one counter: 64 connections with 16 requests each. Further requests
+    /// fail as busy.
     pub const WAITING_MAX: usize = 1024, "requests";
 
-    /// Ids in one block that is dealt to a client.
+    /// Maximum number of ids in one block that is issued to a client.
     ///
-    /// 2^20: 128 ms of a slot. A client that mints a million ids a second asks once a second.
+    /// 2^20 ids are 128 ms of one slot. A client that generates a million ids per second needs one request per second.
     pub const DEAL_COUNT_MAX: u32 = 1 << 20, "ids";
 
-    /// Ids that a minter makes sure of at once: one for each record of the largest append.
+    /// Maximum number of ids that a minter prepares at once: one for each record of the largest append.
     ///
-    /// 2^21: an append is at most two of the largest batches, and each has at most 2^20 records.
+    /// The value is 2^21, because an append holds at most two of the largest batches, and each has at most 2^20
+    /// records.
     pub const READY_COUNT_MAX: u64 = 2 * DEAL_COUNT_MAX as u64, "ids";
 
-    /// Milliseconds that a slot runs ahead of the clock at most.
+    /// Maximum time by which a slot may run ahead of the clock, in milliseconds.
     ///
-    /// 5 s: what a clock may be set back without an id noticing. It is 40 million ids of every slot.
+    /// With 5 s, the clock can be set back that far without affecting ids. It corresponds to 40 million ids per slot.
     pub const AHEAD_MS_MAX: u64 = 5_000, "ms";
 
-    /// Weights of all members of an Ankh ring together.
+    /// Maximum total weight of the members of an Ankh ring.
     ///
-    /// 4096 members of weight one, four for each slot: 655,360 points, 10 MiB.
+    /// This allows 4096 members of weight one, four per slot. They have 655,360 points, which take 10 MiB.
     pub const RING_WEIGHT_MAX: u64 = 4_096, "members";
 }
 
 const _: () = assert!(STRIDE_MAX.is_power_of_two() && STRIDE_MIN.is_power_of_two());
-const _: () = assert!(STRIDE_MIN >= 1 << 32, "a generation is a u32");
-const _: () = assert!(STRIDE_MAX < (1 << 44) - 4096, "ext4 with blocks of 4 KiB");
+const _: () = assert!(STRIDE_MIN >= 1 << 32, "a generation number must fit in a u32");
+const _: () = assert!(STRIDE_MAX < (1 << 44) - 4096, "a file must fit on ext4 with 4 KiB blocks");
 const _: () = assert!(BLOCK_DEFAULT <= BLOCK_MAX && BLOCK_MAX <= STRIDE_MAX / 1024);
 
 /// All limits, in the order in which they are printed.

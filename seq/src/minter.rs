@@ -1,9 +1,10 @@
-//! Deals the ticks of a core's slots: each at most once, in this life and in every later one.
+//! Issues the ticks of a core's slots. Each tick is issued at most once, even across restarts.
 //!
-//! A slot counts in ticks ([`crate::scarab`]): the next run of ids begins at the tick after the last one, or at the clock's if
-//! that is later. So within a life no clock can make a slot repeat itself. Between lives only time is remembered: one
-//! *high-water mark* for all slots of the core, in milliseconds, is on disk ahead of every id that is dealt, and
-//! all slots begin the next life there. That costs one sync a second while ids are dealt, however many, and none otherwise.
+//! A slot counts in ticks ([`crate::scarab`]). The next run of ids starts at the tick after the last one issued, or at
+//! the clock's tick if that is later. While the process runs, no clock change can therefore make a slot repeat an id.
+//! Only a timestamp survives a restart: one *high-water mark* in milliseconds for all slots of the core. The mark on
+//! disk is always ahead of every issued id, and all slots start from it after a restart. This costs one fsync per
+//! second while ids are issued, regardless of their number, and none otherwise.
 //!
 //! ```text
 //!  dealt so far         durable = everything below may be dealt
@@ -11,12 +12,13 @@
 //!              newest               └ extended before less than a second is left
 //! ```
 //!
-//! A slot gives 8192 ids a millisecond; asked for more it runs ahead of the clock. Once it is [`TURN_MS`] ahead the next slot
-//! takes over, and only if that is [`AHEAD_MS_MAX`] ahead as well has the caller to wait. Dealing is a comparison and an
-//! addition, for one id and for a million.
+//! A slot provides 8192 ids per millisecond, and runs ahead of the clock if demand is higher. Once it is [`TURN_MS`]
+//! ahead, the next slot takes over. The caller has to wait only if that slot is [`AHEAD_MS_MAX`] ahead. Issuing costs a
+//! comparison and an addition, whether for one id or a million.
 //!
-//! Rejected: a mark for each slot (a thousand files that say nearly the same), and a durable sequence instead of a durable
-//! time (after the clock has gone back the same sequence in the same millisecond is one accident away).
+//! Two alternatives were rejected. A mark per slot would need a thousand files with nearly the same value. A durable
+//! sequence instead of a durable time could repeat the same sequence in the same millisecond after the clock has gone
+//! back.
 
 use std::fmt;
 use std::ops::Range;
@@ -25,35 +27,38 @@ use crate::limits::{AHEAD_MS_MAX, DEAL_COUNT_MAX, READY_COUNT_MAX};
 use crate::pharaoh::{Block, SlotSet};
 use crate::scarab::{IDS_PER_MS, SEQUENCE_BITS, ScarabId, Slot, TIME_MS_END, Tick};
 
-/// How far a slot runs ahead of the clock before the next one takes over: what clocks of different nodes differ by anyway.
+/// Milliseconds that a slot may run ahead of the clock before the next slot takes over. Clocks of different nodes
+/// differ by this much anyway.
 pub const TURN_MS: u64 = 10;
-/// How far the high-water mark is set ahead of clock and ids: a sync every second, half of this, while ids are dealt.
+/// Milliseconds by which the high-water mark is set ahead of the clock and the issued ids. It is extended when half of
+/// this is left, which takes one fsync per second while ids are issued.
 ///
-/// A life that begins ahead of the clock reserves only as much as it has lived, see [`RESERVE_MS_MIN`].
+/// A process that starts ahead of the clock reserves no more than its uptime; see [`RESERVE_MS_MIN`].
 pub const RESERVE_MS: u64 = 2_000;
-/// How far it is set ahead by a life that has just begun where the mark of the last one was, ahead of the clock: a server that
-/// is started again and again must not run away from its clock.
+/// The reserve, in milliseconds, of a process that has just started from the previous mark, ahead of the clock. It is
+/// small so that repeated restarts do not push ids ever further ahead of the clock.
 pub const RESERVE_MS_MIN: u64 = 50;
-/// How long the mark is kept ahead after the last id, so that whoever asks every few seconds need not wait for the disk.
+/// Milliseconds for which the mark is kept ahead after the last request, so that a caller that needs ids every few
+/// seconds never waits for the disk.
 pub const KEEP_MS: u64 = 10_000;
 
 const _: () = assert!(TURN_MS < AHEAD_MS_MAX);
 const _: () = assert!(
     READY_COUNT_MAX / IDS_PER_MS < RESERVE_MS / 2,
-    "the longest run fits what is left when the next extension begins"
+    "the longest run of ids fits in the reserve that is left when an extension starts"
 );
 
-/// Why there are no ids at this moment.
+/// The reason why ids cannot be issued right now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotReady {
-    /// All slots are as far ahead of the clock as they may be.
+    /// All slots have reached their maximum lead over the clock.
     Ahead {
-        /// Milliseconds until one is not.
+        /// Milliseconds until a slot can issue ids again.
         wait_ms: u64,
     },
-    /// The high-water mark must move first: see [`Minter::poll_extend`].
+    /// The high-water mark must be extended first; see [`Minter::poll_extend`].
     NotDurable,
-    /// The time that ids can say has ended.
+    /// The time range that ids can represent has ended.
     Exhausted,
 }
 
@@ -61,10 +66,11 @@ impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ahead { wait_ms } => {
-                write!(f, "the slots have dealt all ids of the next seconds: wait {wait_ms} ms")
+                write!(f, "the slots have already issued all ids for the next few seconds: wait \
+                     {wait_ms} ms")
             }
             Self::NotDurable => f.write_str("the high-water mark of ids is being written"),
-            Self::Exhausted => f.write_str("the time that ids can say has ended"),
+            Self::Exhausted => f.write_str("the time range of ids is exhausted"),
         }
     }
 }
@@ -78,41 +84,41 @@ struct Lane {
     next: u64,
 }
 
-/// The minter of one core. All times are milliseconds since the Scarab epoch.
+/// The id generator of one core. All times are milliseconds since the Scarab epoch.
 ///
-/// Invariants: a lane's `next` never falls; every tick dealt lies below `durable_ms`; `durable_ms <= requested_ms`.
+/// Invariants: a lane's `next` never decreases; every issued tick is below `durable_ms`; `durable_ms <= requested_ms`.
 #[derive(Debug)]
 pub struct Minter {
     lanes: Vec<Lane>,
-    /// The lane whose turn it is.
+    /// The index of the current lane.
     turn: usize,
-    /// Ticks of that lane that [`take`](Self::take) may deal.
+    /// The ticks of the current lane that [`take`](Self::take) may issue.
     promised: Range<u64>,
-    /// The tick after the newest one dealt, over all lanes.
+    /// The tick after the newest issued tick of any lane.
     newest: u64,
-    /// Everything below is reserved on disk.
+    /// The high-water mark on disk. All earlier times are reserved.
     durable_ms: u64,
-    /// Everything below was asked to be: above `durable_ms` while an extension is in flight.
+    /// The requested high-water mark. It exceeds `durable_ms` while an extension is in flight.
     requested_ms: u64,
-    /// Up to where the mark must reach for the run that was asked for and not dealt.
+    /// The mark that is needed for the last run of ids that was requested but could not be issued.
     wanted_ms: u64,
-    /// When it was made, or so long before that it may reserve all at once.
+    /// The creation time. It is backdated if the minter may use the full reserve immediately.
     started_ms: u64,
-    /// When ids were last asked for.
+    /// The time of the last request for ids.
     asked_ms: u64,
-    /// How many ids were dealt.
+    /// The number of ids issued.
     dealt: u64,
 }
 
 impl Minter {
-    /// A minter that deals nothing from before `floor_ms`, the highest mark of all former lives, and nothing at all until the
-    /// mark was moved. Being made at `now_ms` counts as being asked for ids.
+    /// Creates a minter that issues no id before `floor_ms`, the highest mark of all earlier runs of the process. It
+    /// issues nothing until the mark has been extended. Its creation at `now_ms` counts as a request for ids.
     ///
     /// # Panics
-    /// If there is no slot.
+    /// Panics if `slots` is empty.
     #[must_use]
     pub fn new(slots: &SlotSet, floor_ms: u64, now_ms: u64) -> Self {
-        assert!(!slots.is_empty(), "a minter without slots");
+        assert!(!slots.is_empty(), "a minter needs at least one slot");
         let floor = floor_ms << SEQUENCE_BITS;
         Self {
             lanes: slots.iter().map(|slot| Lane { slot, next: floor }).collect(),
@@ -128,10 +134,11 @@ impl Minter {
         }
     }
 
-    /// A minter without a disk: as long as it lives it repeats nothing, from `floor_ms` on.
+    /// Creates a minter without a durable mark. It issues ids from `floor_ms` on, which are unique only during its
+    /// lifetime.
     ///
     /// # Panics
-    /// If there is no slot.
+    /// Panics if `slots` is empty.
     #[must_use]
     pub fn in_memory(slots: &SlotSet, floor_ms: u64) -> Self {
         let boundless = TIME_MS_END;
@@ -142,17 +149,17 @@ impl Minter {
         }
     }
 
-    /// Makes sure that [`take`](Self::take) can deal `count` ids, all of one slot; that replaces what an earlier call made sure
-    /// of. What is not taken is not lost.
+    /// Prepares `count` ids from one slot for [`take`](Self::take), replacing any earlier preparation. Ids that are not
+    /// taken remain available.
     ///
     /// # Errors
-    /// If they cannot be dealt yet.
+    /// Returns `NotReady` if the ids cannot be issued yet.
     ///
     /// # Panics
-    /// If `count` is over [`READY_COUNT_MAX`].
+    /// Panics if `count` exceeds [`READY_COUNT_MAX`].
     #[inline]
     pub fn ready(&mut self, count: u64, now_ms: u64) -> Result<(), NotReady> {
-        assert!(count <= READY_COUNT_MAX, "{count} ids, at most {READY_COUNT_MAX}");
+        assert!(count <= READY_COUNT_MAX, "requested {count} ids, but the limit is {READY_COUNT_MAX}");
         self.asked_ms = self.asked_ms.max(now_ms);
         self.promised.end = self.promised.start;
         if self.ahead_ms(now_ms) > TURN_MS {
@@ -176,42 +183,43 @@ impl Minter {
         Ok(())
     }
 
-    /// Deals the next `count` of the ids that [`ready`](Self::ready) made sure of, and returns the first; the others follow it
-    /// tick by tick ([`ScarabId::nth`]). No other call may come between.
+    /// Issues the next `count` of the ids that [`ready`](Self::ready) prepared, and returns the first. The others have
+    /// consecutive ticks ([`ScarabId::nth`]). No other call may come between `ready` and `take`.
     ///
     /// # Panics
-    /// If `count` is zero or more than that.
+    /// Panics if `count` is zero or exceeds the number of prepared ids.
     #[inline]
     pub fn take(&mut self, count: u32) -> ScarabId {
         let Range { start: first, end } = self.promised;
-        assert!(count > 0, "a run of no ids");
+        assert!(count > 0, "cannot take zero ids");
         assert!(u64::from(count) <= end - first, "{count} ids of {} that are ready", end - first);
         let lane = &mut self.lanes[self.turn];
-        assert!(lane.next <= first, "tick {first} after {}", lane.next);
+        assert!(lane.next <= first, "tick {first} is below the slot's next tick {}", lane.next);
         lane.next = first + u64::from(count);
         self.promised.start = lane.next;
         self.newest = self.newest.max(lane.next);
         self.dealt += u64::from(count);
-        ScarabId::new(lane.slot, Tick::new(first).expect("it lies below the high-water mark"))
+        ScarabId::new(lane.slot, Tick::new(first).expect("the tick is below the high-water mark"))
     }
 
-    /// Deals `count` ids to whoever will mint them.
+    /// Allocates a block of `count` ids, which the recipient issues itself.
     ///
     /// # Errors
-    /// If they cannot be dealt yet.
+    /// Returns `NotReady` if the ids cannot be issued yet.
     ///
     /// # Panics
-    /// If `count` is zero or over [`DEAL_COUNT_MAX`].
+    /// Panics if `count` is zero or exceeds [`DEAL_COUNT_MAX`].
     #[inline]
     pub fn deal(&mut self, count: u32, now_ms: u64) -> Result<Block, NotReady> {
-        assert!(count <= DEAL_COUNT_MAX, "a block of {count} ids, at most {DEAL_COUNT_MAX}");
+        assert!(count <= DEAL_COUNT_MAX, "requested a block of {count} ids, but the limit is {DEAL_COUNT_MAX}");
         self.ready(u64::from(count), now_ms)?;
         let first = self.take(count);
-        Ok(Block::new(first.slot(), first.tick(), count).expect("its ticks were dealt"))
+        Ok(Block::new(first.slot(), first.tick(), count).expect("the block's ticks were just issued"))
     }
 
-    /// The high-water mark to write now, if less than half of the reserve is left, ids were asked for lately and no other
-    /// is being written. Answer with [`extended`](Self::extended) or [`not_extended`](Self::not_extended).
+    /// Returns the high-water mark to write now, if less than half of the reserve is left, ids were requested recently,
+    /// and no write is in flight. Report the result with [`extended`](Self::extended) or
+    /// [`not_extended`](Self::not_extended).
     pub fn poll_extend(&mut self, now_ms: u64) -> Option<u64> {
         if self.extend_in_ms(now_ms)? > 0 {
             return None;
@@ -221,8 +229,8 @@ impl Minter {
         Some(self.requested_ms)
     }
 
-    /// Milliseconds until [`poll_extend`](Self::poll_extend) has something to write, unless ids are dealt meanwhile; `None` if
-    /// only being asked for ids, or the end of a write, can change that.
+    /// Returns the milliseconds until [`poll_extend`](Self::poll_extend) has a mark to write, assuming that no ids are
+    /// issued meanwhile. Returns `None` if only a request for ids or the end of a write can make an extension due.
     #[must_use]
     pub fn extend_in_ms(&self, now_ms: u64) -> Option<u64> {
         let idle = now_ms.saturating_sub(self.asked_ms) > KEEP_MS;
@@ -233,56 +241,56 @@ impl Minter {
         Some((left_ms + 1).saturating_sub(self.reserve_ms(now_ms) / 2))
     }
 
-    /// The mark that was to be written is durable.
+    /// Records that the requested mark is durable.
     ///
     /// # Panics
-    /// If none was being written.
+    /// Panics if no extension is in flight.
     pub fn extended(&mut self) {
         assert!(self.is_extending(), "no extension in flight");
         self.durable_ms = self.requested_ms;
     }
 
-    /// The mark that was to be written was not: as if it had not been asked for.
+    /// Records that the requested mark was not written, and withdraws the request.
     pub fn not_extended(&mut self) {
         self.requested_ms = self.durable_ms;
     }
 
-    /// Whether a mark is being written.
+    /// Returns whether a mark is being written.
     #[must_use]
     pub const fn is_extending(&self) -> bool {
         self.requested_ms > self.durable_ms
     }
 
-    /// How far the lane whose turn it is runs ahead of the clock.
+    /// Returns the milliseconds by which the current lane is ahead of the clock.
     #[must_use]
     pub fn ahead_ms(&self, now_ms: u64) -> u64 {
         (self.lanes[self.turn].next >> SEQUENCE_BITS).saturating_sub(now_ms)
     }
 
-    /// The high-water mark: later lives deal nothing from before it.
+    /// Returns the high-water mark. After a restart, no id has an earlier timestamp.
     #[must_use]
     pub const fn high_water_ms(&self) -> u64 {
         self.durable_ms
     }
 
-    /// How many slots it deals.
+    /// Returns the number of slots.
     #[must_use]
     pub const fn slots(&self) -> usize {
         self.lanes.len()
     }
 
-    /// How many ids were dealt since it was made.
+    /// Returns the number of ids issued since the minter was created.
     #[must_use]
     pub const fn dealt(&self) -> u64 {
         self.dealt
     }
 
-    /// How far ahead of need the mark is set.
+    /// Returns the milliseconds by which the mark is set ahead of the required minimum.
     fn reserve_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.started_ms).clamp(RESERVE_MS_MIN, RESERVE_MS)
     }
 
-    /// Up to where the mark is needed at the least.
+    /// Returns the minimum time that the mark must cover.
     fn needed_ms(&self, now_ms: u64) -> u64 {
         now_ms.max(self.newest >> SEQUENCE_BITS).max(self.wanted_ms)
     }

@@ -1,11 +1,13 @@
-//! Mints ids on a core: a [minter](crate::minter), the [clock](crate::clock) it goes by and the file of its high-water mark.
+//! Generates ids on a core by combining a [minter](crate::minter), its [clock](crate::clock), and the file of its
+//! high-water mark.
 //!
-//! The marks of all shards lie in one directory, an [obelisk](crate::obelisk_file) each. At a start every shard begins at the
-//! highest of them, also of shards that are no more: so slots may go to other shards at each start, and all that has to
-//! be sure is that within one life no two have the same.
+//! The marks of all shards are stored in one directory, with one [obelisk](crate::obelisk_file) each. At startup every
+//! shard starts from the highest mark, including the marks of shards that no longer exist. Slots can therefore move
+//! between shards at every restart. The only requirement is that no two shards share a slot within one run of the
+//! process.
 //!
-//! A *keeper*, one task, writes the mark ahead in the background. Dealing never waits for it as long as ids were asked for
-//! within the last seconds; after a pause the first caller waits for one sync.
+//! A background task, the *keeper*, extends the mark ahead of time. Callers never wait for it as long as ids were
+//! requested within the last few seconds. After an idle period, the first caller waits for one fsync.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -23,28 +25,29 @@ use crate::obelisk_file::{self, ObeliskError, ObeliskFile};
 use crate::pharaoh::{Block, SlotSet};
 use crate::scarab::{EPOCH_UNIX_MS, ScarabId};
 
-/// How long the keeper waits after the system refused to make the mark's file longer: a disk does not empty itself, and
-/// one line a second is enough in a log.
+/// The keeper's backoff after the operating system refused to extend the mark's file. A full disk does not recover
+/// quickly, and one log line per second is enough.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What a mint deals from, and how far it believes its clock.
+/// The slots and clock settings of a `Mint`.
 #[derive(Clone, Copy, Debug)]
 pub struct MintOptions {
-    /// Its slots. Nobody else may have them.
+    /// The slots to issue ids from. No other generator may use them.
     pub slots: SlotSet,
-    /// What is known of the clock.
+    /// Whether to trust a wall clock that is far ahead of the stored mark.
     pub trust: Trust,
-    /// No id has a time before this, in milliseconds since the Unix epoch: for slots that another node has had.
+    /// The earliest timestamp of any id, in milliseconds since the Unix epoch. It protects slots that another node used
+    /// before.
     pub not_before_unix_ms: u64,
 }
 
-/// Why there is no mint.
+/// The reason why a `Mint` cannot be opened.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// There is no time to begin at.
+    /// The wall clock is not set.
     Clock(ClockUnset),
-    /// The mark of a shard cannot be read, or this shard's not be written.
+    /// A shard's high-water mark cannot be read, or this shard's mark cannot be written.
     Mark(ObeliskError),
 }
 
@@ -52,7 +55,7 @@ impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Clock(error) => error.fmt(f),
-            Self::Mark(error) => write!(f, "the high-water mark of ids: {error}"),
+            Self::Mark(error) => write!(f, "cannot open the high-water mark of ids: {error}"),
         }
     }
 }
@@ -66,16 +69,16 @@ impl std::error::Error for OpenError {
     }
 }
 
-/// Why there are no ids.
+/// The reason why a `Mint` issued no ids.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum MintError {
-    /// Not at this moment.
+    /// Ids cannot be issued right now.
     NotReady(NotReady),
-    /// The mark could not be written. Nothing helps but a restart, unless the error may be
-    /// [tried again](ObeliskError::is_retryable), which is done.
+    /// The high-water mark could not be written. A [retryable](ObeliskError::is_retryable) error is retried
+    /// automatically; any other error requires a restart.
     Mark(Rc<ObeliskError>),
-    /// The mint is closed.
+    /// The `Mint` is closed.
     Closed,
 }
 
@@ -105,22 +108,24 @@ impl std::error::Error for MintError {
     }
 }
 
-/// How a mint stands.
+/// The status of a `Mint`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MintStat {
-    /// Its clock.
+    /// The current reading of the clock for ids.
     pub clock: Reading,
-    /// Milliseconds that the slot whose turn it is runs ahead of that.
+    /// Milliseconds by which the current slot is ahead of `clock`.
     pub ahead_ms: u64,
-    /// Later lives deal nothing from before it, in milliseconds since the Scarab epoch; `None` without a file.
+    /// The high-water mark, in milliseconds since the Scarab epoch. After a restart, no id has an earlier timestamp.
+    /// `None` if there is no file.
     pub high_water_ms: Option<u64>,
-    /// How many slots it deals from.
+    /// The number of slots.
     pub slots: usize,
-    /// How many ids it has dealt.
+    /// The number of ids issued.
     pub dealt: u64,
 }
 
-/// Deals ids on the core that made it. [Close](Self::close) it; dropping it is a crash, which costs no id.
+/// An id generator for the core that created it. Call [`close`](Self::close) when done. Dropping it acts like a
+/// crash, which is safe for ids.
 #[derive(Debug)]
 pub struct Mint {
     inner: Rc<Inner>,
@@ -128,39 +133,40 @@ pub struct Mint {
     is_durable: bool,
 }
 
-/// What the mint and its keeper share.
+/// State shared by the `Mint` and its keeper task.
 #[derive(Debug)]
 struct Inner {
     clock: RefCell<Discipline>,
-    /// As last read: what the log was told.
+    /// The clock state at the last reading. Changes of this state are logged.
     state: Cell<State>,
     minter: RefCell<Minter>,
     failure: RefCell<Option<Rc<ObeliskError>>>,
     is_closed: Cell<bool>,
-    /// The keeper has something to do.
+    /// Wakes the keeper task.
     due: Event,
-    /// The mark has moved, or cannot.
+    /// Notified when a write of the mark has succeeded or failed.
     settled: Event,
 }
 
-/// How writing the mark has ended.
+/// The result of a write of the high-water mark.
 enum Settled {
     Moved,
-    /// As if it had not been tried.
+    /// The write was rejected and changed nothing.
     Refused,
-    /// Nobody knows what is on disk.
+    /// The state on disk is unknown.
     Poisoned,
 }
 
 impl Mint {
-    /// Opens the mark of `shard` in `directory`, or makes it, and moves it: when this resolves, ids can be dealt. All shards of
-    /// a node use the same directory, and may open at the same time.
+    /// Opens or creates the high-water mark of `shard` in `directory` and extends it, so that ids can be issued on
+    /// return. All shards of a node use the same directory and may open it concurrently.
     ///
     /// # Errors
-    /// If the clock was never set; if the mark of any shard cannot be trusted; if this one's cannot be written.
+    /// Fails if the clock was never set, the mark of any shard cannot be trusted, or this shard's mark cannot be
+    /// written.
     ///
     /// # Panics
-    /// If there is no slot; outside a core.
+    /// Panics if there are no slots, or if called outside a core.
     pub async fn open(
         directory: &Path,
         shard: usize,
@@ -177,56 +183,58 @@ impl Mint {
             minter.extended();
         }
         let inner = Inner::new(clock, minter);
-        let keeper = spawn_durable("mark of ids", keep(Rc::clone(&inner), file));
+        let keeper = spawn_durable("id high-water mark", keep(Rc::clone(&inner), file));
         Ok(Self { inner, keeper: RefCell::new(Some(keeper)), is_durable: true })
     }
 
-    /// A mint without a file, for a server without a disk. It begins at the time that the clock shows.
+    /// Creates a `Mint` without a file, for a server without a disk. It starts at the current wall clock time.
     ///
-    /// If the clock goes back between two lives, they can deal the same ids. That breaks no promise: a server without a disk is
-    /// another cluster in each life, and ids are unique within one. Whoever carries them further should know.
+    /// If the clock goes back across a restart, both runs can issue the same ids. This breaks no guarantee: ids are
+    /// unique within a cluster, and a diskless server is a new cluster after each restart. Applications that keep ids
+    /// across restarts must allow for this.
     ///
     /// # Errors
-    /// If the clock was never set.
+    /// Fails if the clock was never set.
     ///
     /// # Panics
-    /// If there is no slot.
+    /// Panics if there are no slots.
     pub fn in_memory(options: &MintOptions) -> Result<Self, OpenError> {
         let (clock, now_ms) = start_clock(options.not_before_ms(), Trust::Vouched)?;
         let inner = Inner::new(clock, Minter::in_memory(&options.slots, now_ms));
         Ok(Self { inner, keeper: RefCell::new(None), is_durable: false })
     }
 
-    /// Makes sure, without waiting, that [`take`](Self::take) can deal `count` ids of one slot: for records, which are taken
-    /// whatever state the clock is in.
+    /// Prepares `count` ids from one slot for [`take`](Self::take), without waiting. This is used for records, which
+    /// are accepted in any clock state.
     ///
     /// # Errors
-    /// `NotReady`, for some milliseconds; `Mark`; `Closed`.
+    /// Returns `NotReady`, which lasts for some milliseconds, or `Mark` or `Closed`.
     ///
     /// # Panics
-    /// If `count` is over [`READY_COUNT_MAX`](crate::limits::READY_COUNT_MAX).
+    /// Panics if `count` exceeds [`READY_COUNT_MAX`](crate::limits::READY_COUNT_MAX).
     pub fn ready(&self, count: u64) -> Result<(), MintError> {
         let now_ms = self.inner.read_clock().time_ms;
         self.inner.ask(now_ms, |minter| minter.ready(count, now_ms))
     }
 
-    /// Deals the next `count` of the ids that [`ready`](Self::ready) made sure of, and returns the first; the others follow it
-    /// tick by tick. Nothing may be awaited between the two.
+    /// Issues the next `count` of the ids that [`ready`](Self::ready) prepared, and returns the first. The others have
+    /// consecutive ticks. Do not await between the two calls.
     ///
     /// # Panics
-    /// If `count` is zero, or more than is ready.
+    /// Panics if `count` is zero or exceeds the number of prepared ids.
     #[must_use]
     pub fn take(&self, count: u32) -> ScarabId {
         self.inner.minter.borrow_mut().take(count)
     }
 
-    /// Deals `count` ids to whoever will mint them: the id service. Waits while the mark moves, not for the clock.
+    /// Allocates a block of `count` ids for a client of the id service. Waits for an extension of the mark, but not for
+    /// the clock.
     ///
     /// # Errors
-    /// `NotReady` if the slots are too far ahead; `Mark`; `Closed`.
+    /// Returns `NotReady` if the slots are too far ahead of the clock, or `Mark` or `Closed`.
     ///
     /// # Panics
-    /// If `count` is zero or over [`DEAL_COUNT_MAX`](crate::limits::DEAL_COUNT_MAX).
+    /// Panics if `count` is zero or exceeds [`DEAL_COUNT_MAX`](crate::limits::DEAL_COUNT_MAX).
     pub async fn deal(&self, count: u32) -> Result<Block, MintError> {
         loop {
             let settled = self.inner.settled.listen();
@@ -238,7 +246,7 @@ impl Mint {
         }
     }
 
-    /// Waits for the mark, if it is being written or is about to be: ask again what was not ready before.
+    /// Waits for a write of the mark that is in flight or due. Afterwards, retry any request that returned `NotReady`.
     pub async fn settled(&self) {
         let settled = self.inner.settled.listen();
         let now_ms = self.inner.read_clock().time_ms;
@@ -247,13 +255,13 @@ impl Mint {
         }
     }
 
-    /// Why the mark could not be written the last time, if it could not.
+    /// Returns the error of the last write of the mark, if it failed.
     #[must_use]
     pub fn failure(&self) -> Option<Rc<ObeliskError>> {
         self.inner.failure.borrow().clone()
     }
 
-    /// How it stands.
+    /// Returns the current status.
     #[must_use]
     pub fn stat(&self) -> MintStat {
         let clock = self.inner.read_clock();
@@ -267,10 +275,10 @@ impl Mint {
         }
     }
 
-    /// Deals nothing any more, and lets go of the file once it is at rest.
+    /// Stops issuing ids, and closes the file once no write is in flight.
     ///
     /// # Errors
-    /// As for [`ObeliskFile::close`]. No id is in danger.
+    /// Fails in the same cases as [`ObeliskFile::close`]. Ids remain unique.
     pub async fn close(&self) -> Result<(), ObeliskError> {
         self.inner.is_closed.set(true);
         self.inner.due.notify_all();
@@ -282,7 +290,7 @@ impl Mint {
 }
 
 impl MintOptions {
-    /// The same time since the Scarab epoch.
+    /// Returns `not_before_unix_ms` in milliseconds since the Scarab epoch.
     const fn not_before_ms(&self) -> u64 {
         self.not_before_unix_ms.saturating_sub(EPOCH_UNIX_MS)
     }
@@ -306,12 +314,14 @@ impl Inner {
         let before = self.state.replace(reading.state);
         if mem::discriminant(&before) != mem::discriminant(&reading.state) {
             let text = match reading.state {
-                State::Steady => "ids follow the clock of this machine",
+                State::Steady => "id timestamps follow the system clock",
                 State::Regressed { .. } => {
-                    "the clock went back: ids stay unique, and their time is ahead of the clock until that has caught up; if the clock is right now, there is nothing to do"
+                    "the clock went back: ids stay unique, but their timestamps run ahead of the \
+                     clock until it catches up; if the clock is now correct, no action is needed"
                 }
                 State::Leapt { .. } => {
-                    "the clock leapt ahead: ids stay unique, and their time does not follow it; if the clock is right, start the server once with ids.accept_clock=true"
+                    "the clock jumped ahead: ids stay unique, but their timestamps do not follow \
+                     it; if the clock is correct, start the server once with ids.accept_clock=true"
                 }
             };
             tracing::warn!(state = %reading.state, "{text}");
@@ -319,7 +329,7 @@ impl Inner {
         reading
     }
 
-    /// Asks the minter, has the keeper act on what that changed, and says why there is nothing.
+    /// Runs `question` on the minter, wakes the keeper task if an extension is due, and converts the error.
     fn ask<T>(
         &self,
         now_ms: u64,
@@ -339,7 +349,7 @@ impl Inner {
         })
     }
 
-    /// Whether the keeper writes the mark or will do so at once.
+    /// Returns whether the keeper task is writing the mark or is about to.
     fn is_unsettled(&self, now_ms: u64) -> bool {
         let minter = self.minter.borrow();
         let is_due = minter.is_extending() || minter.extend_in_ms(now_ms) == Some(0);
@@ -347,7 +357,7 @@ impl Inner {
         is_due && is_kept && !self.is_closed.get()
     }
 
-    /// Notes how writing the mark has ended, and tells those who wait for it.
+    /// Records the result of a write of the mark, and wakes the waiters.
     fn settle(&self, written: Result<(), ObeliskError>) -> Settled {
         let mut minter = self.minter.borrow_mut();
         let (failure, settled) = match written {
@@ -357,7 +367,7 @@ impl Inner {
             }
             Err(error) => {
                 minter.not_extended();
-                tracing::error!(%error, "the high-water mark of ids was not written");
+                tracing::error!(%error, "cannot write the high-water mark of ids");
                 let refused = error.is_retryable();
                 let settled = if refused { Settled::Refused } else { Settled::Poisoned };
                 (Some(Rc::new(error)), settled)
@@ -369,7 +379,7 @@ impl Inner {
     }
 }
 
-/// Opens the mark of a shard and finds the highest of all.
+/// Opens the mark of a shard, and returns it with the highest mark of all shards.
 async fn open_mark(directory: &Path, shard: usize) -> Result<(ObeliskFile, u64), ObeliskError> {
     let own = format!("shard-{shard}");
     let (file, mut highest_ms) =
@@ -390,12 +400,12 @@ fn start_clock(floor_ms: u64, trust: Trust) -> Result<(Discipline, u64), OpenErr
     Ok((clock, reading.time_ms))
 }
 
-/// Milliseconds since the Unix epoch, zero before it.
+/// Returns the milliseconds since the Unix epoch, or zero for an earlier time.
 fn wall_unix_ms() -> u64 {
     u64::try_from(time::unix_us() / 1000).unwrap_or(0)
 }
 
-/// Writes the mark ahead until the mint is closed or the file poisoned.
+/// The keeper task: extends the mark until the `Mint` is closed or the file is poisoned.
 async fn keep(inner: Rc<Inner>, mut file: ObeliskFile) -> ObeliskFile {
     while !inner.is_closed.get() {
         let due = inner.due.listen();
@@ -404,7 +414,7 @@ async fn keep(inner: Rc<Inner>, mut file: ObeliskFile) -> ObeliskFile {
         let Some(mark_ms) = mark_ms else {
             let rest_ms = inner.minter.borrow().extend_in_ms(now_ms);
             match rest_ms {
-                // Both ends of the wait lead to the same question.
+                // The loop polls again after either a timeout or a notification.
                 Some(rest_ms) => {
                     time::timeout(Duration::from_millis(rest_ms), due).await.ok();
                 }
@@ -414,7 +424,7 @@ async fn keep(inner: Rc<Inner>, mut file: ObeliskFile) -> ObeliskFile {
         };
         match inner.settle(file.extend_to(mark_ms).await) {
             Settled::Moved => {}
-            // Callers are refused meanwhile.
+            // Requests that need the extension fail during this backoff.
             Settled::Refused => time::sleep(RETRY).await,
             Settled::Poisoned => break,
         }

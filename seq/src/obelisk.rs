@@ -1,24 +1,24 @@
-//! Obelisk: a counter whose value is the length of a file. This is the machine; [`counter`](crate::counter) is its shell
-//! and [`obelisk_file`](crate::obelisk_file) its file.
+//! Obelisk: a counter whose value is the length of a file. This module is the state machine;
+//! [`counter`](crate::counter) drives it, and [`obelisk_file`](crate::obelisk_file) stores it.
 //!
-//! Numbers are reserved before they are dealt: what is dealt lies below what is durable, so no crash makes the counter
-//! forget that it dealt it. How far ahead it reserves is its [`Mode`].
+//! Numbers are reserved before they are issued. Every issued number is below the durable value, so a crash never makes
+//! the counter forget one. The [`Mode`] determines how far ahead the counter reserves.
 //!
 //! ```text
 //!       dealt        reserved, durable      asked for, in flight
 //!   0 ..........| next ..............| durable ............| requested
 //! ```
 //!
-//! | mode | no number twice | numbers skipped by a crash | durable work |
+//! | mode | numbers are unique | numbers skipped by a crash | durable work |
 //! |---|---|---|---|
-//! | `Always` | ever | those whose answer was on its way | a sync per request |
-//! | `Group` | ever | those whose answer was on its way | a sync for all that wait |
-//! | `Reserve` | ever | at most a block, and those whose answer was on its way | a sync per half block, ahead of need |
-//! | `UnsafeInterval` | until a crash: then those of the last interval again | none | a sync per interval, in the background |
+//! | `Always` | always | those of requests in flight | one fsync per request |
+//! | `Group` | always | those of requests in flight | one fsync for all waiting requests |
+//! | `Reserve` | always | at most one block, plus those of requests in flight | one fsync per half block, in advance |
+//! | `UnsafeInterval` | until a crash, which repeats the last interval | none | one fsync per interval, in the background |
 //! | `Memory` | until the process ends | none | none |
 //!
-//! `Group` does not wait for a group to form: what arrives during one sync shares the next. A timer would only delay the
-//! first of them, for the sync itself takes longer than any wait that one would choose.
+//! `Group` does not wait for requests to accumulate: those that arrive during one fsync share the next. A timer would
+//! only delay the first request, because the fsync takes longer than any reasonable wait.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
@@ -34,26 +34,26 @@ use crate::limits::{
 #[cfg(test)]
 mod tests;
 
-/// What a counter does before a number leaves it.
+/// The durability mode of a counter, which determines what is persisted before a number is issued.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Mode {
-    /// Each request is made durable on its own.
+    /// Each request is persisted separately.
     Always,
-    /// All requests that wait are made durable together.
+    /// All waiting requests are persisted together.
     Group,
     /// Numbers come from a durable reservation.
     Reserve {
-        /// Numbers of a reservation, 1 to [`BLOCK_MAX`].
+        /// The size of a reservation, from 1 to [`BLOCK_MAX`].
         block: u64,
-        /// With fewer left than so many the next is made; at most `block`.
+        /// The next reservation is made when fewer than this many numbers are left. At most `block`.
         low_water: u64,
     },
-    /// Numbers are dealt at once and made durable in the background: **a crash repeats some**.
+    /// Numbers are issued immediately and persisted in the background, so **a crash repeats some numbers**.
     UnsafeInterval {
-        /// Time between two extensions, whole milliseconds, 1 ms to [`INTERVAL_MAX`].
+        /// The time between two extensions, in whole milliseconds, from 1 ms to [`INTERVAL_MAX`].
         interval: Duration,
     },
-    /// Nothing is durable: the counter begins again with the process.
+    /// Nothing is persisted, so the counter starts over when the process restarts.
     Memory,
 }
 
@@ -64,13 +64,13 @@ impl Default for Mode {
 }
 
 impl Mode {
-    /// Reservations of `block` numbers, the next made when less than half of one is left.
+    /// Returns a mode that reserves `block` numbers at a time, and reserves again when less than half a block is left.
     #[must_use]
     pub const fn reserve(block: u64) -> Self {
         Self::Reserve { block, low_water: block.div_ceil(2) }
     }
 
-    /// Whether its numbers are within their ranges.
+    /// Returns whether the mode's parameters are within their ranges.
     #[must_use]
     pub fn is_valid(self) -> bool {
         match self {
@@ -86,50 +86,51 @@ impl Mode {
     }
 }
 
-/// Why a request was not put in line. It is handed back.
+/// The reason why a request was not queued. It contains the rejected waiter.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Unqueued<W> {
-    /// [`WAITING_MAX`] wait already.
+    /// [`WAITING_MAX`] requests are already waiting.
     Busy(W),
-    /// There are not so many numbers left.
+    /// The counter does not have enough numbers left.
     Exhausted(W),
 }
 
-/// The counter. `W` stands for who waits: a place to answer to.
+/// The state machine of a counter. `W` is a waiter: the handle that a response is sent to.
 ///
-/// Invariants: `durable <= requested`; `next <= durable` in the modes that repeat nothing; `asked` is the sum of `line`,
-/// and as many numbers are left above `next` and `floor`.
+/// Invariants: `durable <= requested`; `next <= durable` in the modes that never repeat a number; `asked` is the sum of
+/// the counts in `line`, and at least that many numbers are left above `next` and `floor`.
 #[derive(Debug)]
 pub struct Obelisk<W> {
     mode: Mode,
-    /// First number not dealt yet.
+    /// The first number that has not been issued.
     next: u64,
-    /// Every number below this is on disk.
+    /// Every number below this value is reserved on disk.
     durable: u64,
-    /// Every number below this was asked for: above `durable` while an extension is in flight.
+    /// The requested end of the reservation. It exceeds `durable` while an extension is in flight.
     requested: u64,
-    /// Numbers below this may be dealt: `durable`, or all of them in the modes that do not care.
+    /// Numbers below this value may be issued. It equals `durable`, or is unlimited in the modes that do not wait for
+    /// the disk.
     dealable: u64,
-    /// While `next` is not above this, nothing needs to be done for those who take without waiting.
+    /// `try_take` calls need no background work until `next` exceeds this value.
     calm_until: u64,
-    /// Where to go on as soon as that is durable: raised by an operator.
+    /// The value that an operator raised the counter to. `next` jumps there as soon as it is durable.
     floor: u64,
-    /// Who waits, in the order of arrival, and for how many.
+    /// The waiting requests in arrival order, each with its count.
     line: VecDeque<(NonZeroU64, W)>,
-    /// Numbers that they wait for.
+    /// The total count of numbers that the waiting requests need.
     asked: u64,
-    /// No extension before this that nobody waits for.
+    /// The earliest time for an extension that no request is waiting for.
     not_before: Monotonic,
-    /// Nothing was extended yet: a counter that nobody asks for a number costs nothing.
+    /// Whether no extension has happened yet. An unused counter reserves nothing.
     is_fresh: bool,
 }
 
 impl<W> Obelisk<W> {
-    /// A counter that has dealt every number below `value`. In the modes that repeat nothing it deals none before its
-    /// first extension, whatever is on disk: see [`obelisk_file`](crate::obelisk_file).
+    /// Creates a counter that has issued every number below `value`. In the modes that never repeat a number, it issues
+    /// nothing before its first extension, regardless of the value on disk; see [`obelisk_file`](crate::obelisk_file).
     ///
     /// # Panics
-    /// If the mode is not [valid](Mode::is_valid).
+    /// Panics if the mode is not [valid](Mode::is_valid).
     #[must_use]
     pub fn new(mode: Mode, value: u64) -> Self {
         assert!(mode.is_valid(), "{mode:?}");
@@ -150,14 +151,14 @@ impl<W> Obelisk<W> {
         obelisk
     }
 
-    /// Deals `count` consecutive numbers if nobody waits before and so many may be dealt: the way of every request but
-    /// one in a block, and all that it costs.
+    /// Issues `count` consecutive numbers if no request is waiting and enough numbers are available. This fast path is
+    /// the whole cost of all but one request per block.
     ///
     /// # Panics
-    /// If `count` exceeds [`TAKE_COUNT_MAX`]: `wire` refuses such a request first.
+    /// Panics if `count` exceeds [`TAKE_COUNT_MAX`]. `wire` rejects such a request earlier.
     #[inline]
     pub fn try_take(&mut self, count: NonZeroU64) -> Option<Range<u64>> {
-        assert!(count.get() <= TAKE_COUNT_MAX, "a take of {count}, at most {TAKE_COUNT_MAX}");
+        assert!(count.get() <= TAKE_COUNT_MAX, "requested {count} numbers, but the limit is {TAKE_COUNT_MAX}");
         if self.line.is_empty() { self.deal(count) } else { None }
     }
 
@@ -172,22 +173,23 @@ impl<W> Obelisk<W> {
         Some(dealt)
     }
 
-    /// Whether [`poll_extend`](Self::poll_extend) has something to say because of what was taken since it was asked.
+    /// Returns whether [`poll_extend`](Self::poll_extend) should be called because of the numbers issued since its last
+    /// call.
     #[inline]
     #[must_use]
     pub fn is_stirred(&self) -> bool {
         self.next > self.calm_until
     }
 
-    /// Puts a request in line. [`pop_dealt`](Self::pop_dealt) gives it back, or [`pop_waiting`](Self::pop_waiting).
+    /// Queues a request. [`pop_dealt`](Self::pop_dealt) or [`pop_waiting`](Self::pop_waiting) later returns the waiter.
     ///
     /// # Errors
-    /// Hands `waiter` back if the line is full or the numbers are used up.
+    /// Returns `waiter` if the queue is full or the numbers are exhausted.
     ///
     /// # Panics
-    /// If `count` exceeds [`TAKE_COUNT_MAX`].
+    /// Panics if `count` exceeds [`TAKE_COUNT_MAX`].
     pub fn wait(&mut self, count: NonZeroU64, waiter: W) -> Result<(), Unqueued<W>> {
-        assert!(count.get() <= TAKE_COUNT_MAX, "a take of {count}, at most {TAKE_COUNT_MAX}");
+        assert!(count.get() <= TAKE_COUNT_MAX, "requested {count} numbers, but the limit is {TAKE_COUNT_MAX}");
         if self.line.len() == WAITING_MAX {
             return Err(Unqueued::Busy(waiter));
         }
@@ -200,20 +202,20 @@ impl<W> Obelisk<W> {
         Ok(())
     }
 
-    /// No number below `value` is to be dealt any more: true as soon as [`next`](Self::next) says so. Nothing happens to
-    /// a counter that is above.
+    /// Requests that no more numbers below `value` be issued. This has taken effect once [`next`](Self::next) reaches
+    /// `value`. Does nothing if the counter is already higher.
     ///
     /// # Panics
-    /// If `value` exceeds [`VALUE_MAX`].
+    /// Panics if `value` exceeds [`VALUE_MAX`].
     pub fn raise(&mut self, value: u64) {
-        assert!(value <= VALUE_MAX, "a raise to {value}, at most {VALUE_MAX}");
+        assert!(value <= VALUE_MAX, "cannot raise the counter to {value}: the limit is {VALUE_MAX}");
         if value <= self.dealable {
             self.next = self.next.max(value);
         }
         self.floor = self.floor.max(value);
     }
 
-    /// The value to extend the file to now, if it is to be extended and is not already.
+    /// Returns the value to extend the file to, if an extension is due and none is in flight.
     pub fn poll_extend(&mut self, now: Monotonic) -> Option<u64> {
         self.calm_until = u64::MAX;
         if self.requested > self.durable {
@@ -245,22 +247,22 @@ impl<W> Obelisk<W> {
         Some(value)
     }
 
-    /// When [`poll_extend`](Self::poll_extend) is to be asked again, if nothing happens before.
+    /// Returns the time at which to call [`poll_extend`](Self::poll_extend) again if nothing else happens.
     #[must_use]
     pub fn deadline(&self) -> Option<Monotonic> {
         let is_idle = self.requested == self.durable;
         (is_idle && self.is_low()).then_some(self.not_before)
     }
 
-    /// Whether an extension that nobody waits for is due.
+    /// Returns whether a background extension is due.
     fn is_low(&self) -> bool {
         self.next > self.calm_level()
     }
 
-    /// How far the numbers may be dealt before the next extension is due.
+    /// Returns the value up to which numbers can be issued before the next extension is due.
     fn calm_level(&self) -> u64 {
         match self.mode {
-            // The last reservation that there can be is the last.
+            // Every number is already reserved, so no further extension is possible.
             _ if self.durable == u64::MAX => u64::MAX,
             Mode::Reserve { .. } if self.is_fresh => u64::MAX,
             Mode::Reserve { low_water, .. } => self.durable.saturating_sub(low_water),
@@ -269,31 +271,32 @@ impl<W> Obelisk<W> {
         }
     }
 
-    /// The extension has landed: every number below `value` is durable.
+    /// Records a completed extension: every number below `value` is durable.
     ///
     /// # Panics
-    /// If none was asked for, or it is less than what was.
+    /// Panics if no extension was requested, or if `value` is less than requested.
     pub fn extended(&mut self, value: u64) {
-        assert!(self.requested > self.durable, "nobody asked for an extension to {value}");
-        assert!(value >= self.requested, "{} was asked for, not {value}", self.requested);
+        assert!(self.requested > self.durable, "an extension to {value} completed, but none was requested");
+        assert!(value >= self.requested, "requested an extension to {}, but got {value}", self.requested);
         self.is_fresh = false;
         self.settle(value);
     }
 
-    /// The extension was refused: nothing has changed. Without a need it is not tried again for a while.
+    /// Records that the extension was rejected and changed nothing. It is retried after a backoff, or earlier if a
+    /// request needs it.
     ///
     /// # Panics
-    /// If none was asked for.
+    /// Panics if no extension was requested.
     pub fn refused(&mut self, now: Monotonic) {
-        assert!(self.requested > self.durable, "nobody asked for an extension");
+        assert!(self.requested > self.durable, "no extension was requested");
         self.not_before = now.after(REFUSED_PAUSE);
         self.settle(self.durable);
         self.calm_until = u64::MAX;
-        // A floor that cannot be made durable is given up: its operator is told.
+        // Abandon a raise that cannot be persisted. The operator gets an error.
         self.floor = self.next;
     }
 
-    /// So much is durable and nothing is in flight.
+    /// Sets the durable value, with no extension in flight.
     fn settle(&mut self, durable: u64) {
         self.durable = durable;
         self.requested = durable;
@@ -305,10 +308,10 @@ impl<W> Obelisk<W> {
             self.next = self.next.max(self.floor);
         }
         self.calm_until = self.calm_level();
-        assert!(self.next <= self.dealable, "{} dealt of {}", self.next, self.dealable);
+        assert!(self.next <= self.dealable, "the next number {} exceeds the issuable limit {}", self.next, self.dealable);
     }
 
-    /// The first in line with its numbers, if they may be dealt.
+    /// Dequeues the first waiter together with its numbers, if they can be issued.
     pub fn pop_dealt(&mut self) -> Option<(W, Range<u64>)> {
         let (count, _) = self.line.front()?;
         let dealt = self.deal(*count)?;
@@ -317,45 +320,45 @@ impl<W> Obelisk<W> {
         Some((waiter, dealt))
     }
 
-    /// The first in line, who goes without.
+    /// Dequeues the first waiter without issuing numbers.
     pub fn pop_waiting(&mut self) -> Option<W> {
         let (count, waiter) = self.line.pop_front()?;
         self.asked -= count.get();
         Some(waiter)
     }
 
-    /// Deals nothing any more: what is durable has become unknown.
+    /// Stops issuing numbers, because the durable state is no longer known.
     pub fn stop(&mut self) {
         self.dealable = 0;
         self.calm_until = u64::MAX;
     }
 
-    /// First number that was not dealt.
+    /// Returns the first number that has not been issued.
     #[must_use]
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// The counter has issued no number at or above this, nor promised an operator to go on there. A clean stop may give back
-    /// the reservation from here on.
+    /// Returns the first unused number. No number from this one on has been issued or skipped for an operator's raise.
+    /// A clean shutdown may release the reservation from here on.
     #[must_use]
     pub fn unused_from(&self) -> u64 {
         self.next.max(self.floor)
     }
 
-    /// Every number below this is on disk.
+    /// Returns the value below which every number is reserved on disk.
     #[must_use]
     pub fn durable(&self) -> u64 {
         self.durable
     }
 
-    /// How many wait.
+    /// Returns the number of waiting requests.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.line.len()
     }
 
-    /// How its numbers are dealt.
+    /// Returns the counter's durability mode.
     #[must_use]
     pub fn mode(&self) -> Mode {
         self.mode

@@ -1,29 +1,30 @@
-//! A number on disk that grows: the file of an [obelisk](crate::obelisk).
+//! The file of an [obelisk](crate::obelisk): a durable number that only increases.
 //!
 //! ```text
 //! <directory>/<name>/0000002a.obelisk   empty but for its length: value = generation * stride + length
 //! <directory>/<name>/sidecar            what it is, and a value that it has been at
 //! ```
 //!
-//! To count is to make the file longer (`ftruncate`) and to sync that (`fdatasync`): it takes no blocks, has no bytes
-//! that could be torn, and to recover it is to ask for its length. A file cannot be longer than its file system allows,
-//! so every `stride` values a new file begins, well before. Each obelisk has a directory of its own, so that what is
-//! asked of the disk at a start does not depend on how many others there are.
+//! Counting extends the file (`ftruncate`) and syncs it (`fdatasync`). The file uses no blocks and has no bytes that
+//! could be torn, and recovery only reads its length. File systems limit the length of a file, so a new file starts
+//! every `stride` values, well below that limit. Each obelisk has its own directory, so that the cost of opening it
+//! does not depend on the number of other obelisks.
 //!
 //! # Why no number can come twice
 //!
-//! A value is dealt only when a length at or above it was synced *in this life*. The length that is found at a start may
-//! be one that was never synced, or whose sync failed; but no number above it was dealt, and before the first number
-//! above it is, a greater length is synced. So a start needs to trust nothing that the last life left: an obelisk that
-//! was poisoned by a failed sync may simply be opened again.
+//! A number is issued only after a length at or above it was synced *since the obelisk was opened*. The length found at
+//! startup may never have been synced, or its sync may have failed. However, no number above it was issued, and a
+//! greater length is synced before the first such number is. Startup therefore does not have to trust anything that the
+//! previous run left, and an obelisk that was poisoned by a failed sync can simply be reopened.
 //!
-//! What is *said* of an obelisk needs more than that: who is told of a value must never be told of a lesser one. So the
-//! length that is found is synced before it is told, unless the sidecar says that it is durable, which it does after an
-//! orderly close. A failed sync that a later one hides could still deceive: a file system that cannot write its journal
-//! stops to take writes, so that does not come to pass for a length.
+//! A *reported* value needs a stronger guarantee: a caller that has seen a value must never see a lower one later. The
+//! length found at startup is therefore synced before it is reported, unless the sidecar shows that it is durable, as
+//! it does after a clean close. A failed sync that is masked by a later one could still break this guarantee. That does
+//! not happen for a file length, because a file system that cannot write its journal stops accepting writes.
 //!
-//! A clean stop cuts the file to the first number that was not issued. It writes that value to the sidecar first. So a start
-//! finds one of two lengths, and both are above every issued number and not below the sidecar's.
+//! A clean shutdown truncates the file to the first number that was not issued, after writing that value to the
+//! sidecar. Startup therefore finds one of two lengths. Both are above every issued number, and neither is below the
+//! sidecar's value.
 
 use std::path::{Path, PathBuf};
 
@@ -41,12 +42,13 @@ mod store;
 
 pub use error::ObeliskError;
 
-/// What an obelisk is to be if it is not there yet. One that is there stays what it is.
+/// The settings for a new obelisk. An existing obelisk keeps its own settings.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// How its numbers are dealt. The file only remembers it.
+    /// The counter's durability mode. The file only stores it.
     pub mode: Mode,
-    /// Most values of a generation, a power of two. Fewer if the file system cannot have such files.
+    /// The maximum number of values per generation, a power of two. It is reduced if the file system does not support
+    /// files of that length.
     pub stride_max: u64,
 }
 
@@ -56,57 +58,58 @@ impl Default for Options {
     }
 }
 
-/// How an obelisk stands.
+/// The status of an obelisk's file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Stat {
-    /// Its value: the durable one after an extension in this life; before, the one that was found, and synced then.
+    /// The durable value: the result of the last extension, or else the value that was recovered and synced on opening.
     pub value: u64,
-    /// The generation of its file.
+    /// The generation of the current file.
     pub generation: u32,
-    /// Values per generation.
+    /// The number of values per generation.
     pub stride: u64,
-    /// How its numbers are dealt.
+    /// The counter's durability mode.
     pub mode: Mode,
-    /// The value that its sidecar attests.
+    /// The value recorded in the sidecar.
     pub bound: u64,
-    /// Bytes of the device that its file takes.
+    /// The disk space that the file occupies, in bytes.
     pub allocated_bytes: u64,
-    /// Whether an extension has failed in a way that leaves open what is durable.
+    /// Whether an extension has failed and left the durable value unknown.
     pub is_poisoned: bool,
 }
 
-/// What the files of an obelisk say: enough to keep it elsewhere from now on.
+/// The state found in an obelisk's files, which is enough to migrate the counter to other storage.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Survey {
-    /// How its numbers are dealt.
+    /// The counter's durability mode.
     pub mode: Mode,
-    /// No file knows of a number at or above this.
+    /// The files show no number at or above this value.
     pub value: u64,
-    /// The files have lost something, so that numbers above `value` may have been dealt.
+    /// Whether the files have lost data, so that numbers above `value` may have been issued.
     pub is_behind: bool,
 }
 
-/// A durable number that only grows, and its one owner. Belongs to a core.
+/// The exclusive handle to a durable number that only increases. It belongs to one core.
 ///
-/// Dropping it lets go of the files. What it has noted of its value is then older than after [`close`](Self::close),
-/// which matters to nobody but a file that comes back shorter.
+/// Dropping the handle releases the files. The sidecar then has an older value than after [`close`](Self::close), which
+/// only weakens the detection of a truncated file.
 #[derive(Debug)]
 pub struct ObeliskFile {
-    /// With the pool while it is extended; for good if nobody waited for the end of that.
+    /// `None` while the thread pool runs an extension, and permanently if that extension's future was dropped.
     store: Option<Store>,
     stat: Stat,
 }
 
 impl ObeliskFile {
-    /// Opens the obelisk `name` in `directory`, or makes it at zero, together with the directory. Returns it with its
-    /// value, which is durable: every number that was ever dealt under it is below.
+    /// Opens the obelisk `name` in `directory`, or creates it at zero along with the directory. Returns the handle and
+    /// its value. The value is durable, and every number that the obelisk has ever issued is below it.
     ///
     /// # Errors
-    /// `AlreadyOpen`, `BadName`, `Unopened`; `CameBackShorter`, `Unattested` and `Newer` if what is there is not what
-    /// was left there. Nothing has changed then, but for a directory that may have been made.
+    /// Returns `AlreadyOpen`, `BadName` or `Unopened`. Returns `CameBackShorter`, `Unattested` or `Newer` if the files
+    /// were altered since they were last used. Nothing has changed on error, except that a directory may have been
+    /// created.
     ///
     /// # Panics
-    /// If `options` are out of range; outside a core.
+    /// Panics if `options` are out of range, or if called outside a core.
     pub async fn open(
         directory: impl AsRef<Path>,
         name: &str,
@@ -119,14 +122,14 @@ impl ObeliskFile {
         .await
     }
 
-    /// Opens the obelisk `name` in `directory`, which was made before. One whose creation was cut short has no mode yet, so
-    /// it is not made here: whoever wants it asks for its creation again.
+    /// Opens the existing obelisk `name` in `directory`. An obelisk whose creation was interrupted has no mode yet, so
+    /// this does not complete it. The caller must create it again.
     ///
     /// # Errors
-    /// As for [`open`](Self::open); `NotMade`.
+    /// Fails in the same cases as [`open`](Self::open), and returns `NotMade` if the obelisk does not exist.
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub async fn open_made(
         directory: impl AsRef<Path>,
         name: &str,
@@ -135,16 +138,17 @@ impl ObeliskFile {
             .await
     }
 
-    /// Opens it as [`open`](Self::open) does, but whatever is found there, and goes to `value`, or above everything that
-    /// was found. The caller answers for it that no number at or above `value` was ever dealt. Resolves when that is
-    /// durable, and noted.
+    /// Like [`open`](Self::open), but accepts corrupt or outdated files, and raises the obelisk to at least `value` and
+    /// above every value in them. The caller guarantees that no number at or above `value` was ever issued. Resolves
+    /// when the new value is durable and recorded in the sidecar.
     ///
     /// # Errors
-    /// As for [`open`](Self::open), but not `CameBackShorter` and `Unattested`; `Exhausted` if `value` exceeds
-    /// [`VALUE_MAX`](crate::limits::VALUE_MAX); `Refused` and `Unsynced`. It may have been raised.
+    /// Fails like [`open`](Self::open), except with `CameBackShorter` and `Unattested`. Also returns `Refused`,
+    /// `Unsynced`, or `Exhausted` if `value` exceeds [`VALUE_MAX`](crate::limits::VALUE_MAX). The obelisk may have been
+    /// raised despite an error.
     ///
     /// # Panics
-    /// If `options` are out of range; outside a core.
+    /// Panics if `options` are out of range, or if called outside a core.
     pub async fn raise_to(
         directory: impl AsRef<Path>,
         name: &str,
@@ -174,20 +178,20 @@ impl ObeliskFile {
         Ok((Self { store: Some(store), stat }, stat.value))
     }
 
-    /// Makes `value` durable: when it resolves, no start will find less. One hand-over to the pool and one sync, but for
-    /// every [`EXTENSIONS_PER_NOTE`](crate::limits::EXTENSIONS_PER_NOTE)th, which also writes the sidecar, and the first
-    /// of a generation, which makes a file.
+    /// Makes `value` durable, so that no later startup finds a lower value. This normally costs one thread pool call
+    /// and one fsync. One in [`EXTENSIONS_PER_NOTE`](crate::limits::EXTENSIONS_PER_NOTE) extensions also writes the
+    /// sidecar, and the first extension of a generation creates a file.
     ///
-    /// Dropped midway, it goes on, nobody knows how it ends, and the obelisk is poisoned.
+    /// If the future is dropped early, the extension continues with an unknown result, and the obelisk is poisoned.
     ///
     /// # Errors
-    /// `Refused`, and then nothing has changed; `Exhausted`; `Unsynced`, `Broken` and `Poisoned`, and then nothing is
-    /// extended any more until it is opened again.
+    /// Returns `Refused` if the extension was rejected and nothing changed, or `Exhausted`. After `Unsynced`, `Broken`
+    /// or `Poisoned`, all extensions fail until the obelisk is reopened.
     ///
     /// # Panics
-    /// If `value` is not above [`value`](Self::value); outside a core.
+    /// Panics if `value` is not above [`value`](Self::value), or if called outside a core.
     pub async fn extend_to(&mut self, value: u64) -> Result<(), ObeliskError> {
-        assert!(value > self.stat.value, "an extension from {} to {value}", self.stat.value);
+        assert!(value > self.stat.value, "cannot extend the obelisk from {} to {value}", self.stat.value);
         let Some(mut store) = self.store.take() else { return Err(ObeliskError::Poisoned) };
         self.stat.is_poisoned = true;
         let extending = spawn_blocking(move || {
@@ -197,42 +201,44 @@ impl ObeliskFile {
         });
         let (store, stat, extended) = extending.await.map_err(ObeliskError::Broken)?;
         (self.store, self.stat) = (Some(store), stat);
-        assert!(extended.is_err() || stat.value >= value, "{} is less than {value}", stat.value);
+        assert!(extended.is_err() || stat.value >= value, "the obelisk is at {} after an extension to {value}", stat.value);
         extended
     }
 
-    /// Its value: the durable one after an extension in this life; before, the one that was found, and synced then.
+    /// Returns the durable value: the result of the last extension, or else the value that was recovered and synced on
+    /// opening.
     #[must_use]
     pub fn value(&self) -> u64 {
         self.stat.value
     }
 
-    /// How it stood after the last extension.
+    /// Returns the status as of the last extension.
     #[must_use]
     pub fn stat(&self) -> Stat {
         self.stat
     }
 
-    /// Notes how far it has come and lets go of the files.
+    /// Records the current value in the sidecar and releases the files.
     ///
     /// # Errors
-    /// `Refused` if that could not be noted: nothing is lost by it. `Poisoned` if it was.
+    /// Returns `Refused` if the sidecar could not be written, which loses nothing. Returns `Poisoned` if the obelisk
+    /// was poisoned.
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub async fn close(self) -> Result<(), ObeliskError> {
         self.close_at(u64::MAX).await
     }
 
-    /// Closes the file as [`close`](Self::close) does, and gives back the values above `unused_from`: the next opening finds
-    /// `unused_from`, or a greater value if the process died on the way. The caller must not have issued a number at or above
-    /// it. A value that this life only found, and did not extend, stays.
+    /// Like [`close`](Self::close), but also releases the values above `unused_from`. The next open finds
+    /// `unused_from`, or a greater value if the process dies during this call. The caller must not have issued a number
+    /// at or above `unused_from`. The value is left unchanged if it has not been extended since opening.
     ///
     /// # Errors
-    /// As [`close`](Self::close).
+    /// Fails in the same cases as [`close`](Self::close).
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub async fn close_at(mut self, unused_from: u64) -> Result<(), ObeliskError> {
         let Some(store) = self.store.take() else { return Err(ObeliskError::Poisoned) };
         let closed = spawn_blocking(move || store.close(unused_from));
@@ -244,18 +250,18 @@ impl Options {
     fn check(&self) {
         assert!(self.mode.is_valid(), "{:?}", self.mode);
         let stride = self.stride_max;
-        assert!(stride.is_power_of_two() && stride <= STRIDE_MAX, "a stride of {stride}");
+        assert!(stride.is_power_of_two() && stride <= STRIDE_MAX, "invalid stride {stride}");
     }
 }
 
-/// The names of the obelisks in `directory`, in order; none if it is not there. One whose creation was cut short is
-/// among them.
+/// Returns the sorted names of the obelisks in `directory`, including any whose creation was interrupted. The list is
+/// empty if the directory does not exist.
 ///
 /// # Errors
-/// If it cannot be read.
+/// Fails if the directory cannot be read.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn names(directory: impl AsRef<Path>) -> Result<Vec<String>, ObeliskError> {
     match file::list_dir(directory).await {
         Ok(entries) => {
@@ -267,27 +273,28 @@ pub async fn names(directory: impl AsRef<Path>) -> Result<Vec<String>, ObeliskEr
     }
 }
 
-/// The value of the obelisk `name` in `directory`, whoever has it open: no less than what its owner found when it opened it,
-/// and perhaps not durable. Zero if there is none yet.
+/// Returns the value of the obelisk `name` in `directory`, even if it is open elsewhere. The value is at least the one
+/// that its owner found on opening, and may not be durable. Returns zero if the obelisk does not exist yet.
 ///
 /// # Errors
-/// `Unopened`; `CameBackShorter`, `Unattested` and `Newer` as for [`ObeliskFile::open`].
+/// Returns `Unopened`, or `CameBackShorter`, `Unattested` or `Newer` as [`ObeliskFile::open`] does.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn peek(directory: impl AsRef<Path>, name: &str) -> Result<u64, ObeliskError> {
     let (directory, name) = (directory.as_ref().to_owned(), name.to_owned());
     let peeked = spawn_blocking(move || store::peek(&directory, &name));
     peeked.await.map_err(ObeliskError::Broken)?
 }
 
-/// What the files of the obelisk `name` in `directory` say, which must not be open. `None` if its creation was cut short.
+/// Inspects the files of the obelisk `name` in `directory`, which must not be open. Returns `None` if its creation was
+/// interrupted.
 ///
 /// # Errors
-/// `Unopened`; `Newer` as for [`ObeliskFile::open`].
+/// Returns `Unopened`, or `Newer` as [`ObeliskFile::open`] does.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn survey(
     directory: impl AsRef<Path>,
     name: &str,
@@ -297,8 +304,8 @@ pub async fn survey(
     surveyed.await.map_err(ObeliskError::Broken)?
 }
 
-/// Whether a counter may have that name: 1 to [`NAME_BYTES_MAX`] of a-z, A-Z, 0-9, `.`, `_` and `-`, not beginning with
-/// `.`.
+/// Returns whether `name` is a valid counter name: 1 to [`NAME_BYTES_MAX`] characters from a-z, A-Z, 0-9, `.`, `_` and
+/// `-`, not starting with `.`.
 #[must_use]
 pub fn is_name(name: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);

@@ -1,4 +1,4 @@
-//! Obelisks as their users see them: in the simulated world, on a real disk, and in processes that are killed.
+//! Tests obelisks through their public API: in the simulator, on a real disk, and in processes that are killed.
 #![expect(clippy::unwrap_used, reason = "helpers of tests; an unwrap that fails is a failed test")]
 
 #[path = "obelisk/children.rs"]
@@ -34,7 +34,7 @@ fn options(mode: Mode, stride_max: u64) -> Options {
     Options { mode, stride_max }
 }
 
-/// Boots a node of one core that runs `main` once.
+/// Boots a single-core node that runs `main` once.
 fn boot<F: Future<Output = ()> + 'static>(
     world: &Simulation,
     node: NodeId,
@@ -47,7 +47,7 @@ fn boot<F: Future<Output = ()> + 'static>(
     });
 }
 
-/// Runs `main` on a node until it ends; what it gave, unless the node died before.
+/// Runs `main` on a node, and returns its result, or `None` if the node crashes first.
 fn try_on_core<T: 'static, F: Future<Output = T> + 'static>(
     world: &Simulation,
     node: NodeId,
@@ -63,7 +63,7 @@ fn try_on_core<T: 'static, F: Future<Output = T> + 'static>(
     slot.take()
 }
 
-/// Same, of a node that does not die.
+/// Like `try_on_core`, but panics if the node crashes.
 fn on_core<T: 'static, F: Future<Output = T> + 'static>(
     world: &Simulation,
     node: NodeId,

@@ -1,4 +1,4 @@
-//! Tests of epochs: what counts, and its bytes.
+//! Tests which epoch commands take effect, and how they are encoded.
 
 use std::fmt::Write;
 use std::slice::from_ref;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pyralog_runtime::time::Monotonic;
 
-/// When the next attempt may begin.
+/// Backoff state that determines when the next attempt may start.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     pub(super) next: Monotonic,
@@ -12,7 +12,8 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Whether an attempt may begin now. The next one then has to wait: twice as long each time, until it was calm for as long again.
+    /// Returns whether an attempt may start now, and if so delays the next one. The backoff doubles each time, and
+    /// resets once a further backoff period passes without an attempt.
     pub(super) fn attempt(&mut self, now: Monotonic, [first, longest]: [Duration; 2]) -> bool {
         if now < self.next {
             return false;

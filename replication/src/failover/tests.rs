@@ -1,4 +1,4 @@
-//! Tests of failover: what the coordinator asks for, and a [model].
+//! Tests the coordinator's commands, directly and with a [model].
 
 use pyralog_log::ids::PartitionId;
 
@@ -8,7 +8,7 @@ mod model;
 
 const ALIVE: Health = Health::Alive { life: 1 };
 
-/// Coordinates partitions of three nodes. What it asks for comes true at once.
+/// A coordinator for partitions on three nodes. Its commands take effect immediately.
 struct Group {
     failover: Failover,
     epochs: Epochs,
@@ -17,7 +17,7 @@ struct Group {
     draining: BTreeSet<NodeId>,
     removed: BTreeSet<NodeId>,
     now: Monotonic,
-    /// The end of the log of each node, where it is not zero.
+    /// The log end offset of each node. The default is zero.
     ends: BTreeMap<NodeId, u64>,
 }
 
@@ -34,7 +34,7 @@ fn quorum(replicas: &[u64], writes: usize) -> Quorum {
 }
 
 impl Group {
-    /// With so many partitions, which all have a leader.
+    /// Creates a group with this many partitions and elects their leaders.
     fn new(partitions: u32) -> Self {
         let wanted = (0..partitions).map(|partition| {
             let mut order = vec![node(1), node(2), node(3)];
@@ -75,7 +75,7 @@ impl Group {
         commands
     }
 
-    /// Does what the coordinator asks for until that is nothing. Returns the number of commands.
+    /// Executes the coordinator's commands until it issues no more. Returns the number of commands.
     fn settle(&mut self) -> usize {
         let mut count = 0;
         loop {
@@ -103,7 +103,7 @@ impl Group {
         }
     }
 
-    /// How many partitions each node leads.
+    /// Returns the number of partitions that each node leads.
     fn leads(&self) -> [usize; 3] {
         [1, 2, 3].map(|id| self.epochs.iter().filter(|(_, it)| it.leader == node(id)).count())
     }
@@ -227,7 +227,7 @@ fn leaders_with_damaged_records_are_followed_by_one_that_never_had_them() {
     group.ends = [(node(1), 9), (node(2), 9)].into();
     group.failover.given_up(key(0), Epoch::new(2));
     group.settle();
-    assert_eq!(group.leader(0), node(3), "two of five are no write quorum");
+    assert_eq!(group.leader(0), node(3), "two of five replicas are not a write quorum");
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! Whether a leader still leads: what it has to know before a read that must not miss any acknowledged append.
+//! Leadership confirmation, which must precede any read that has to include every acknowledged append.
 //!
-//! A later epoch begins when replicas have sealed this one, so many that every write quorum has one of them. As long as a write
-//! quorum has not, no other leader has acknowledged anything. Clocks say nothing about that: the process may have been halted.
+//! A later epoch starts only after the replicas that have sealed this one intersect every write quorum. While some
+//! write quorum has not sealed the epoch, no later leader has acknowledged anything. Clocks cannot prove this, because
+//! the process may have been paused.
 
 use std::cell::Cell;
 
@@ -11,12 +12,12 @@ use pyralog_runtime::channel::Turns;
 
 use super::{FollowError, Leader};
 
-/// Rounds of questions to the followers, one at a time.
+/// The state of the confirmation rounds, which run one at a time.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     turns: Turns,
     begun: Cell<u64>,
-    /// The last one that has ended, and whether a quorum confirmed the epoch.
+    /// The number of the last completed round, and whether a quorum confirmed the epoch in it.
     last: Cell<(u64, bool)>,
 }
 
@@ -26,7 +27,7 @@ impl Leader {
         let Rounds { turns, begun, last } = &self.rounds;
         let before = begun.get();
         let _turn = turns.take().await;
-        // Only a round that began after the call says something about it.
+        // Only a round that started after this call can confirm leadership for it.
         if last.get().0 <= before {
             begun.set(begun.get() + 1);
             let round = begun.get();
@@ -37,7 +38,7 @@ impl Leader {
 
     async fn ask_followers(&self) -> bool {
         let (epoch, committed) = (self.leadership.epoch, self.partition.committed());
-        // A follower refuses the commit point of a leader whose epoch it has sealed.
+        // A follower rejects the commit point of a leader whose epoch it has sealed.
         let ask = |at: usize| async move {
             let peer = &self.peers[at];
             (peer.node, peer.follower.commit(epoch, committed, peer.low.get()).await)
@@ -49,8 +50,8 @@ impl Leader {
                 Some((node, Ok(()))) => confirmed.push(node),
                 Some((_, Err(FollowError::Unreachable))) => {}
                 Some((node, Err(_))) => {
-                    // It was restarted, or has sealed the epoch. Without appends its task would never find out, and so neither have
-                    // it follow again nor resign.
+                    // The follower has restarted or has sealed the epoch. Without appends its replication task would
+                    // never notice, and so would neither send a new `follow` request nor resign.
                     let refusing = self.peers.iter().filter(|peer| peer.node == node);
                     refusing.for_each(|peer| peer.is_following.set(false));
                     self.moved.notify_all();

@@ -1,4 +1,4 @@
-//! The task of a leader for one follower.
+//! The leader's task that replicates the log to one follower.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -17,59 +17,63 @@ use pyralog_runtime::time::{self, Monotonic};
 
 use super::{FollowError, Leader, Peer, Position};
 
-/// Most bytes of batches in a message, unless one append is longer: the longest group that a partition writes.
+/// Maximum bytes of batches in a message, unless a single append is larger. It equals the size of a partition's largest
+/// write group.
 const MESSAGE_BYTES_MAX: usize = GATHER_LARGE_BYTES;
-/// While so many bytes are on their way to a follower, no further message follows. 8 MiB: 4 ms of a disk that takes 2 GB/s.
+/// No further batches are sent while this many bytes are in flight to a follower. A disk that writes 2 GB/s needs 4 ms
+/// for these 8 MiB.
 const UNANSWERED_BYTES_MAX: usize = 8 << 20;
-/// After this time without a record a message of its own tells the commit point. No client waits for it.
+/// Idle time after which the commit point is sent in a separate message. No client waits for that message.
 const COMMIT_AFTER: Duration = Duration::from_millis(50);
-/// Pause after the first call that failed. It doubles with each further one.
+/// Backoff after the first failed call. It doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The longest pause. [`call_again`](super::Leading::call_again) cuts it short.
+/// Maximum backoff. [`call_again`](super::Leading::call_again) ends a backoff early.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Failures in a row before the log mentions them: a restart or an election causes one or two.
+/// Number of consecutive failures that are tolerated before a warning is logged. A restart or an election causes one or
+/// two.
 const FAILURES_QUIET: u32 = 3;
 
-/// Silences for which a follower may lag before appends with `acks=all` stop waiting for it. A stalled disk still responds to the
-/// leader, so nothing else would end that wait.
+/// Time that a follower may lag before appends with `acks=all` stop waiting for it, in multiples of
+/// `Leadership::silence`. A follower with a stalled disk still responds to the leader, so nothing else would end that
+/// wait.
 const LAG_SILENCES: u32 = 3;
 
-/// What the task waits for, beside changes of the log.
+/// An event that the replication task waits for, in addition to changes of the log.
 enum Event {
-    /// Records to send, from the log.
+    /// A read of the next records to send has completed.
     Read(Result<Read, ReadError>),
-    /// The follower answered a message with so many bytes of batches.
+    /// The follower responded to a message that held `bytes` bytes of batches.
     Taken { bytes: usize, level: Durability, answer: Result<Position, FollowError> },
-    /// No record came for a while.
+    /// No record has arrived for `COMMIT_AFTER`.
     Quiet,
-    /// The follower heard of the commit point and the low watermark.
+    /// The follower responded to an update of the commit point and the low watermark.
     Told { committed: Offset, low: Offset, answer: Result<(), FollowError> },
 }
 
-/// What is under way to a follower.
+/// The state of replication to one follower.
 struct Shipping<'a> {
     leader: &'a Leader,
     peer: &'a Peer,
     events: FuturesUnordered<LocalBoxFuture<'a, Event>>,
-    /// Every record below it was sent.
+    /// Every record below this offset has been sent.
     next: Offset,
-    /// The beginning of an append whose other batches are still to be read.
+    /// The first batches of an append whose remaining batches have not been read yet.
     begun: Vec<Slice>,
-    /// Every record below it was read.
+    /// Every record below this offset has been read.
     read: Offset,
     is_reading: bool,
     is_telling: bool,
     waits_for_quiet: bool,
-    /// Messages without an answer.
+    /// The number of messages in flight.
     unanswered: usize,
-    /// Bytes of batches in them.
+    /// The bytes of batches in flight.
     unanswered_bytes: usize,
-    /// An offset that the follower has not reached yet, and since when it lacks it.
+    /// An offset that the follower has not reached yet, and the time at which it started to lag.
     lag: Option<(Offset, Monotonic)>,
 }
 
 impl Leader {
-    /// Has a replica follow, and sends it what the log has, until the epoch is over.
+    /// Makes a replica follow this leader, and replicates the log to it until the epoch ends.
     pub(super) async fn attend(self: Rc<Self>, at: usize) {
         let (peer, epoch) = (&self.peers[at], self.leadership.epoch);
         loop {
@@ -86,9 +90,9 @@ impl Leader {
             self.hear(peer, error != FollowError::Unreachable);
             match &error {
                 FollowError::WrongEpoch { current } if *current >= epoch => {
-                    return self.resign("a replica knows of a later epoch").await;
+                    return self.resign("a replica reported a later epoch").await;
                 }
-                // It was restarted, or was opened again, and waits for a leader.
+                // The replica was restarted or reopened, and is waiting for a leader.
                 FollowError::WrongEpoch { .. } | FollowError::Refused(_) => {
                     peer.is_following.set(false);
                 }
@@ -97,16 +101,16 @@ impl Leader {
             }
             if !self.can_go_on() {
                 let is_damaged = self.peers.iter().any(|peer| peer.lacks_damaged.get());
-                let damaged = "records are damaged here that too many replicas lack";
-                let reason = if is_damaged { damaged } else { "too few replicas answer" };
+                let damaged = "too many replicas need records that are corrupt on the leader";
+                let reason = if is_damaged { damaged } else { "too few replicas respond" };
                 return self.resign(reason).await;
             }
             let failures = peer.failures.replace(peer.failures.get().saturating_add(1));
             if failures == FAILURES_QUIET {
-                tracing::warn!(partition = ?self.partition, node = %peer.node, %error, "a replica does not follow; will retry");
+                tracing::warn!(partition = ?self.partition, node = %peer.node, %error, "replication to a follower failed; will retry");
             }
             let pause = PAUSE_MIN.saturating_mul(1 << failures.min(16)).min(PAUSE_MAX);
-            // Elapsed or not, it is called again.
+            // Retry whether the backoff has elapsed or was ended early.
             time::timeout(pause, self.call_again.listen()).await.ok();
         }
     }
@@ -117,7 +121,7 @@ impl Leader {
         let position = peer.follower.follow(self.leadership.epoch, leader).await?;
         self.hear(peer, true);
         peer.is_following.set(true);
-        // It may have lost what it had.
+        // The follower may have lost state that it reported earlier.
         peer.reached.take();
         peer.told.take();
         peer.low.take();
@@ -145,7 +149,7 @@ impl<'a> Shipping<'a> {
         }
     }
 
-    /// Goes on until a call fails.
+    /// Replicates until a call fails.
     async fn run(mut self) -> Result<Infallible, FollowError> {
         loop {
             let moved = self.leader.moved.listen();
@@ -167,7 +171,7 @@ impl<'a> Shipping<'a> {
         }
     }
 
-    /// Begins what is to be done next.
+    /// Starts the next read, message or timer, if one is due.
     fn begin(&mut self) {
         let (log, peer) = (self.leader.log.get(), self.peer);
         peer.keeps_up.set(self.next >= log.departed);
@@ -175,7 +179,8 @@ impl<'a> Shipping<'a> {
         if peer.keeps_up.get() && has_caught_up && peer.failures.get() == 0 {
             peer.is_in_sync.set(true);
         }
-        // Producers may go on for hours without a pause, and its disk must not fill up meanwhile.
+        // Send the low watermark even under load: producers may write for hours without a pause, and the follower's
+        // disk must not fill up.
         let began = self.leader.commit_point.borrow().began();
         let can_remove = peer.position(log.level).reached >= log.removing && log.committed >= began;
         if peer.low.get() < log.removing && can_remove && !self.is_telling {
@@ -187,7 +192,7 @@ impl<'a> Shipping<'a> {
         if self.next < log.departed {
             if self.unanswered_bytes < UNANSWERED_BYTES_MAX {
                 self.is_reading = true;
-                // The first batch may begin before the first record that can be read.
+                // The first batch may start below the low watermark.
                 let from = self.read.max(log.low);
                 let held: usize = self.begun.iter().map(|batches| batches.len()).sum();
                 let room = MESSAGE_BYTES_MAX.min(APPEND_BYTES_MAX.saturating_sub(held));
@@ -195,9 +200,10 @@ impl<'a> Shipping<'a> {
                 self.events.push(Box::pin(async { Event::Read(read.await) }));
             }
         } else if self.unanswered > 0 {
-            // Its answer may say all.
+            // The pending response may make another message unnecessary.
         } else if peer.position(log.level).reached < self.next {
-            // Its disk is slow, or a producer wants more than the log's level: ask how far it is now.
+            // The follower's disk is slow, or a producer requested a higher durability level than the log's. Poll the
+            // follower's progress.
             self.send(Vec::new());
         } else if peer.told.get() != log.committed && !self.waits_for_quiet {
             self.waits_for_quiet = true;
@@ -216,8 +222,8 @@ impl<'a> Shipping<'a> {
                     Err(error) => matches!(error, ReadError::OutOfRange { .. }),
                 };
                 if is_removed {
-                    self.peer.is_following.set(false); // it has to begin anew
-                    return Err(FollowError::Refused("what it lacks was removed".to_owned()));
+                    self.peer.is_following.set(false); // The follower must start over.
+                    return Err(FollowError::Refused("the records that the follower needs were removed".to_owned()));
                 }
                 let is_damaged = read.as_ref().is_err_and(ReadError::is_of_the_disk);
                 self.peer.lacks_damaged.set(is_damaged);
@@ -228,7 +234,7 @@ impl<'a> Shipping<'a> {
                 self.read = next_offset;
                 if let Some(append) = self.leader.partition.append_around(next_offset) {
                     if append.start <= self.next {
-                        return Ok(()); // The rest of it comes next.
+                        return Ok(()); // The next read returns the rest of the append.
                     }
                     self.read = append.start;
                     cut(&mut self.begun, append.start);
@@ -268,7 +274,7 @@ impl<'a> Shipping<'a> {
         Ok(())
     }
 
-    /// Takes a follower out of sync that has lacked the same committed records for too long.
+    /// Marks the follower as out of sync if it has lacked the same committed records for too long.
     fn note_lag(&mut self, reached: Offset) {
         let (now, committed) = (time::now(), self.leader.log.get().committed);
         let lacked = self.lag.filter(|(offset, _)| reached < *offset);
@@ -279,7 +285,7 @@ impl<'a> Shipping<'a> {
         }
     }
 
-    /// Sends batches, or none to ask how far the follower has come.
+    /// Sends batches to the follower. An empty list polls its progress.
     fn send(&mut self, batches: Vec<Slice>) {
         let bytes = batches.iter().map(|batches| batches.len()).sum();
         let (log, epoch) = (self.leader.log.get(), self.leader.leadership.epoch);
@@ -290,7 +296,7 @@ impl<'a> Shipping<'a> {
         self.call(call, move |answer| Event::Taken { bytes, level, answer });
     }
 
-    /// Tells the commit point, and has the follower remove the records before `low`.
+    /// Sends the commit point, and asks the follower to remove the records before `low`.
     fn tell(&mut self, low: Offset) {
         let (committed, epoch) = (self.leader.log.get().committed, self.leader.leadership.epoch);
         self.is_telling = true;
@@ -298,7 +304,7 @@ impl<'a> Shipping<'a> {
         self.call(call, move |answer| Event::Told { committed, low, answer });
     }
 
-    /// Waits for the answer to a call.
+    /// Registers a call as in flight. Its response becomes an event.
     fn call<T: 'static>(
         &mut self,
         call: LocalBoxFuture<'static, Result<T, FollowError>>,
@@ -319,7 +325,7 @@ impl<'a> Shipping<'a> {
     }
 }
 
-/// Leaves out the batches from `end` on.
+/// Drops the batches that start at or after `end`.
 fn cut(batches: &mut Vec<Slice>, end: Offset) {
     for slice in batches.iter_mut() {
         let mut items = Items::new(slice);

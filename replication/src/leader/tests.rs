@@ -1,5 +1,5 @@
-//! A leader and its followers on one simulated core, without a network between them: what they send and write, and when an epoch
-//! ends. Whether records survive is tested in the worlds of `tools/sim`.
+//! Tests a leader and its followers on one simulated core, without a network: their messages, their writes, and when an
+//! epoch ends. The simulations in `tools/sim` test that records survive failures.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,10 +22,10 @@ use super::*;
 use crate::follower;
 
 const SILENCE: Duration = Duration::from_secs(1);
-/// How long a message about the commit point is under way.
+/// The latency of a commit point message.
 const TRIP: Duration = Duration::from_micros(100);
 
-/// What a replica wrote and what its producers heard.
+/// Collects a replica's sync count and its responses to producers.
 #[derive(Default)]
 struct Sink {
     syncs: Cell<u64>,
@@ -44,16 +44,16 @@ impl Completions for Sink {
     }
 }
 
-/// A replica, and what its leader sent to it.
+/// A replica, with a record of the messages from its leader.
 struct Replica {
     partition: RefCell<Partition>,
     sink: Rc<Sink>,
-    /// Messages with records or with the commit point, and the bytes of records in them.
+    /// The number of messages with records or the commit point. `bytes` counts the record bytes in them.
     messages: Cell<u64>,
     bytes: Cell<usize>,
-    /// Where its log ended after each message.
+    /// The log end offset after each message.
     ends: RefCell<Vec<Offset>>,
-    /// What it answers, if that is always the same. That it is unreachable shows after a while.
+    /// An injected error that every call returns. `Unreachable` is returned after a delay.
     fails: RefCell<Option<FollowError>>,
 }
 
@@ -74,7 +74,7 @@ impl Replica {
         self.partition.borrow().clone()
     }
 
-    /// What the replica answers although it could do it.
+    /// Returns the injected error, if there is one.
     async fn failure(self: Rc<Self>) -> Result<(), FollowError> {
         let fails = self.fails.borrow().clone();
         match fails {
@@ -88,13 +88,13 @@ impl Replica {
         }
     }
 
-    /// Messages and bytes that came, and syncs that were made, since the last call.
+    /// Returns the numbers of messages, bytes and syncs since the previous call.
     fn costs(&self) -> (u64, usize, u64) {
         (self.messages.take(), self.bytes.take(), self.sink.syncs.take())
     }
 }
 
-/// A replica, to its leader.
+/// A `Follower` that calls a replica on the same core directly.
 struct Local(Rc<Replica>);
 
 impl Follower for Local {
@@ -148,7 +148,7 @@ impl Follower for Local {
     }
 }
 
-/// Three replicas of which the first leads epoch 2.
+/// Three replicas, of which the first leads epoch 2.
 struct Bench {
     replicas: Vec<Rc<Replica>>,
     leading: Leading,
@@ -180,7 +180,7 @@ impl Bench {
         }
     }
 
-    /// Appends records, each by itself, and returns what their producers hear.
+    /// Appends each record separately, and returns the responses to the producers.
     async fn append(&self, records: u64) -> Vec<Result<Appended, AppendError>> {
         self.append_with(Acks::Quorum, records).await
     }
@@ -205,7 +205,7 @@ impl Bench {
     }
 }
 
-/// Has one of three replicas lead an epoch.
+/// Makes one of the three replicas the leader of `epoch`.
 fn have_lead(replicas: &[Rc<Replica>], leader: usize, epoch: Epoch) -> Leading {
     let nodes = (0..3).map(NodeId::new);
     let leadership = Leadership {
@@ -293,7 +293,7 @@ fn a_leader_that_hears_of_a_later_epoch_leads_no_more() {
     on_core(async |bench| {
         bench.replicas[1].partition().seal(Epoch::new(2)).await.unwrap();
         let answers = bench.append(1).await;
-        // The other follower may have made it final before.
+        // The other follower may have completed the quorum first.
         assert!(matches!(answers[..], [Ok(_) | Err(AppendError::NotLeader)]), "{answers:?}");
         bench.until(EpochState::Over).await;
         assert!(!bench.replicas[0].partition().leads(Epoch::new(2)));
@@ -323,7 +323,7 @@ fn a_leader_gives_up_if_its_records_are_damaged_that_a_quorum_lacks_and_cuts_the
         assert!(bench.append_with(Acks::Leader, 1).await[0].is_ok());
         let (damaged, others) = (&bench.replicas[0], &bench.replicas[1..]);
         damaged.partition().close().await;
-        // In the body of the batch, behind header block, mark and batch header.
+        // Corrupt the batch body, which follows the header block, the commit mark and the batch header.
         let path = Path::new("/data/leader").join(segment_name(Offset::ZERO));
         blocking::write_over(&path, 4096 + 64 + 128 + 10, &[1; 4]).unwrap();
         damaged.partition.replace(Replica::open("leader").await.partition());
@@ -348,7 +348,7 @@ fn no_replica_ever_ends_within_an_append() {
         for replica in &bench.replicas[1..] {
             replica.fails.replace(Some(FollowError::Refused("its disk is full".to_owned())));
         }
-        // Each is longer than a message.
+        // Each append of these three batches exceeds the message size limit.
         let (value, mut batches) = (vec![7; 900_000], Vec::new());
         for _ in 0..3 {
             let mut builder = RowsBuilder::new(BuilderConfig::default());
@@ -373,7 +373,7 @@ fn no_replica_ever_ends_within_an_append() {
     });
 }
 
-/// Has the leader append a batch of so many records, and waits until it is final.
+/// Appends a batch of `records` records on the leader, and waits until it is committed.
 async fn append_batch(bench: &Bench, records: u64) {
     let (leader, sink) = (bench.replicas[0].partition(), &bench.replicas[0].sink);
     let mut builder = RowsBuilder::new(BuilderConfig::default());
@@ -464,7 +464,7 @@ fn a_leader_serves_once_a_quorum_is_without_the_records_that_it_lacks() {
 #[test]
 fn an_append_waits_for_the_replicas_that_it_asks_for() {
     on_core(async |bench| {
-        // One replica takes nothing, and answers: the epoch goes on.
+        // One replica rejects all batches but still responds, so the epoch continues.
         let is_full = || Some(FollowError::Refused("its disk is full".to_owned()));
         bench.replicas[1].fails.replace(is_full());
         assert!(bench.append_with(Acks::All, 1).await[0].is_ok(), "it does not keep up any more");
@@ -502,7 +502,7 @@ fn a_leader_that_was_superseded_confirms_nothing_and_reads_share_their_questions
         for replica in &bench.replicas[1..] {
             replica.partition().seal(Epoch::new(2)).await.unwrap();
         }
-        // It has heard of nothing, and would still read what it takes for final.
+        // The leader has not noticed the seals, and would still serve reads up to its own commit point.
         assert_eq!(bench.leading.state(), EpochState::Established);
         assert!(!bench.leading.confirm().await);
     });

@@ -6,7 +6,8 @@ use super::{MemberState, Members};
 use crate::ids::NodeId;
 
 impl Members {
-    /// Removes every member but `survivor`, which becomes the only replica of every partition, whether or not it has its records.
+    /// Removes every member except `survivor`, which becomes the only replica of every partition, even if it lacks the
+    /// partition's records.
     pub fn keep_only(&mut self, survivor: NodeId) {
         self.removed
             .extend(self.nodes.extract_if(.., |node, _| *node != survivor).map(|(node, _)| node));

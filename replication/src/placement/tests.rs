@@ -1,4 +1,4 @@
-//! Tests of placement and of the members that it is about.
+//! Tests placement and cluster membership.
 
 use quickcheck::quickcheck;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::limits::MEMBERS_MAX;
 use crate::members::{Command, Irreplaceable, NodeInfo, NodeLimits};
 
-/// A cluster whose nodes are in these racks. Node 1 is the first.
+/// Creates a cluster with one node for each entry of `racks`. Node 1 is the first node.
 fn cluster(racks: &[&str]) -> Members {
     let mut members = Members::default();
     for (id, rack) in (1..).zip(racks) {
@@ -34,7 +34,7 @@ fn orders(members: &Members) -> Vec<Vec<NodeId>> {
     partitions.map(|partition| partition.order.clone()).collect()
 }
 
-/// The smallest and the largest number of items that belong to a node.
+/// Returns the minimum and maximum number of times that a member occurs in `nodes`.
 fn spread(members: &Members, nodes: impl Iterator<Item = NodeId>) -> (usize, usize) {
     let mut counts: BTreeMap<_, _> = members.by_slot().iter().map(|(node, _)| (*node, 0)).collect();
     nodes.for_each(|node| *counts.get_mut(&node).unwrap() += 1);
@@ -286,9 +286,9 @@ fn nodes_heed_the_smallest_limits_and_take_no_node_with_smaller_ones_later() {
         (batch_bytes, partitions, members.by_slot().len())
     };
     assert_eq!([join(1, 8, 10), join(2, 16, 10)], [(8, 10, 1), (8, 10, 2)]);
-    // All have been upgraded.
+    // All nodes are upgraded.
     assert_eq!([join(1, 16, 20), join(2, 16, 30)], [(16, 10, 2), (16, 20, 2)]);
-    // One goes back, or is too old.
+    // A downgraded node and a new node with an old release are both rejected.
     assert_eq!([join(2, 8, 30), join(3, 16, 10)], [(16, 20, 2), (16, 20, 2)]);
 }
 

@@ -1,8 +1,8 @@
-//! The bytes of what nodes store and send of Raft. The encoding is our own, because that of openraft's types may change with
-//! its version.
+//! The binary encoding of Raft data on disk and on the network. It is our own, because the encoding of openraft's types
+//! may change between its versions.
 //!
-//! Integers are little-endian; a sequence begins with its length as a `u32`, an optional value with 0 or 1. What is stored or
-//! sent as a whole begins with the version of the encoding: see [`encode`].
+//! Integers are little-endian. A sequence starts with its length as a `u32`, and an optional value starts with 0 or 1.
+//! Every top-level value starts with the encoding version; see [`encode`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,21 +15,21 @@ use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId};
 use super::type_config::{Command, Types};
 use crate::ids::{GroupId, NodeId, PartitionKey};
 
-/// First byte of every encoded whole. A change of any encoding below needs a new one.
+/// The first byte of every top-level value. Any change to an encoding below requires a new version.
 const VERSION: u8 = 1;
 
-/// Bytes that are not what they should be.
+/// The reason why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Malformed {
-    /// Another version of the encoding, as a newer release writes it.
+    /// The bytes have an unsupported encoding version, such as that of a newer release.
     Version {
-        /// The version.
+        /// The version in the bytes.
         found: u8,
     },
-    /// They end too early, or too late.
+    /// The input is truncated or has trailing bytes.
     Length,
-    /// A value that this field cannot have.
+    /// The named field has an invalid value.
     Field(&'static str),
 }
 
@@ -39,10 +39,10 @@ impl fmt::Display for Malformed {
             Self::Version { found } => {
                 write!(
                     formatter,
-                    "version {found} of the encoding is unknown, only {VERSION} is known"
+                    "encoding version {found} is not supported, only version {VERSION} is"
                 )
             }
-            Self::Length => formatter.write_str("it has another length than its content"),
+            Self::Length => formatter.write_str("the encoded data is truncated or has trailing bytes"),
             Self::Field(field) => write!(formatter, "{field} has an impossible value"),
         }
     }
@@ -50,29 +50,29 @@ impl fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// A value with a fixed encoding.
+/// A type with a stable binary encoding.
 pub(crate) trait Encoded: Sized {
-    /// Appends the value.
+    /// Appends the encoded value to `bytes`.
     fn put(&self, bytes: &mut Vec<u8>);
 
-    /// Reads the value at the front of `bytes`.
+    /// Decodes a value from the start of `bytes`, and advances `bytes` past it.
     ///
     /// # Errors
-    /// What is wrong with them. `bytes` then begin somewhere within the value.
+    /// Returns `Malformed` if the bytes are invalid. `bytes` then starts at an unspecified position within the value.
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed>;
 }
 
-/// The version, and the value.
+/// Encodes a value, prefixed with the encoding version.
 pub(crate) fn encode(value: &impl Encoded) -> Vec<u8> {
     let mut bytes = vec![VERSION];
     value.put(&mut bytes);
     bytes
 }
 
-/// Reads what [`encode`] has written.
+/// Decodes the output of [`encode`].
 ///
 /// # Errors
-/// What is wrong with the bytes.
+/// Returns `Malformed` if the bytes are invalid or have an unsupported version.
 pub(crate) fn decode<T: Encoded>(mut bytes: &[u8]) -> Result<T, Malformed> {
     let found = read_tag(&mut bytes)?;
     if found != VERSION {
@@ -82,10 +82,10 @@ pub(crate) fn decode<T: Encoded>(mut bytes: &[u8]) -> Result<T, Malformed> {
     if bytes.is_empty() { Ok(value) } else { Err(Malformed::Length) }
 }
 
-/// Reads one byte, which says what follows.
+/// Reads a one-byte tag, which identifies the data that follows.
 ///
 /// # Errors
-/// If there is none.
+/// Returns `Malformed::Length` if `bytes` is empty.
 pub(crate) fn read_tag(bytes: &mut &[u8]) -> Result<u8, Malformed> {
     let (tag, rest) = bytes.split_first().ok_or(Malformed::Length)?;
     *bytes = rest;
@@ -114,7 +114,7 @@ macro_rules! integers {
 
 integers!(u16, u32, u64);
 
-/// Implements [`Encoded`] for a struct: its fields one after another.
+/// Implements [`Encoded`] for a struct by encoding its fields in order.
 macro_rules! encode_fields {
     ($type:ident { $($field:ident),+ }) => {
         impl Encoded for $type {
@@ -130,7 +130,7 @@ macro_rules! encode_fields {
 }
 pub(crate) use encode_fields;
 
-/// Implements [`Encoded`] for an enum: a number for the variant, and its fields.
+/// Implements [`Encoded`] for an enum as a variant tag followed by the variant's fields.
 macro_rules! encode_variants {
     ($type:ident { $($tag:literal => $variant:ident { $($field:ident),* }),+ }) => {
         impl Encoded for $type {
@@ -154,7 +154,7 @@ macro_rules! encode_variants {
 }
 pub(crate) use encode_variants;
 
-/// Encodes a newtype as the integer inside.
+/// Implements `Encoded` for a newtype by encoding the inner integer.
 macro_rules! encode_integer {
     ($($type:ident),+) => {$(
         impl Encoded for $type {
@@ -181,7 +181,7 @@ impl Encoded for bool {
         match read_tag(bytes)? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(Malformed::Field("a yes or no")),
+            _ => Err(Malformed::Field("a boolean")),
         }
     }
 }
@@ -199,7 +199,7 @@ impl<T: Encoded> Encoded for Option<T> {
     }
 }
 
-/// Bytes as they are: `u8` itself has no encoding.
+/// Encodes the length and the raw bytes. `u8` itself does not implement `Encoded`.
 impl Encoded for Vec<u8> {
     fn put(&self, bytes: &mut Vec<u8>) {
         put_len(self.len(), bytes);
@@ -312,7 +312,7 @@ impl Encoded for LogIdOf<Types> {
     }
 }
 
-/// The voters, as a list of sets of which each needs a majority, and all nodes.
+/// Encodes the voters, as a list of sets that each need a majority, followed by all nodes.
 impl Encoded for Membership<NodeId, EmptyNode> {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.get_joint_config().put(bytes);
@@ -398,7 +398,7 @@ pub(crate) mod tests {
         })
     }
 
-    /// Checks the bytes, that they are read back, and that no shorter or longer ones are.
+    /// Checks that a value encodes to `hex` and decodes again, and that truncated or extended input is rejected.
     fn check<T: Encoded + PartialEq + Debug>(value: &T, hex: &str) {
         let mut bytes = encode(value);
         assert_eq!(hex_of(&bytes), hex.replace(' ', ""));

@@ -1,4 +1,4 @@
-//! What can go wrong with a group, and with what is proposed to it.
+//! Errors of a Raft group and of its proposals.
 
 use std::fmt;
 
@@ -8,13 +8,13 @@ use super::type_config::Types;
 use crate::ids::NodeId;
 use crate::limits::COMMAND_BYTES_MAX;
 
-/// Why a group cannot run on this node.
+/// The reason why a Raft group cannot run on this node.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// Its log, its snapshot or its state machine failed. It does nothing any more until the node is started again.
+    /// The group's log, snapshot or state machine failed. The group stays stopped until the node restarts.
     Failed(Fatal<Types>),
-    /// It was founded without this node.
+    /// This node is not one of the group's initial voters.
     NotMember,
 }
 
@@ -22,7 +22,7 @@ impl fmt::Display for GroupError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Failed(error) => write!(formatter, "the Raft group has stopped: {error}"),
-            Self::NotMember => formatter.write_str("this node is not among the group's founders"),
+            Self::NotMember => formatter.write_str("this node is not one of the Raft group's initial voters"),
         }
     }
 }
@@ -36,29 +36,29 @@ impl std::error::Error for GroupError {
     }
 }
 
-/// Why a proposal had no outcome.
+/// The reason why a proposal did not return a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// This node does not lead the group, or no quorum says that it still does. Nothing was changed.
+    /// This node is not the Raft leader, or no quorum confirms that it still is. Nothing was changed.
     NotLeader {
-        /// The node that does, if known.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// It may have been done, or may still be done.
+    /// The outcome is unknown. The proposal may have been applied, or may be applied later.
     Unknown,
-    /// The group has stopped on this node. Nothing was changed.
+    /// The Raft group has stopped on this node. Nothing was changed.
     Stopped,
     /// The command is longer than [`COMMAND_BYTES_MAX`]. Nothing was changed.
     TooLong {
-        /// Its length.
+        /// The length of the command, in bytes.
         bytes: usize,
     },
-    /// Another change of the members is under way. Try again after it.
+    /// Another membership change is in progress. Retry after it has finished.
     Busy,
-    /// The node is not a voter of the group.
+    /// The node is not a voter in the Raft group.
     NotVoter {
-        /// The node.
+        /// The node to send the request to.
         node: NodeId,
     },
 }
@@ -66,15 +66,15 @@ pub enum ProposeError {
 impl fmt::Display for ProposeError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(leader) } => write!(formatter, "node {leader} leads"),
-            Self::NotLeader { leader: None } => formatter.write_str("the group has no leader now"),
-            Self::Unknown => formatter.write_str("no quorum has answered in time"),
-            Self::Stopped => formatter.write_str("the group has stopped on this node"),
+            Self::NotLeader { leader: Some(leader) } => write!(formatter, "the Raft leader is node {leader}"),
+            Self::NotLeader { leader: None } => formatter.write_str("the Raft group currently has no leader"),
+            Self::Unknown => formatter.write_str("no quorum responded in time"),
+            Self::Stopped => formatter.write_str("the Raft group has stopped on this node"),
             Self::TooLong { bytes } => {
-                write!(formatter, "a command of {bytes} bytes, at most {COMMAND_BYTES_MAX}")
+                write!(formatter, "the Raft command has {bytes} bytes, but the limit is {COMMAND_BYTES_MAX}")
             }
-            Self::Busy => formatter.write_str("another change of the members is under way"),
-            Self::NotVoter { node } => write!(formatter, "node {node} has no vote in the group"),
+            Self::Busy => formatter.write_str("another membership change is in progress"),
+            Self::NotVoter { node } => write!(formatter, "node {node} is not a voter in the Raft group"),
         }
     }
 }

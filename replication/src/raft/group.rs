@@ -1,8 +1,9 @@
-//! A Raft group as the rest of a node uses it: propose a command, ask who leads, change the members.
+//! The interface to a Raft group for the rest of a node: proposals, leader status and membership changes.
 //!
-//! The leader says so once its state machine has everything that earlier leaders have committed. Reads rest on a question to a
-//! quorum ([`Group::confirm`]) and never on the time for which openraft lets a leader be: so a member may stand for election as
-//! soon as the leader's process is known to be gone ([`Group::bury`]), and need not wait until that time has passed.
+//! A leader reports itself as such once its state machine has applied everything that earlier leaders committed. Reads
+//! rely on confirmation by a quorum ([`Group::confirm`]), never on openraft's leader lease. A member can therefore
+//! start an election as soon as the leader's process is known to be dead ([`Group::bury`]), without waiting for the
+//! lease to expire.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -33,33 +34,34 @@ use super::type_config::{Command, Types};
 use crate::ids::{GroupId, NodeId};
 use crate::limits::{COMMAND_BYTES_MAX, SNAPSHOT_BYTES_MAX};
 
-/// Times of [`Timing::silence`] after which a proposal is not waited for any longer: a leader may be elected, fail, and be
-/// replaced meanwhile.
+/// Proposal timeout, in multiples of [`Timing::silence`]. It allows time for a leader to be elected, fail, and be
+/// replaced.
 const PROPOSAL_SILENCES: u32 = 5;
 
-/// How long a member may take to store a piece of a snapshot, and to restore its state machine after the last one.
+/// Time allowed for a member to store a snapshot chunk and, after the last chunk, to restore its state machine.
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Between two members that stand for election because a leader was buried: enough for two syncs of a slow disk, so that one is
-/// elected before the next one tries.
+/// Delay between the candidacies of two members after their leader died. It covers two fsyncs on a slow disk, so that
+/// one member is elected before the next one tries.
 const BURIAL_STEP: Duration = Duration::from_millis(50);
 
-/// How long openraft waits before it asks a member again that could not be reached.
+/// The backoff with which openraft retries an unreachable member.
 const BACKOFF: &str = "20ms 40ms 80ms ...500ms";
 
-/// How often a group does what. Its members should agree.
+/// The intervals and timeouts of a Raft group. All members should use the same values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Between two signs of life of a leader.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// When the leader has been silent for so long, another member has stood for election. At least six heartbeats.
+    /// Another member starts an election within this time after the leader stops responding. Must be at least six
+    /// heartbeats.
     pub silence: Duration,
-    /// Entries from one snapshot to the next. As many stay in the log, for members that were away.
+    /// The number of entries between snapshots. The same number is retained in the log for members that were offline.
     pub snapshot_entries: u64,
 }
 
 impl Default for Timing {
-    /// 150 ms, 1 s, 1000 entries.
+    /// Returns a 150 ms heartbeat, a 1 s failure timeout, and a snapshot every 1000 entries.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(150),
@@ -70,8 +72,8 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// openraft lets a voter wait for the longest election timeout, as long as a leader may rely on it, and then for one that it
-    /// draws: both together are the silence.
+    /// Builds the openraft configuration. A voter first waits for the leader lease, which is the maximum election
+    /// timeout, and then for a random election timeout. Together they take at most `silence`.
     fn config(&self, group: GroupId) -> Config {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let (heartbeat, silence) = (millis(self.heartbeat), millis(self.silence));
@@ -80,10 +82,12 @@ impl Timing {
             heartbeat_interval: heartbeat,
             election_timeout_min: 2 * heartbeat,
             election_timeout_max: silence / 2,
-            // A leader that reaches no quorum falls silent for so long, and lets others be elected that do.
+            // A leader that cannot reach a quorum stops sending for this long, so that a member that can reach one is
+            // elected.
             quorum_loss_probe_interval: Some(silence),
             enable_pre_vote: Some(true),
-            // It may have lost entries with the power that others have of it, and would give their places to others.
+            // After a power failure, a restored leader could lack entries that it had already replicated, and would
+            // reuse their indexes.
             enable_leader_restore: Some(false),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
             max_in_snapshot_log_to_keep: self.snapshot_entries,
@@ -92,48 +96,49 @@ impl Timing {
             backoff: BACKOFF.to_owned(),
             ..Config::default()
         };
-        config.validate().expect("a silence lasts for six heartbeats or more")
+        config.validate().expect("`silence` is at least six heartbeats")
     }
 }
 
-/// What all groups of a core have in common. Cheap to clone.
+/// The resources that all Raft groups on a core share. Cheap to clone.
 #[derive(Clone)]
 pub struct Host {
-    /// This node.
+    /// The id of this node.
     pub node: NodeId,
-    /// Where the groups keep their logs.
+    /// The storage for the groups' logs.
     pub store: RaftStore,
-    /// How they reach other nodes.
+    /// The transport to other nodes.
     pub transport: Rc<dyn Transport>,
-    /// How often they do what.
+    /// The intervals and timeouts of the groups.
     pub timing: Timing,
 }
 
-/// For how long a node leads a group at least.
+/// A leader lease: the minimum time for which a node leads a Raft group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lead {
-    /// Grows with every election.
+    /// The Raft term, which increases with every election.
     pub term: u64,
-    /// Until then no other node leads.
+    /// No other node becomes the leader before this time.
     pub until: Monotonic,
 }
 
-/// How a group stands, as this node knows it.
+/// The status of a Raft group, as seen by this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// Whether this node leads and its state machine has everything that was committed before.
+    /// Whether this node is the leader and its state machine has applied everything committed in earlier terms.
     pub is_leader: bool,
-    /// The node that leads.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// Grows with every election.
+    /// The Raft term, which increases with every election.
     pub term: u64,
-    /// The members with a vote.
+    /// The voting members.
     pub voters: BTreeSet<NodeId>,
-    /// A change of votes has begun and not ended: decisions need the voters of before as well.
+    /// Whether the group is in joint consensus: a voter change is in progress, and decisions also need the previous
+    /// voters.
     pub is_changing: bool,
-    /// The members without one.
+    /// The non-voting members.
     pub learners: BTreeSet<NodeId>,
-    /// Entries that this node's state machine has.
+    /// The number of entries that this node's state machine has applied.
     pub applied: u64,
 }
 
@@ -156,18 +161,19 @@ impl GroupStatus {
     }
 }
 
-/// This node's member of a group. Clones are the same member. It runs until [`stop`](Self::stop) or the end of the core.
+/// This node's member of a Raft group. Clones refer to the same member. It runs until [`stop`](Self::stop) is called or
+/// the core shuts down.
 pub struct Group<S: StateMachine>(Rc<Member<S>>);
 
 struct Member<S: StateMachine> {
     node: NodeId,
     raft: Raft<Types, Applier<S>>,
     others: Network,
-    /// How long a proposal may take.
+    /// The proposal timeout.
     patience: Duration,
-    /// For how long voters listen to no other candidate after they have heard from their leader.
+    /// The time for which voters reject other candidates after a message from their leader.
     lease: Duration,
-    /// The snapshot that a leader is sending, as far as it is here.
+    /// The part of a snapshot that has been received from the leader so far.
     incoming: RefCell<Option<Piece>>,
     changed: Event,
 }
@@ -185,14 +191,14 @@ impl<S: StateMachine> fmt::Debug for Group<S> {
 }
 
 impl<S: StateMachine> Group<S> {
-    /// Opens this node's member of a group. When this resolves, `machine` has every command that this node knows to be
-    /// committed. The group does nothing before [`run`](Self::run).
+    /// Opens this node's member of a Raft group. On return, `machine` has applied every command that this node knows to
+    /// be committed. The group stays inactive until [`run`](Self::run) is called.
     ///
     /// # Errors
-    /// If what is stored cannot be read, or `machine` does not take it.
+    /// Fails if the stored state cannot be read, or if `machine` rejects it.
     ///
     /// # Panics
-    /// If the silence of the timing is shorter than six heartbeats.
+    /// Panics if `Timing::silence` is shorter than six heartbeats.
     pub async fn open(id: GroupId, host: &Host, machine: Rc<S>) -> Result<Self, GroupError> {
         let config = host.timing.config(id);
         let others = Network {
@@ -214,7 +220,7 @@ impl<S: StateMachine> Group<S> {
         })))
     }
 
-    /// Starts to take part in the group.
+    /// Starts participating in the Raft group.
     pub fn run(&self) {
         self.0.raft.run();
         let (mut metrics, changed) = (self.0.raft.metrics(), self.0.changed.clone());
@@ -229,13 +235,14 @@ impl<S: StateMachine> Group<S> {
             }
             changed.notify_all();
         };
-        spawn(watching).detach(); // ends with the group
+        spawn(watching).detach(); // The task ends when the group stops.
     }
 
-    /// Makes the group, with these voters. Each of them may do it, with the same ones. A group that exists stays as it is.
+    /// Initializes the Raft group with these voters. Each voter may call this with the same set. An existing group is
+    /// left unchanged.
     ///
     /// # Errors
-    /// If this node is not one of the voters, or the group has stopped.
+    /// Fails if this node is not one of the voters, or if the group has stopped.
     pub async fn found(&self, voters: BTreeSet<NodeId>) -> Result<(), GroupError> {
         match self.0.raft.initialize(voters).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -246,8 +253,8 @@ impl<S: StateMachine> Group<S> {
         }
     }
 
-    /// Has the group agree on a command. Resolves with what came of it here, when a quorum has it on stable storage. Dropped
-    /// before, the command may still be carried out.
+    /// Proposes a command, and returns its local outcome once a quorum has it on stable storage. If the future is
+    /// dropped earlier, the command may still be applied.
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -259,8 +266,8 @@ impl<S: StateMachine> Group<S> {
         self.written(self.0.raft.client_write(Command(command))).await.map(outcome)
     }
 
-    /// As [`propose`](Self::propose), by the member that leads, whichever that is. What came of the command each member learns from its state
-    /// machine, and this one maybe a moment later.
+    /// Like [`propose`](Self::propose), but forwards the command to the leader if necessary. Each member learns the
+    /// outcome from its own state machine, and this member may do so shortly after the call returns.
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -277,7 +284,7 @@ impl<S: StateMachine> Group<S> {
         }
     }
 
-    /// Waits for a write of openraft's, but not for ever.
+    /// Waits for an openraft write, up to the proposal timeout.
     async fn written(
         &self,
         write: impl Future<Output = WriteResult>,
@@ -290,7 +297,7 @@ impl<S: StateMachine> Group<S> {
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
                 ProposeError::NotLeader { leader: forward.leader_id }
             }
-            // The others may have the entry, also if the group has stopped here meanwhile.
+            // Other members may have the entry, even if the group has since stopped on this node.
             RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) | RaftError::Fatal(_) => {
                 ProposeError::Unknown
             }
@@ -301,11 +308,12 @@ impl<S: StateMachine> Group<S> {
         })
     }
 
-    /// Asks a quorum whether this node still leads. When it does, the state machine has every command whose proposal had an
-    /// outcome before this call.
+    /// Confirms with a quorum that this node is still the leader. On success, the state machine has applied every
+    /// command whose proposal completed before this call.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`], also if no quorum answers; [`ProposeError::Unknown`] if the state machine takes too long.
+    /// Returns [`ProposeError::NotLeader`] if this node is not the leader or no quorum responds, and
+    /// [`ProposeError::Unknown`] if the state machine takes too long.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         let confirmation = Box::pin(self.0.raft.ensure_linearizable(ReadPolicy::ReadIndex));
         match time::timeout(self.0.patience, confirmation).await {
@@ -321,12 +329,12 @@ impl<S: StateMachine> Group<S> {
         }
     }
 
-    /// Confirms that this node leads, and says for how long no other one will: voters listen to no other candidate for a while
-    /// after they have heard from their leader. Clocks count here, and an election is sooner if the voters have restarted, or take
-    /// this process for gone. So nothing may rest on it that must not go wrong.
+    /// Confirms that this node is the leader, and returns its lease. The lease holds because voters reject other
+    /// candidates for a while after a message from their leader. It depends on clocks, and an election can happen
+    /// earlier if the voters restart or consider this process dead. Safety must therefore never depend on the lease.
     ///
     /// # Errors
-    /// As of [`confirm`](Self::confirm).
+    /// Fails in the same cases as [`confirm`](Self::confirm).
     pub async fn lead(&self) -> Result<Lead, ProposeError> {
         let (asked, before) = (time::now(), self.status());
         self.confirm().await?;
@@ -338,7 +346,7 @@ impl<S: StateMachine> Group<S> {
         }
     }
 
-    /// How the group stands.
+    /// Returns the status of the Raft group.
     #[must_use]
     pub fn status(&self) -> GroupStatus {
         GroupStatus::new(&self.0.raft.metrics().borrow_watched())
@@ -349,21 +357,21 @@ impl<S: StateMachine> Group<S> {
         self.0.changed.listen()
     }
 
-    /// Adds a member without a vote, and waits until it has about all that the leader has. Only the leader can.
+    /// Adds a learner, and waits until it has nearly caught up. Must be called on the leader.
     ///
     /// # Errors
-    /// See [`ProposeError`]. After [`ProposeError::Unknown`] the node may be a member that cannot be reached.
+    /// See [`ProposeError`]. After [`ProposeError::Unknown`], the node may have been added although it is unreachable.
     pub async fn add(&self, node: NodeId) -> Result<(), ProposeError> {
         let adding = self.0.raft.add_learner(node, EmptyNode {}, true);
         self.written(adding).await.map(drop)
     }
 
-    /// Gives these members the votes. Nodes that are no members yet become some, and catch up when they can be reached; members that
-    /// lose their vote stay. Only the leader can.
+    /// Replaces the set of voters. Nodes that are not members yet are added, and catch up when they are reachable.
+    /// Former voters remain as learners. Must be called on the leader.
     ///
     /// # Errors
-    /// See [`ProposeError`]. After [`ProposeError::Unknown`] the group may need both the old and the new voters; the same call
-    /// completes the change.
+    /// See [`ProposeError`]. After [`ProposeError::Unknown`], the group may need both the old and the new voters.
+    /// Repeat the call to complete the change.
     pub async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), ProposeError> {
         let status = self.status();
         for node in &voters {
@@ -376,17 +384,17 @@ impl<S: StateMachine> Group<S> {
         self.written(self.0.raft.change_membership(change, true)).await.map(drop)
     }
 
-    /// Takes a member without a vote out of the group. Only the leader can.
+    /// Removes a learner from the Raft group. Must be called on the leader.
     ///
     /// # Errors
-    /// See [`ProposeError`]; [`ProposeError::Busy`] also if the member has a vote.
+    /// See [`ProposeError`]. Also returns [`ProposeError::Busy`] if the member is a voter.
     pub async fn remove(&self, node: NodeId) -> Result<(), ProposeError> {
         let change = ChangeMembers::RemoveNodes([node].into());
         self.written(self.0.raft.change_membership(change, true)).await.map(drop)
     }
 
-    /// Tells the group that the process of `node` is gone for certain. If it led, another member stands for election at once,
-    /// without waiting for its silence. To be called on all members.
+    /// Reports that the process of `node` is certainly dead. If it was the leader, another member starts an election
+    /// immediately instead of waiting for the election timeout. Call this on all members.
     pub fn bury(&self, node: NodeId) {
         let (leader, vote, voters) = {
             let metrics = self.0.raft.metrics();
@@ -397,35 +405,39 @@ impl<S: StateMachine> Group<S> {
         if leader != Some(node) || !voters.contains(&self.0.node) {
             return;
         }
-        let steps = |count: usize| BURIAL_STEP * u32::try_from(count).unwrap_or(1); // a few voters
+        let steps = |count: usize| BURIAL_STEP * u32::try_from(count).unwrap_or(1); // There are only a few voters.
         let living = voters.iter().filter(|voter| **voter != node).count();
         let before = voters.range(self.0.node..).filter(|voter| **voter != node).count() - 1;
         let group = self.clone();
         let electing = async move {
-            // The highest first: of two that stand in one term, the higher one wins.
+            // The highest node id goes first, because the higher of two candidates in the same term wins.
             time::sleep(steps(before)).await;
             group.stand(Consent::new(vote, group.0.node, None)).await;
-            // It loses if it lacks entries, and its vote then refuses the others in its term. So all stand again, the lowest first.
+            // That candidate loses if it lacks entries, and its vote then blocks the others for that term. All members
+            // therefore try again, starting with the lowest id.
             time::sleep(steps(2 * (living - before) - 1)).await;
             if group.status().leader.is_none_or(|leader| leader == node) {
                 group.stand(group.consent(group.0.node)).await;
             }
         };
-        spawn(electing).detach(); // a few steps
+        spawn(electing).detach(); // The task ends after a few steps.
     }
 
-    /// Stands for election with the consent of the leader, if it is still that leader. Says whether it does.
+    /// Starts an election by leadership transfer, if `consent` comes from the current leader. Returns whether the
+    /// election started.
     async fn stand(&self, consent: Consent) -> bool {
         matches!(self.0.raft.handle_transfer_leader(consent).await, Ok(Ok(())))
     }
 
-    /// Has `to` lead the group, which must be a voter. Commands that are proposed meanwhile may have an unknown outcome. Only the
-    /// leader can.
+    /// Transfers leadership to `to`, which must be a voter. Commands proposed during the transfer may have an unknown
+    /// outcome. Must be called on the leader.
     ///
     /// # Errors
-    /// See [`ProposeError`]. [`ProposeError::Unknown`]: this node leads still, as `to` cannot be reached or is too far behind.
+    /// See [`ProposeError`]. [`ProposeError::Unknown`] means that this node is still the leader, because `to` is
+    /// unreachable or lags too far.
     pub async fn hand_over(&self, to: NodeId) -> Result<(), ProposeError> {
-        // Not by `Trigger::transfer_leader`: a leader that did so never takes a command again, even if the other one is dead.
+        // `Trigger::transfer_leader` is not used: after that call the leader never accepts a command again, even if the
+        // target is dead.
         let peer = self.0.others.peer(to);
         let handing = async {
             let mut has_consent = false;
@@ -439,7 +451,7 @@ impl<S: StateMachine> Group<S> {
                     if !voters.contains(&to) {
                         return Err(ProposeError::NotVoter { node: to });
                     }
-                    // Again if it lost, because this node wrote an entry meanwhile.
+                    // This repeats if the target lost the election because this node appended an entry in the meantime.
                     let consent = self.consent(to);
                     let stands = peer.ask::<bool>(Request::HandOver { consent }).await;
                     has_consent = matches!(stands, Ok(true));
@@ -456,21 +468,21 @@ impl<S: StateMachine> Group<S> {
         handed.unwrap_or(Err(ProposeError::Unknown))
     }
 
-    /// The leader's consent to an election of `to`, once that has all entries.
+    /// Builds a leadership transfer request that lets `to` start an election once it has all entries.
     fn consent(&self, to: NodeId) -> Consent {
         let vote = self.0.raft.metrics().borrow_watched().vote;
         let last = self.0.raft.data_metrics().borrow_watched().last_log;
         Consent::new(vote, to, last)
     }
 
-    /// Takes what another member sent with a [`Transport`], and returns the answer for it.
+    /// Handles a message that another member sent through a [`Transport`], and returns the response.
     pub async fn receive(&self, message: &[u8]) -> Vec<u8> {
         let raft = &self.0.raft;
         let request = match decode(message) {
             Ok(request) => request,
             Err(malformed) => {
                 let group = self.0.others.group;
-                tracing::warn!(%group, %malformed, "cannot read a message of another member");
+                tracing::warn!(%group, %malformed, "cannot decode a Raft message from another member");
                 return encode(&None::<bool>);
             }
         };
@@ -484,7 +496,8 @@ impl<S: StateMachine> Group<S> {
         }
     }
 
-    /// Takes a piece of a snapshot, and installs the snapshot after the last one. `None` if pieces are missing before it.
+    /// Accepts a snapshot chunk, and installs the snapshot after the last chunk. Returns `None` if earlier chunks are
+    /// missing.
     async fn take_piece(&self, piece: Piece) -> Option<Option<VoteOf<Types>>> {
         let so_far = self.0.incoming.take();
         let whole = if piece.offset == 0 {
@@ -509,10 +522,10 @@ impl<S: StateMachine> Group<S> {
         installed.ok().map(|response| Some(response.vote))
     }
 
-    /// Ends the group on this node. The others see a member that is silent.
+    /// Stops the Raft group on this node. The other members see this member as unresponsive.
     pub async fn stop(&self) {
         if let Err(error) = self.0.raft.shutdown().await {
-            tracing::error!(group = %self.0.others.group, %error, "a Raft group ended by a panic");
+            tracing::error!(group = %self.0.others.group, %error, "a Raft group stopped because of a panic");
         }
     }
 }
@@ -520,13 +533,13 @@ impl<S: StateMachine> Group<S> {
 type Written = ClientWriteResponse<Types>;
 type WriteResult = Result<Written, RaftError<Types, ClientWriteError<Types>>>;
 
-/// What came of a command.
+/// Extracts the outcome of a command from openraft's response.
 fn outcome<T: 'static>(written: Written) -> T {
     let outcome = written.data.0.expect("a command has an outcome");
-    *outcome.downcast().expect("the state machine of the same group made it")
+    *outcome.downcast().expect("the outcome comes from this group's state machine")
 }
 
-/// What openraft answers; none once it has stopped.
+/// Encodes openraft's response, or `None` if openraft has stopped.
 fn answer<A: Encoded, E>(result: Result<A, E>) -> Vec<u8> {
     encode(&result.ok())
 }

@@ -1,4 +1,4 @@
-//! A state machine of ours as openraft wants it, and its snapshots.
+//! Adapts our state machines and their snapshots to openraft.
 
 use std::any::Any;
 use std::io;
@@ -14,42 +14,44 @@ use super::store::{RaftStore, StoredSnapshot};
 use super::type_config::{Command, Outcome, Types};
 use crate::ids::GroupId;
 
-/// What a group agrees on. Each member has one, and all of them get the same commands in the same order.
+/// The replicated state of a Raft group. Each member has an instance, and all instances apply the same commands in the
+/// same order.
 pub trait StateMachine: 'static {
-    /// What comes of a command.
+    /// The result of applying a command.
     type Outcome: 'static;
 
-    /// Takes the next command. A command that cannot be carried out changes nothing, and the outcome says so: all members come
-    /// to the same state. They may hear of the same command twice, if its sender did not learn what came of it.
+    /// Applies the next command. A command that cannot be executed must change nothing and report this in the
+    /// outcome, so that all members reach the same state. A command may be applied twice if its sender retried after an
+    /// unknown outcome.
     fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, Self::Outcome>;
 
-    /// Whether a restarted node must still have this command once it has applied it, even if no other member replies. It costs one
-    /// more sync before the command is applied.
+    /// Returns whether this command, once applied, must survive a restart even if no other member responds. This costs
+    /// one extra fsync before the command is applied.
     fn must_outlast_restart(&self, _command: &[u8]) -> bool {
         false
     }
 
-    /// The whole state.
+    /// Serializes the whole state for a snapshot.
     fn save(&self) -> Vec<u8>;
 
-    /// Replaces the state by one that [`save`](Self::save) gave, maybe on another node.
+    /// Replaces the state with one that [`save`](Self::save) returned, possibly on another node.
     ///
     /// # Errors
-    /// Why it cannot. The group then stops on this node.
+    /// Returns the reason if the state cannot be restored. The Raft group then stops on this node.
     fn restore(&self, state: &[u8]) -> LocalBoxFuture<'_, Result<(), String>>;
 }
 
-/// Gives a state machine what the group has agreed on. Owned by a task of openraft.
+/// Applies committed entries to a state machine. An openraft task owns it.
 pub(super) struct Applier<S> {
     machine: Rc<S>,
-    /// The last entry that the machine has.
+    /// The last entry that the state machine has applied.
     applied: Option<LogIdOf<Types>>,
     membership: StoredMembershipOf<Types>,
     group: GroupId,
     store: RaftStore,
 }
 
-/// A snapshot that is to be stored.
+/// A snapshot that is waiting to be stored.
 pub(super) struct Builder {
     group: GroupId,
     store: RaftStore,
@@ -57,7 +59,7 @@ pub(super) struct Builder {
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// One without any state yet: openraft restores it from what is stored.
+    /// Creates an applier without any state. openraft restores the state from storage.
     pub(super) fn new(group: GroupId, store: RaftStore, machine: Rc<S>) -> Self {
         Self {
             machine,
@@ -89,7 +91,8 @@ impl<S: StateMachine> RaftStateMachine<Types> for Applier<S> {
             let outcome = match entry.payload {
                 EntryPayload::Blank => None,
                 EntryPayload::Normal(Command(command)) => {
-                    // openraft has saved the commit index of all these entries, and a restart applies up to that index.
+                    // openraft has saved a commit index that covers all these entries, and a restart replays the log up
+                    // to that index.
                     if !is_commit_durable && self.machine.must_outlast_restart(&command) {
                         self.store.flushed().await?;
                         is_commit_durable = true;

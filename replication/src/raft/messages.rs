@@ -1,6 +1,7 @@
-//! What the members of a group ask each other, as bytes.
+//! The messages between the members of a Raft group, and their encoding.
 //!
-//! An answer is an optional value of the type that the request has for it; none says that the member cannot answer.
+//! A response is an optional value whose type depends on the request. `None` means that the member cannot process the
+//! request.
 
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -10,50 +11,50 @@ use openraft::type_config::alias::{SnapshotMetaOf, VoteOf};
 use super::encoding::{Encoded, Malformed, encode_fields, encode_variants, read_tag};
 use super::type_config::Types;
 
-/// Entries for the log of a member, or a sign of life if there are none.
+/// A request to append entries to a member's log. Without entries it is a heartbeat.
 pub(super) type Append = AppendEntriesRequest<Types>;
 
-/// What came of them.
+/// The response to an append request.
 pub(super) type AppendAnswer = AppendEntriesResponse<Types>;
 
-/// What a candidate says when it asks for a vote.
+/// A candidate's request for a vote.
 pub(super) type Ask = VoteRequest<Types>;
 
-/// Whether it has the vote.
+/// The response to a vote request.
 pub(super) type VoteAnswer = VoteResponse<Types>;
 
-/// The consent of the leader to an election of another member.
+/// A leadership transfer request, by which the leader allows another member to start an election.
 pub(super) type Consent = TransferLeaderRequest<Types>;
 
-/// What one member asks another.
+/// A request from one member to another.
 #[derive(Debug)]
 pub(super) enum Request {
-    /// Store these entries. Answer: [`AppendAnswer`].
+    /// Appends entries to the member's log. Response: [`AppendAnswer`].
     Append { append: Append },
-    /// Vote for me. Answer: [`VoteAnswer`].
+    /// Requests a vote. Response: [`VoteAnswer`].
     Vote { ask: Ask },
-    /// Would you vote for me? Answer: [`VoteAnswer`].
+    /// Asks whether the member would grant a vote. Response: [`VoteAnswer`].
     PreVote { ask: Ask },
-    /// Take a part of a snapshot. Answer: an optional vote, that of the member once it has the whole.
+    /// Transfers a snapshot chunk. Response: the member's vote once it has the whole snapshot, and `None` before that.
     Snapshot { piece: Piece },
-    /// Stand for election at once. Answer: `bool`, whether the member does so.
+    /// Requests that the member start an election immediately. Response: `true` if it did.
     HandOver { consent: Consent },
-    /// Have the group agree on a command. Answer: `bool`, whether it has.
+    /// Forwards a proposal to the leader. Response: `true` if the command was committed.
     Propose { command: Vec<u8> },
 }
 
-/// A part of a snapshot.
+/// A chunk of a snapshot.
 #[derive(Debug, PartialEq)]
 pub(super) struct Piece {
-    /// That of the leader who sends it.
+    /// The vote of the leader that sends the snapshot.
     pub(super) vote: VoteOf<Types>,
-    /// What the whole snapshot holds.
+    /// The metadata of the whole snapshot.
     pub(super) meta: SnapshotMetaOf<Types>,
-    /// Where in the snapshot the bytes begin.
+    /// The byte offset of this chunk within the snapshot.
     pub(super) offset: u64,
-    /// Whether the snapshot ends with them.
+    /// Whether this is the last chunk.
     pub(super) is_last: bool,
-    /// The bytes.
+    /// The data of the chunk.
     pub(super) bytes: Vec<u8>,
 }
 
@@ -133,7 +134,7 @@ mod tests {
         LogIdOf::<Types>::new(LeaderId { term: 1, node_id: NodeId::new(2) }, 3)
     }
 
-    /// Checks the bytes behind the version, and that reading gives the same value.
+    /// Checks the encoded bytes after the version byte, and that they decode to the same value.
     fn check<T: Encoded + Debug>(value: &T, hex: &str) {
         let bytes = encode(value);
         let found = bytes[1..].iter().fold(String::new(), |mut hex, byte| {

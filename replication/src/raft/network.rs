@@ -1,4 +1,4 @@
-//! The end of openraft that asks other members: over whatever carries bytes to them.
+//! Implements openraft's network layer on top of a byte transport.
 
 use std::fmt;
 use std::future::Future;
@@ -20,11 +20,11 @@ use super::type_config::Types;
 use crate::ids::{GroupId, NodeId};
 use crate::limits::SNAPSHOT_PIECE_BYTES;
 
-/// Carries messages to the same group on other nodes.
+/// Delivers messages to the members of the same Raft group on other nodes.
 pub trait Transport: 'static {
-    /// Gives `message`, of at most [`MESSAGE_BYTES_MAX`](crate::limits::MESSAGE_BYTES_MAX) bytes, to
-    /// [`Group::receive`](super::Group::receive) of that group on the node `to`, and returns its answer. A future that is
-    /// dropped is a call that is given up. It needs no deadline of its own.
+    /// Delivers `message` to [`Group::receive`](super::Group::receive) of `group` on the node `to`, and returns the
+    /// response. The message has at most [`MESSAGE_BYTES_MAX`](crate::limits::MESSAGE_BYTES_MAX) bytes. Dropping the
+    /// future abandons the call. Implementations do not need their own timeout.
     fn call(
         &self,
         to: NodeId,
@@ -33,7 +33,7 @@ pub trait Transport: 'static {
     ) -> LocalBoxFuture<'static, Result<Vec<u8>, Unreachable>>;
 }
 
-/// Another node cannot be asked now. Holds the reason.
+/// The error for a node that is currently unreachable. It contains the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreachable(pub String);
 
@@ -45,23 +45,23 @@ impl fmt::Display for Unreachable {
 
 impl std::error::Error for Unreachable {}
 
-/// The other members of a group.
+/// The connection to the other members of a Raft group.
 #[derive(Clone)]
 pub(super) struct Network {
     pub(super) group: GroupId,
     pub(super) transport: Rc<dyn Transport>,
-    /// How long a member may take for an answer.
+    /// The time that a member may take to respond.
     pub(super) patience: Duration,
 }
 
-/// One of them.
+/// A client for one remote member of a Raft group.
 pub(super) struct Peer {
     network: Network,
     node: NodeId,
 }
 
 impl Network {
-    /// The member on `node`.
+    /// Returns a client for the member on `node`.
     pub(super) fn peer(&self, node: NodeId) -> Peer {
         Peer { network: self.clone(), node }
     }
@@ -76,7 +76,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 impl Peer {
-    /// Asks the member and waits for its answer, which has the type that `request` says.
+    /// Sends a request to the member and waits for the response. `A` must be the response type of `request`.
     pub(super) async fn ask<A: Encoded>(&self, request: Request) -> Result<A, RPCError<Types>> {
         self.ask_for(self.network.patience, request).await
     }
@@ -95,17 +95,17 @@ impl Peer {
         };
         let answer = match time::timeout(patience, call).await {
             Ok(answer) => answer.map_err(|error| unreachable(&error))?,
-            // It has waited already: openraft may try again at once.
+            // The timeout has already served as a backoff, so openraft may retry immediately.
             Err(elapsed) => return Err(NetworkError::new(&elapsed).into()),
         };
         match decode::<Option<A>>(&answer) {
             Ok(Some(answer)) => Ok(answer),
-            Ok(None) => Err(unreachable(&"it cannot answer").into()),
+            Ok(None) => Err(unreachable(&"the member cannot process the request").into()),
             Err(malformed) => Err(unreachable(&malformed).into()),
         }
     }
 
-    /// Sends a snapshot piece by piece. Returns the vote of the member.
+    /// Sends a snapshot in chunks, and returns the member's vote.
     async fn send_snapshot(
         &self,
         vote: VoteOf<Types>,
@@ -127,7 +127,7 @@ impl Peer {
             match self.ask_for(patience, Request::Snapshot { piece }).await? {
                 Some(vote) => return Ok(vote),
                 None if is_last => {
-                    let error = "the last piece of a snapshot did not complete it";
+                    let error = "the snapshot is incomplete after its last chunk";
                     return Err(NetworkError::from_string(error).into());
                 }
                 None => offset = end,
@@ -144,7 +144,7 @@ impl RaftNetworkV2<Types> for Peer {
         append: Append,
         _option: RPCOption,
     ) -> Result<AppendAnswer, RPCError<Types>> {
-        self.ask(Request::Append { append }).await // the store gives no more entries than fit a message
+        self.ask(Request::Append { append }).await // The store limits the entries to one message.
     }
 
     async fn vote(&mut self, ask: Ask, _option: RPCOption) -> Result<VoteAnswer, RPCError<Types>> {
@@ -178,7 +178,7 @@ impl RaftNetworkV2<Types> for Peer {
         consent: Consent,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        // openraft does nothing with the answer.
+        // openraft ignores the response.
         self.ask::<bool>(Request::HandOver { consent }).await.map(|_| Ok(()))
     }
 }

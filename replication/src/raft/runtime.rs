@@ -1,4 +1,4 @@
-//! The runtime of a core as openraft wants it. The only module that adapts one to the other.
+//! Adapts a core's runtime to openraft's `AsyncRuntime`. No other module bridges the two.
 
 mod channels;
 mod instant;
@@ -16,7 +16,7 @@ use pyralog_runtime::{Panicked, Task, rng, spawn};
 
 pub use instant::CoreInstant;
 
-/// The executor of the core that calls. It is not a value: openraft never asks for one.
+/// The executor of the calling core. The type has no state, because openraft never needs an instance.
 #[derive(Debug)]
 pub struct CoreRuntime;
 
@@ -62,7 +62,7 @@ impl AsyncRuntime for CoreRuntime {
     }
 
     fn thread_rng() -> CoreRng {
-        // A new stream each time, and the same ones in the same simulated world.
+        // Each call gets a new stream, and the streams are reproducible for a given simulation run.
         let seed = rng::stream("raft").next_u64() ^ time::now().as_nanos();
         CoreRng(rng::Rng::with_seed(seed))
     }
@@ -72,16 +72,16 @@ impl AsyncRuntime for CoreRuntime {
     }
 
     /// # Panics
-    /// Always: a core runs already when openraft is used.
+    /// Always panics, because openraft is only used on a core whose executor is already running.
     fn block_on<F, T>(&mut self, _future: F) -> T
     where
         F: Future<Output = T>,
     {
-        panic!("nothing blocks on a core");
+        panic!("`block_on` must not be called on a core");
     }
 }
 
-/// A task of openraft, which runs on when this is dropped.
+/// A handle to an openraft task. The task keeps running if the handle is dropped.
 #[derive(Debug)]
 pub struct JoinHandle<T>(Option<Task<T>>);
 
@@ -89,7 +89,7 @@ impl<T> Future for JoinHandle<T> {
     type Output = Result<T, Panicked>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let task = self.0.as_mut().expect("it is there until it is dropped");
+        let task = self.0.as_mut().expect("the task is present until the handle is dropped");
         Pin::new(task).poll(context)
     }
 }
@@ -97,7 +97,7 @@ impl<T> Future for JoinHandle<T> {
 impl<T> Drop for JoinHandle<T> {
     fn drop(&mut self) {
         if let Some(task) = self.0.take() {
-            task.detach(); // openraft stops its tasks itself
+            task.detach(); // openraft stops its own tasks.
         }
     }
 }
@@ -125,14 +125,14 @@ impl<F> fmt::Debug for Timeout<F> {
     }
 }
 
-/// Random numbers for timeouts.
+/// The random number generator for openraft's timeouts.
 #[derive(Debug)]
 pub struct CoreRng(rng::Rng);
 
 impl rand_core::TryRng for CoreRng {
     type Error = Infallible;
 
-    #[expect(clippy::cast_possible_truncation, reason = "half of the bits are asked for")]
+    #[expect(clippy::cast_possible_truncation, reason = "only 32 of the 64 bits are needed")]
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
         Ok(self.0.next_u64() as u32)
     }

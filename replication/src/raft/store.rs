@@ -1,7 +1,7 @@
-//! Entries, votes and snapshots of all Raft groups of a core.
+//! Stores the entries, votes and snapshots of all Raft groups on a core.
 //!
-//! All groups share one log and its syncs; an idle group costs memory only. Each has a small file for its newest snapshot.
-//! Entries since that are in memory.
+//! All Raft groups share one log and its fsyncs, so an idle group costs only memory. Each group has a small file with
+//! its latest snapshot. The entries since that snapshot are also kept in memory.
 
 mod group_state;
 mod log;
@@ -29,14 +29,15 @@ use log::{Log, Sizes};
 use snapshots::Snapshots;
 pub use snapshots::StoredSnapshot;
 
-/// What the groups of a core must not forget. Clones are the same store, for the core that opened it.
+/// The durable state of a core's Raft groups. Clones refer to the same store, and are usable only on the core that
+/// opened it.
 #[derive(Clone)]
 pub struct RaftStore {
     log: Rc<Log>,
     snapshots: Rc<Snapshots>,
 }
 
-/// The log of one group. Clones are the same log.
+/// The log of one Raft group. Clones refer to the same log.
 #[derive(Clone)]
 pub struct GroupLog {
     log: Rc<Log>,
@@ -44,14 +45,13 @@ pub struct GroupLog {
 }
 
 impl RaftStore {
-    /// Opens the store in `dir`, or makes an empty one. `recycle` is the directory of the node for segment files that may be
-    /// written over.
+    /// Opens the store in `dir`, or creates an empty one. `recycle` is the node's directory of reusable segment files.
     ///
-    /// An empty store has forgotten its votes, if it ever had any: open one where none was only for a node that takes part in
-    /// no group yet.
+    /// An empty store has no record of earlier votes. Create one only for a node that is not yet a member of any Raft
+    /// group.
     ///
     /// # Errors
-    /// If anything that was on stable storage is damaged or missing, or the file system fails.
+    /// Fails if data that was on stable storage is corrupt or missing, or if the file system fails.
     pub async fn open(dir: &Path, recycle: &Path) -> Result<Self, StoreError> {
         Self::open_with(dir, recycle, Sizes::default()).await
     }
@@ -62,10 +62,10 @@ impl RaftStore {
         let store = Self { log, snapshots: Rc::new(snapshots) };
         for group in store.snapshots.groups() {
             if store.log.is_new() {
-                return Err(StoreError::damaged(dir, &"it has snapshots, but the log is missing"));
+                return Err(StoreError::damaged(dir, &"Raft snapshots exist, but the log is missing"));
             }
             if !store.log.groups().contains_key(&group) {
-                // The power failed while the group was removed.
+                // A power failure interrupted the removal of the group.
                 store.snapshots.remove(group).await.map_err(StoreError::Remove)?;
             }
         }
@@ -73,86 +73,89 @@ impl RaftStore {
             if !state.is_whole() {
                 return Err(StoreError::damaged(
                     dir,
-                    &format!("entries of group {group} are missing"),
+                    &format!("log entries of group {group} are missing"),
                 ));
             }
             if state.purged.is_some_and(|last| !store.snapshots.covers(*group, last)) {
-                let what = format!("the snapshot of group {group} is missing, or an older one");
+                let what = format!("the snapshot of group {group} is missing or outdated");
                 return Err(StoreError::damaged(dir, &what));
             }
         }
         Ok(store)
     }
 
-    /// The log of a group. It is empty if the store does not know the group.
+    /// Returns the log of a Raft group. The log is empty if the group is not in the store.
     #[must_use]
     pub fn group(&self, group: GroupId) -> GroupLog {
         GroupLog { log: Rc::clone(&self.log), group }
     }
 
-    /// The groups of which it has something, by number.
+    /// Returns the ids of all stored Raft groups, in ascending order.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
         self.log.groups().keys().copied().collect()
     }
 
-    /// The last entry of a group that was known to be committed, as far as that was saved.
+    /// Returns the last entry of a Raft group that was saved as committed.
     #[must_use]
     pub fn committed(&self, group: GroupId) -> Option<LogIdOf<Types>> {
         self.log.groups().get(&group)?.committed
     }
 
-    /// The newest snapshot of a group.
+    /// Returns the latest snapshot of a Raft group.
     #[must_use]
     pub fn snapshot(&self, group: GroupId) -> Option<StoredSnapshot> {
         self.snapshots.get(group)
     }
 
-    /// Replaces the snapshot of a group; nothing changes if the store has one of that entry or a later one. On stable storage when it resolves.
+    /// Replaces the snapshot of a Raft group, unless the stored one covers the same or a later entry. Resolves when the
+    /// snapshot is on stable storage.
     ///
     /// # Errors
-    /// If it has more than [`SNAPSHOT_BYTES_MAX`](crate::limits::SNAPSHOT_BYTES_MAX) bytes or cannot be written. The old one is
-    /// then still there.
+    /// Fails if the snapshot exceeds [`SNAPSHOT_BYTES_MAX`](crate::limits::SNAPSHOT_BYTES_MAX) bytes or cannot be
+    /// written. The previous snapshot is then kept.
     pub async fn save_snapshot(&self, group: GroupId, snapshot: StoredSnapshot) -> io::Result<()> {
         if !self.log.groups().contains_key(&group) {
-            // A snapshot of a group that the log does not know is what a removal has left.
+            // Record the group in the log first. Recovery treats a snapshot of an unknown group as a leftover of its
+            // removal.
             self.log.change(group, Change::Committed(None))?;
             self.log.flushed().await?;
         }
         self.snapshots.save(group, snapshot).await
     }
 
-    /// Forgets a group, votes included. Its [`GroupLog`]s are to be dropped before.
+    /// Removes a Raft group, including its votes. Drop the group's [`GroupLog`]s first.
     ///
     /// # Errors
-    /// If the disk fails. The group may then be there when the store is opened again.
+    /// Fails if the disk fails. The group may then reappear when the store is reopened.
     pub async fn remove(&self, group: GroupId) -> io::Result<()> {
         self.log.change(group, Change::Remove)?;
         self.log.flushed().await?;
         self.snapshots.remove(group).await
     }
 
-    /// Resolves when all changes so far are on stable storage, commit indexes included.
+    /// Resolves when all changes so far, including commit indexes, are on stable storage.
     ///
     /// # Errors
-    /// If the disk fails.
+    /// Fails if the disk fails.
     pub(super) async fn flushed(&self) -> io::Result<()> {
         self.log.flushed().await
     }
 
-    /// Whether a write has failed or the store is closed. The groups of the node do not work again before a restart.
+    /// Returns whether a write has failed or the store is closed. In that case the node's Raft groups stay stopped
+    /// until a restart.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.log.has_failed()
     }
 
-    /// Counters of the log. Each group that was written is one write with its own sync.
+    /// Returns the statistics of the log. Each write group counts as one write with its own fsync.
     #[must_use]
     pub fn stats(&self) -> PartitionStats {
         self.log.stats()
     }
 
-    /// Writes what is left and closes the files. Everything after that fails.
+    /// Writes the pending changes and closes the files. All later operations fail.
     pub async fn close(&self) {
         self.log.close().await;
     }
@@ -178,7 +181,7 @@ impl RaftLogReader<Types> for GroupLog {
         Ok(self.look(|state| state.vote).flatten())
     }
 
-    /// So many as fit a message, and at least one.
+    /// Returns as many entries as fit in one message, and at least one.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
@@ -218,8 +221,8 @@ impl RaftLogStorage<Types> for GroupLog {
         self.log.flushed().await
     }
 
-    /// Written with the next entries, or before a command is applied that
-    /// [must outlast a restart](super::StateMachine::must_outlast_restart).
+    /// Records the commit index. It is written with the next entries, or before applying a command that [must survive a
+    /// restart](super::StateMachine::must_outlast_restart).
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
         self.log.change(self.group, Change::Committed(committed))
     }
@@ -239,14 +242,14 @@ impl RaftLogStorage<Types> for GroupLog {
         Ok(())
     }
 
-    /// On stable storage when it resolves: a snapshot that contradicts the entries may be saved next, and with both openraft
-    /// does not start.
+    /// Truncates the log, and waits until the truncation is on stable storage. A snapshot that conflicts with the
+    /// removed entries may be saved next, and openraft does not start if it finds both.
     async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
         self.log.change(self.group, Change::Truncate(last))?;
         self.log.flushed().await
     }
 
-    /// Written with the next entries.
+    /// Purges the entries up to `last`. The change is written with the next entries.
     async fn purge(&mut self, last: LogIdOf<Types>) -> io::Result<()> {
         self.log.change(self.group, Change::Purge(last))
     }
@@ -264,27 +267,27 @@ impl Debug for GroupLog {
     }
 }
 
-/// Why a store cannot be opened.
+/// The reason why a Raft store cannot be opened.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// Something that was on stable storage is not there, or not as it was written.
+    /// Data that was on stable storage is missing or corrupt.
     Damaged {
-        /// A file or directory.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the corruption.
         what: String,
     },
-    /// A newer release has written it.
+    /// The data was written by a newer release.
     Newer {
-        /// A file or directory.
+        /// The affected file or directory.
         path: PathBuf,
     },
-    /// The partition of the log cannot be opened.
+    /// The partition that stores the Raft log cannot be opened.
     Log(OpenError),
     /// The file system failed.
     Io(IoError),
-    /// What is left of a group cannot be removed.
+    /// The leftover snapshot of a removed Raft group cannot be deleted.
     Remove(io::Error),
 }
 
@@ -306,18 +309,19 @@ impl Display for StoreError {
         match self {
             Self::Damaged { path, what } => write!(
                 formatter,
-                "{} is damaged: {what}. The node may have forgotten a vote, and with it the cluster could get two leaders: \
-                 remove the node from the cluster, move its data directory away, and let it join again with an empty one",
+                "{} is damaged: {what}. The node may have lost a Raft vote, which could give the \
+                 cluster two leaders: remove the node from the cluster, move its data directory \
+                 away, and let it join again with an empty one",
                 path.display()
             ),
             Self::Newer { path } => write!(
                 formatter,
-                "{} was written by a newer release: start that one",
+                "{} was written by a newer release: start that release instead",
                 path.display()
             ),
-            Self::Log(error) => write!(formatter, "the log of the node's groups: {error}"),
+            Self::Log(error) => write!(formatter, "cannot open the node's Raft log: {error}"),
             Self::Io(error) => Display::fmt(error, formatter),
-            Self::Remove(error) => write!(formatter, "a snapshot that is not needed: {error}"),
+            Self::Remove(error) => write!(formatter, "cannot delete an obsolete Raft snapshot: {error}"),
         }
     }
 }

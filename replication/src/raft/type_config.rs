@@ -1,4 +1,4 @@
-//! The types that openraft works with, the same for all groups, so that it is compiled once.
+//! The type configuration for openraft. All Raft groups use the same one, so that openraft is compiled only once.
 
 use std::any::Any;
 use std::fmt;
@@ -9,7 +9,7 @@ use super::runtime::CoreRuntime;
 use crate::ids::NodeId;
 
 openraft::declare_raft_types!(
-    /// Commands are bytes: only the state machine of a group reads them.
+    /// The openraft types. Commands are opaque bytes, which only a group's state machine decodes.
     pub Types:
         D = Command,
         R = Outcome,
@@ -18,7 +18,7 @@ openraft::declare_raft_types!(
         AsyncRuntime = CoreRuntime,
 );
 
-/// What a group agrees on: bytes that its state machine understands.
+/// A Raft command: bytes that the group's state machine decodes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Command(pub Vec<u8>);
 
@@ -34,6 +34,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// What came of a command, in the type of the state machine that applied it; `None` for an entry without a command.
+/// The result of a command, as the `Outcome` type of the state machine that applied it. `None` for an entry without a
+/// command.
 #[derive(Debug)]
 pub struct Outcome(pub Option<Box<dyn Any>>);

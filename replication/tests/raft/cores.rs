@@ -1,4 +1,4 @@
-//! Three members on a real core, over loopback.
+//! Tests three members on a real core, connected over loopback.
 
 use super::member::{Cluster, Member};
 use futures_util::future::select_all;
@@ -26,7 +26,7 @@ impl Three {
         self.members.insert(node, member);
     }
 
-    /// The member that leads, once there is one.
+    /// Waits for a leader and returns it.
     async fn leader(&self) -> NodeId {
         let any = &self.members.values().next().unwrap().group;
         loop {
@@ -41,12 +41,12 @@ impl Three {
         }
     }
 
-    /// Resolves when the status of a member has changed.
+    /// Resolves when the status of any member changes.
     fn changed(&self) -> impl Future + use<> {
         select_all(self.members.values().map(|member| member.group.changed()))
     }
 
-    /// Has the group agree on so many numbers.
+    /// Commits `count` more numbers.
     async fn propose(&mut self, count: u64) {
         let end = self.proposed + count;
         while self.proposed < end {
@@ -68,7 +68,7 @@ impl Three {
 
 async fn live(dir: PathBuf) {
     let mut three = Three { cluster: Rc::default(), dir, members: BTreeMap::new(), proposed: 0 };
-    three.cluster.padding.set(2 * SNAPSHOT_PIECE_BYTES); // so that a snapshot goes in three pieces
+    three.cluster.padding.set(2 * SNAPSHOT_PIECE_BYTES); // A snapshot then needs three chunks.
     for node in 1..=3 {
         three.start(node).await;
     }
@@ -78,7 +78,7 @@ async fn live(dir: PathBuf) {
     }
     three.propose(20).await;
 
-    // One is away for longer than the log reaches back: it gets a snapshot.
+    // One member is offline until the log no longer has the entries that it needs, so it receives a snapshot.
     let leader = three.leader().await;
     let away = *three.members.keys().find(|node| **node != leader).unwrap();
     three.members.remove(&away).unwrap().stop().await;
@@ -86,7 +86,7 @@ async fn live(dir: PathBuf) {
     three.start(away.get()).await;
     three.until_all_have(220).await;
 
-    // Its leader gives up the lead in order, and the next one dies.
+    // The leader transfers its leadership, and then the new leader dies.
     let leader = three.leader().await;
     three.members[&leader].group.hand_over(away).await.unwrap();
     assert_eq!(three.leader().await, away);

@@ -1,4 +1,4 @@
-//! A member of a group as tests run it: its state is a list of numbers, and it talks over sockets.
+//! A Raft member for tests. Its state is a list of numbers, and it communicates over sockets.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -15,20 +15,20 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
 
-/// What all members share that live on one thread.
+/// State shared by all members on one thread.
 #[derive(Default)]
 pub(crate) struct Cluster {
     addresses: Rc<RefCell<BTreeMap<NodeId, SocketAddr>>>,
-    /// What any member has ever applied.
+    /// The numbers that any member has applied, in order.
     pub(crate) agreed: RefCell<Vec<u64>>,
     known: RefCell<BTreeSet<u64>>,
-    /// Numbers up to this position were answered.
+    /// The proposals up to this position in `agreed` have been acknowledged.
     pub(crate) answered: Cell<usize>,
-    /// Bytes that members add to each snapshot.
+    /// The number of padding bytes that members add to each snapshot.
     pub(crate) padding: Cell<usize>,
-    /// What went wrong.
+    /// Descriptions of the violations found so far.
     pub(crate) faults: RefCell<Vec<String>>,
-    /// The newest life of each member.
+    /// The state machine of each member's latest incarnation.
     pub(crate) lists: RefCell<BTreeMap<NodeId, Rc<List>>>,
 }
 
@@ -37,7 +37,7 @@ impl Cluster {
         self.faults.borrow_mut().push(fault);
     }
 
-    /// A member has `number` at `position`: the same as every other one.
+    /// Records that a member applied `number` at `position`, and checks that all other members agree.
     fn applied(&self, position: usize, number: u64) {
         let mut agreed = self.agreed.borrow_mut();
         match agreed.get(position) {
@@ -48,14 +48,14 @@ impl Cluster {
             None => {
                 agreed.push(number);
                 if !self.known.borrow_mut().insert(number) {
-                    self.fault(format!("{number} is there twice, again at {position}"));
+                    self.fault(format!("{number} was applied a second time, at position {position}"));
                 }
             }
         }
     }
 }
 
-/// The state of a member.
+/// The state machine of a member.
 pub(crate) struct List {
     cluster: Rc<Cluster>,
     pub(crate) numbers: RefCell<Vec<u64>>,
@@ -98,7 +98,7 @@ impl StateMachine for List {
     }
 }
 
-/// One connection for each call.
+/// A transport that opens one connection per call.
 struct Sockets(Rc<RefCell<BTreeMap<NodeId, SocketAddr>>>);
 
 async fn write(stream: &mut Stream, bytes: &[u8]) -> Result<(), IoError> {
@@ -142,14 +142,14 @@ async fn serve(listener: Listener, group: Group<List>) {
         let serving = async move {
             if let Ok(message) = read(&mut stream).await {
                 let answer = group.receive(&message).await;
-                write(&mut stream, &answer).await.ok(); // the other end may have given up
+                write(&mut stream, &answer).await.ok(); // The caller may have abandoned the call.
             }
         };
         spawn(serving).detach();
     }
 }
 
-/// A member that runs. Its port closes when this is dropped.
+/// A running member. Dropping it closes its port.
 pub(crate) struct Member {
     pub(crate) group: Group<List>,
     pub(crate) list: Rc<List>,
@@ -184,7 +184,7 @@ impl Member {
         self.store.close().await;
     }
 
-    /// Proposes a number, and checks its place if it is told.
+    /// Proposes a number. If the proposal succeeds, checks the returned position and returns `true`.
     pub(crate) async fn propose(&self, cluster: &Cluster, number: u64) -> bool {
         let Ok(len) = self.group.propose(number.to_le_bytes().into()).await else { return false };
         let found = cluster.agreed.borrow().get(len - 1).copied();
@@ -195,12 +195,12 @@ impl Member {
         true
     }
 
-    /// Has a quorum confirm that this member leads, and checks that it then has all that was answered.
+    /// Confirms this member's leadership with a quorum, and checks that it then has every acknowledged number.
     pub(crate) async fn confirm(&self, cluster: &Cluster) {
         let answered = cluster.answered.get();
         if self.group.confirm().await.is_ok() && self.list.len() < answered {
             let len = self.list.len();
-            cluster.fault(format!("a read that was confirmed finds {len} of {answered}"));
+            cluster.fault(format!("a confirmed read found only {len} of {answered} acknowledged numbers"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! openraft's own tests of a runtime.
+//! Runs openraft's test suite for async runtimes.
 
 use openraft_rt::testing::Suite;
 use pyralog_replication::raft::CoreRuntime;
@@ -6,7 +6,7 @@ use pyralog_runtime::sim::Simulation;
 use pyralog_runtime::{MachineConfig, start};
 use std::time::Duration;
 
-/// Calls tests of the suite by name: `test_all` wants a runtime that can block, which a core cannot.
+/// Calls the suite's tests by name, because `test_all` needs a runtime that can block, and a core cannot.
 macro_rules! call {
     ($($name:ident)*) => {$( Suite::<CoreRuntime>::$name().await; )*};
 }
@@ -40,7 +40,7 @@ fn openrafts_suite_passes_in_the_simulated_world() {
     let node = world.add_node("suite");
     world.boot(node, &MachineConfig::default(), |_core| async {
         all().await;
-        // The only one that limits how long a sleep may take.
+        // This is the only test that puts an upper bound on the duration of a sleep.
         Suite::<CoreRuntime>::test_instant_sub_instant().await;
     });
     assert!(world.run_until(Duration::from_mins(1), || !world.is_running(node)), "it hangs");

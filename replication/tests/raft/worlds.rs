@@ -1,5 +1,5 @@
-//! Groups in simulated worlds: members die, lose their power, stand still and are cut off, while the group works, changes its
-//! leader and its members.
+//! Simulation tests of Raft groups. Members crash, lose power, pause and are partitioned while the group commits
+//! commands and changes its leader and membership.
 
 use super::member::{Cluster, Member};
 use pyralog_replication::ids::NodeId;
@@ -16,19 +16,19 @@ use std::time::Duration;
 
 const NODES: u64 = 4;
 
-/// Tasks of each member that use the group.
+/// The number of client tasks on each member.
 const CLIENTS: usize = 2;
 
-/// What the world tells its members.
+/// State that the simulation shares with its members to control them.
 #[derive(Default)]
 struct Orders {
     cluster: Rc<Cluster>,
     proposed: Cell<u64>,
-    /// Members whose process has died, one after the other.
+    /// The members whose process has died, in order.
     dead: RefCell<Vec<NodeId>>,
-    /// Nothing fails any more, and all nodes shall become voters.
+    /// Whether fault injection has ended. All nodes should then become voters.
     is_quiet: Cell<bool>,
-    /// The member that was last seen to lead.
+    /// The most recently observed leader.
     leader: Cell<Option<NodeId>>,
 }
 
@@ -36,7 +36,7 @@ fn millis(rng: &mut Rng, most: u64) -> Duration {
     Duration::from_millis(rng.below(most))
 }
 
-/// Some voters, most often three.
+/// Returns a random set of voters, most often three.
 fn some(rng: &mut Rng) -> BTreeSet<NodeId> {
     (0..5).map(|_| NodeId::new(1 + rng.below(NODES))).collect()
 }
@@ -58,7 +58,7 @@ async fn client(member: Rc<Member>, orders: Rc<Orders>, number: usize) {
         }
         let all = (1..=NODES).map(NodeId::new).collect();
         match rng.below(100) {
-            // Their errors are part of life; what counts is what the group agrees on.
+            // Errors from these calls are expected. Only the committed commands matter.
             0..2 if !orders.is_quiet.get() => {
                 member.group.hand_over(NodeId::new(1 + rng.below(NODES))).await.ok();
             }
@@ -92,7 +92,7 @@ async fn live(node: NodeId, address: IpAddr, orders: Rc<Orders>) {
     }
 }
 
-/// A node of the simulation as its group knows it.
+/// Converts a simulator node id to a Raft node id.
 fn id(node: sim::NodeId) -> NodeId {
     NodeId::new(1 + node.0 as u64)
 }
@@ -103,7 +103,7 @@ fn boot(world: &Simulation, node: sim::NodeId, orders: &Rc<Orders>) {
     world.boot(node, &MachineConfig::default(), main);
 }
 
-/// A world of one seed, from its founding until all members agree again after the last fault.
+/// Runs the simulation for one seed, from the group's creation until all members agree again after the last fault.
 fn live_through(seed: u64) {
     let world = Simulation::new(seed);
     let orders = Rc::new(Orders::default());
@@ -174,7 +174,7 @@ fn a_buried_leader_is_replaced_before_its_time_is_over() {
         let node = *nodes.iter().find(|node| id(**node) == leader).unwrap();
         world.crash(node, Crash::Process);
         orders.dead.borrow_mut().push(leader);
-        // A member hears of it within 200 ms, and would wait for 500 ms at least.
+        // A member learns of the crash within 200 ms. Without that, it would wait at least 500 ms.
         let is_replaced = || orders.leader.get().is_some_and(|other| other != leader);
         assert!(world.run_until(Duration::from_millis(500), is_replaced), "{leader} led");
         boot(&world, node, &orders);
@@ -182,7 +182,8 @@ fn a_buried_leader_is_replaced_before_its_time_is_over() {
     }
 }
 
-/// The first leader proposes a number and stops `after` that. Returns what it was told, and whether the others have the number.
+/// The first leader proposes a number and stops after the delay `after`. Returns the proposal's result, and whether the
+/// number was committed.
 fn stop_a_proposal(after: Duration) -> (Option<Result<usize, ProposeError>>, bool) {
     let (world, cluster) = (Simulation::new(1), Rc::new(Cluster::default()));
     let told = Rc::new(Cell::new(None));

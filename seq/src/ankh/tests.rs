@@ -68,7 +68,7 @@ fn a_key_belongs_to_as_many_members_as_there_are_at_most() {
     assert_eq!(ring.locate(b"k", 3).len(), 2);
 }
 
-/// N members, then N + 1: read forwards one joins, read backwards one leaves.
+/// Compares rings of N and N + 1 members, which covers both a join and a leave.
 #[test]
 fn a_member_that_comes_or_goes_moves_its_own_share_and_nothing_else() {
     for members in 1..=32 {
@@ -93,7 +93,8 @@ fn shares_of_equal_members_deviate_by_a_twelfth() {
     let mean = KEYS as f64 / 64.0;
     let squares: f64 = count.values().map(|owned| (f64::from(*owned) / mean - 1.0).powi(2)).sum();
     let deviation = (squares / 64.0).sqrt();
-    // The square root of 1/160 by the points, and of 64/20000 by the number of keys: 0.097 together.
+    // The points contribute the square root of 1/160, and the key sample the square root of 64/20000. Combined, that is
+    // 0.097.
     assert!(count.len() == 64 && (0.05..0.13).contains(&deviation), "{deviation}");
 }
 

@@ -1,10 +1,10 @@
-//! Tests of the clock's discipline.
+//! Tests how the clock for ids handles wall clock jumps.
 
 use quickcheck::quickcheck;
 
 use super::*;
 
-/// Some moment of 2026.
+/// An arbitrary time in 2026.
 const START_MS: u64 = 40_000_000_000;
 const HOUR_MS: u64 = 3_600_000;
 
@@ -12,12 +12,12 @@ fn monotonic(ms: u64) -> Monotonic {
     Monotonic::from_nanos(ms * 1_000_000)
 }
 
-/// A clock that shows [`START_MS`] when the monotonic one shows zero.
+/// Returns a clock that reads [`START_MS`] at monotonic time zero.
 fn started() -> Discipline {
     Discipline::start(0, Trust::Vouched, EPOCH_UNIX_MS + START_MS, monotonic(0)).unwrap()
 }
 
-/// What is read when `passed_ms` have passed and the wall clock shows so much since the epoch.
+/// Reads the clock at monotonic time `passed_ms`, with the wall clock at `wall_ms` since the Scarab epoch.
 fn read(clock: &mut Discipline, wall_ms: u64, passed_ms: u64) -> Reading {
     clock.observe(EPOCH_UNIX_MS + wall_ms, monotonic(passed_ms))
 }
@@ -158,7 +158,7 @@ fn any_time_shown_later_is_a_reading() {
 }
 
 quickcheck! {
-    /// Steps are the milliseconds that pass and what somebody adds to the clock.
+    /// Each step has the elapsed milliseconds and an adjustment to the wall clock.
     fn readings_never_run_backwards_nor_ahead(steps: Vec<(u32, i32)>, floor: u32) -> bool {
         let floor_ms = START_MS + u64::from(floor);
         let mut wall_ms = START_MS;
@@ -174,7 +174,8 @@ quickcheck! {
             let reading = read(&mut clock, wall_ms, passed_ms);
             let ran = reading.time_ms - last.time_ms;
             last = reading;
-            // At twice the pace at most, when a slowed one is made up for, unless the wall clock leads.
+            // Unless the reading follows the wall clock, it advances at most at double speed, which happens when it
+            // makes up for a slowed period.
             match reading.state {
                 State::Steady => reading.time_ms <= (wall_ms + BACK_MS_MAX).max(floor_ms),
                 State::Regressed { by_ms } => by_ms > BACK_MS_MAX && ran <= pass,

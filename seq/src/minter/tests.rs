@@ -6,14 +6,14 @@ use quickcheck::{Arbitrary, Gen, quickcheck};
 
 use super::*;
 
-/// Some moment of 2026.
+/// An arbitrary time in 2026.
 const START_MS: u64 = 40_000_000_000;
 
 fn slots(text: &str) -> SlotSet {
     text.parse().unwrap()
 }
 
-/// A minter that has lived for so long that it reserves as much as it may, after an extension.
+/// Returns a minter that has run long enough to use the full reserve, and has extended its mark once.
 fn opened(slots_of: &str) -> Minter {
     let mut minter = Minter::new(&slots(slots_of), 0, START_MS - RESERVE_MS);
     assert_eq!(minter.poll_extend(START_MS), Some(START_MS + RESERVE_MS));
@@ -26,7 +26,7 @@ fn first(slot: u16, time_ms: u64, sequence: u64) -> ScarabId {
     ScarabId::new(Slot::new(slot).unwrap(), tick)
 }
 
-/// The first id of a deal of `count`, and a check that the others follow it.
+/// Allocates a block of `count` ids, checks its size, and returns its first id.
 fn deal(minter: &mut Minter, count: u32, now_ms: u64) -> Result<ScarabId, NotReady> {
     let block = minter.deal(count, now_ms)?;
     assert_eq!(block.count(), count);
@@ -38,7 +38,7 @@ fn ten_million_ids_of_a_slot_rise() {
     let mut minter = Minter::in_memory(&slots("5"), START_MS);
     let mut last = None;
     for n in 0..10_000_000_u64 {
-        // 20 a microsecond: faster than a slot counts, so that it runs ahead and has to wait.
+        // 20 ids per microsecond exceeds a slot's rate, so the slot runs ahead and has to wait.
         let mut now_ms = START_MS + n / 20_000;
         if let Err(NotReady::Ahead { wait_ms }) = minter.ready(1, now_ms) {
             now_ms += wait_ms;
@@ -189,16 +189,16 @@ fn the_mark_stays_when_nobody_asks_for_ids() {
 
 #[test]
 fn a_server_that_is_started_again_and_again_does_not_run_away_from_its_clock() {
-    // Each life deals a few ids at once, lives for a moment, and the next one begins soon after.
+    // Each process issues a few ids immediately, runs briefly, and is restarted soon after.
     let (mut floor_ms, mut wall_ms) = (0, START_MS);
     for life in 0..1000 {
         let lived_ms = [0, 60, 700][life % 3];
-        // What the clock shows, unless former lives have dealt from later: see `clock`.
+        // The time is the wall clock, unless earlier runs have issued later ids; see `clock`.
         let now_ms = |wall_ms: u64| wall_ms.max(floor_ms);
         let mut minter = Minter::new(&slots("1"), floor_ms, now_ms(wall_ms));
         for passed_ms in [0, lived_ms] {
             let now_ms = now_ms(wall_ms + passed_ms);
-            minter.ready(5, now_ms).ok(); // Err: then it is wanted.
+            minter.ready(5, now_ms).ok(); // A failure still records the demand for the next extension.
             if minter.poll_extend(now_ms).is_some() {
                 minter.extended();
             }
@@ -227,20 +227,20 @@ fn time_ends_with_an_answer() {
     }
 }
 
-/// What happens to the minters of a machine.
+/// An event that affects the minters of a host.
 #[derive(Clone, Debug)]
 enum Step {
-    /// An append makes sure of so many ids and takes some of them.
+    /// An append prepares `count` ids and takes `taken` of them.
     Append { shard: usize, count: u32, taken: u32 },
-    /// A client asks for a block.
+    /// A client requests a block.
     Deal { shard: usize, count: u32 },
-    /// The clock moves: it may jump.
+    /// The clock advances or jumps.
     Clock(i64),
-    /// The keeper starts a write of the mark.
+    /// The keeper task starts writing the mark.
     Extend { shard: usize },
-    /// The write ends.
+    /// The write of the mark succeeds or fails.
     Extended { shard: usize, ok: bool },
-    /// All ends and begins again, with the slots given to other shards; a write in flight may be durable.
+    /// The host restarts with its slots assigned to different shards. A write in flight may have become durable.
     Restart { turn: usize, kept: bool },
 }
 
@@ -263,13 +263,13 @@ impl Arbitrary for Step {
 
 const SHARDS: usize = 3;
 
-/// Minters of one machine, their disks, and everything they have ever dealt.
+/// The minters of one host, their disks, and all ids that they have ever issued.
 struct World {
     minters: Vec<Minter>,
-    /// The mark on each shard's disk, and one that is being written.
+    /// For each shard, the mark on disk and the mark being written, if any.
     marks: Vec<(u64, Option<u64>)>,
     now_ms: u64,
-    /// Per slot the ticks dealt: end by start. Runs of a slot must rise.
+    /// The issued tick ranges of each slot, as a map from start to end. A slot's ranges must increase.
     dealt: BTreeMap<Slot, BTreeMap<u64, u64>>,
 }
 
@@ -346,7 +346,7 @@ impl World {
         }
     }
 
-    /// Notes a run and checks that it is new, the newest of its slot, and below the mark on disk.
+    /// Records a run of ids, and checks that it is unique, the newest of its slot, and below the mark on disk.
     fn saw(&mut self, shard: usize, first: ScarabId, count: u32) {
         let start = first.tick().get();
         let end = start + u64::from(count);
@@ -369,7 +369,7 @@ quickcheck! {
         let mut world = World::after(&steps);
         for shard in 0..SHARDS {
             world.step(&Step::Extended { shard, ok: true });
-            // As a disciplined clock is: not behind what was dealt by more than a slot may run ahead.
+            // Like a disciplined clock, never lag behind the issued ids by more than a slot may run ahead.
             world.now_ms = world.now_ms.max(world.minters[shard].newest >> SEQUENCE_BITS);
             let refused = world.minters[shard].ready(READY_COUNT_MAX, world.now_ms);
             if refused == Err(NotReady::NotDurable) {

@@ -1,5 +1,5 @@
-//! The mint on a simulated node: deaths at every call, clocks that jump, slots that go to other shards, failing disks. An
-//! oracle has seen every id ever dealt.
+//! Tests `Mint` on a simulated node with crashes at every disk call, clock jumps, slots that move between shards, and
+//! disk failures. An oracle checks every issued id.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ async fn open(slots: &str) -> Result<Mint, OpenError> {
     Mint::open(Path::new(ROOT), 0, &options(slots)).await
 }
 
-/// The tick after the newest id of each slot, in all lives.
+/// Tracks the tick after the newest id of each slot, across restarts.
 #[derive(Default)]
 struct Oracle {
     next: BTreeMap<Slot, u64>,
@@ -33,7 +33,7 @@ struct Oracle {
 }
 
 impl Oracle {
-    /// A run must be newer than every one of its slot: that is more than to be new.
+    /// Checks that a run of ids is newer than all earlier ids of its slot, which is stronger than uniqueness.
     fn saw(&mut self, first: ScarabId, count: u32) {
         let start = first.tick().get();
         let next = self.next.entry(first.slot()).or_default();
@@ -43,7 +43,7 @@ impl Oracle {
     }
 }
 
-/// A node whose lives have numbers of shards of their own.
+/// A simulated node that can restart with a different number of shards.
 struct Host {
     sim: Rc<Simulation>,
     node: NodeId,
@@ -57,7 +57,7 @@ impl Host {
         Self { sim, node, oracle: Rc::default() }
     }
 
-    /// A life with one core, which ends when `life` does.
+    /// Runs the process with one core until the future from `life` completes.
     fn live<F>(&self, life: impl Fn(Rc<Simulation>, NodeId, Rc<RefCell<Oracle>>) -> F)
     where
         F: Future<Output = ()> + 'static,
@@ -70,7 +70,7 @@ impl Host {
         assert_eq!(self.sim.panics(), []);
     }
 
-    /// Boots `shards` shards that deal as fast as `busy` lets them, with the slots handed on by `turn` places.
+    /// Boots `shards` shards that issue ids at the rate that `busy` sets. The slot assignment is rotated by `turn`.
     fn boot(&self, shards: usize, turn: usize, busy: Busy) {
         let config = MachineConfig { shards, ..MachineConfig::default() };
         let oracle = &self.oracle;
@@ -82,21 +82,21 @@ impl Host {
     }
 }
 
-/// How much a shard asks for.
+/// The rate at which a shard requests ids.
 #[derive(Clone, Copy, Debug)]
 enum Busy {
     /// Few ids, with pauses of up to 20 seconds.
     Little,
-    /// As many as there are.
+    /// As many ids as are available.
     Much,
 }
 
-/// What a shard does: records and the id service, until it dies.
+/// Issues ids for records and for the id service until the process dies.
 async fn deal_for_ever(core: Core, slots: SlotSet, busy: Busy, oracle: Rc<RefCell<Oracle>>) {
     let mut rng = pyralog_runtime::rng::stream("ids");
     let options = MintOptions { slots, ..options("0") };
     let opened = Mint::open(Path::new(ROOT), core.shard, &options).await;
-    // A sync that fails: the server does not start.
+    // A failed fsync prevents the server from starting.
     let Ok(mint) = opened else { return };
     loop {
         if rng.below(2) == 0 {
@@ -125,7 +125,7 @@ fn draw_count(rng: &mut Rng) -> u32 {
     u32::try_from(rng.below(u64::from(most))).unwrap() + 1
 }
 
-/// Lives that end at each call on the disk, one after the other, with a clock that jumps between them.
+/// Crashes the process at each disk call in turn, with a clock jump between runs.
 fn die_at_every_call(seed: u64, crash: Crash) {
     let host = Host::new(seed);
     let mut rng = Rng::with_seed(seed);
@@ -145,7 +145,7 @@ fn die_at_every_call(seed: u64, crash: Crash) {
     }
     assert_eq!(host.sim.panics(), []);
     let runs = host.oracle.borrow().runs;
-    assert!(runs > 2_000, "only {runs} runs were dealt");
+    assert!(runs > 2_000, "only {runs} runs of ids were issued");
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn no_id_comes_twice_when_syncs_fail_and_files_may_not_grow() {
             host.sim.crash(host.node, crash);
         }
         let runs = host.oracle.borrow().runs;
-        assert!(runs > 2_000, "only {runs} runs were dealt");
+        assert!(runs > 2_000, "only {runs} runs of ids were issued");
     }
 }
 
@@ -183,7 +183,7 @@ fn no_id_comes_twice_when_syncs_fail_and_files_may_not_grow() {
 fn ids_are_dealt_without_waiting_while_they_are_asked_for() {
     Host::new(1).live(|_, _, oracle| async move {
         let mint = open("0").await.unwrap();
-        // By then it reserves as much as it may.
+        // After this sleep the minter uses the full reserve.
         time::sleep(Duration::from_millis(2 * RESERVE_MS)).await;
         for _ in 0..100 {
             mint.ready(READY_COUNT_MAX).expect("the keeper writes ahead");
@@ -240,7 +240,7 @@ fn a_clock_that_goes_back_stops_neither_records_nor_the_service() {
             time::sleep(Duration::from_secs(1)).await;
         }
         assert!(matches!(mint.stat().clock.state, State::Regressed { .. }));
-        // It is met at half pace.
+        // The reading advances at half speed, so the wall clock catches up.
         time::sleep(Duration::from_hours(2)).await;
         assert_eq!(mint.stat().clock.state, State::Steady);
         mint.close().await.unwrap();
@@ -253,7 +253,7 @@ fn a_clock_that_leaps_is_not_followed_until_somebody_vouches_for_it() {
     host.live(|sim, node, oracle| async move {
         let mint = open("0").await.unwrap();
         sim.jump_clock(node, 365 * 24 * HOUR_US);
-        assert_eq!(mint.deal(1).await.unwrap().count(), 1, "the service goes on");
+        assert_eq!(mint.deal(1).await.unwrap().count(), 1, "the id service keeps working");
         assert!(matches!(mint.stat().clock.state, State::Leapt { .. }));
         let before = mint.stat().clock.time_ms;
         oracle.borrow_mut().saw(mint.take_ready(10), 10);
@@ -397,7 +397,7 @@ impl Mint {
 }
 
 quickcheck! {
-    /// Jumps are minutes; a life is some seconds long.
+    /// Jumps are in minutes, and each run of the process lasts a few seconds.
     fn no_jump_of_the_clock_has_ids_come_twice(seed: u64, jumps: Vec<i8>) -> bool {
         let host = Host::new(seed);
         for (life, jump) in jumps.iter().take(12).enumerate() {

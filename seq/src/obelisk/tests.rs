@@ -1,4 +1,4 @@
-//! Tests of the machine.
+//! Tests of the obelisk state machine.
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,7 @@ fn later(seconds: u64) -> Monotonic {
     NOW.after(SECOND * u32::try_from(seconds).unwrap())
 }
 
-/// A counter at `value` whose first reservation has landed.
+/// Returns a counter that started at `value` and has completed its first reservation.
 fn reserved(block: u64, low_water: u64, value: u64) -> Obelisk<u32> {
     let mut obelisk = Obelisk::new(Mode::Reserve { block, low_water }, value);
     obelisk.wait(count(1), 0).unwrap();
@@ -32,7 +32,7 @@ fn nothing_is_dealt_before_the_first_extension_of_a_life() {
     for mode in [Mode::Always, Mode::Group, Mode::default()] {
         let mut obelisk = Obelisk::<()>::new(mode, 100);
         assert_eq!(obelisk.try_take(count(1)), None, "{mode:?}");
-        assert_eq!(obelisk.poll_extend(NOW), None, "{mode:?}: nobody asked for a number");
+        assert_eq!(obelisk.poll_extend(NOW), None, "{mode:?}: no number was requested");
         assert_eq!(obelisk.deadline(), None, "{mode:?}");
     }
 }
@@ -83,7 +83,7 @@ fn reserve_deals_without_waiting_and_fills_up_when_it_runs_low() {
     assert!(obelisk.is_stirred());
     assert_eq!(obelisk.poll_extend(NOW), Some(162), "a block from where it stands");
     assert!(!obelisk.is_stirred(), "one is in flight");
-    assert_eq!(obelisk.try_take(count(39)), Some(62..101), "what is durable is dealt meanwhile");
+    assert_eq!(obelisk.try_take(count(39)), Some(62..101), "reserved numbers are issued during an extension");
     assert_eq!(obelisk.try_take(count(1)), None);
     obelisk.extended(162);
     assert!(obelisk.is_stirred() || obelisk.poll_extend(NOW).is_none());
@@ -94,7 +94,7 @@ fn reserve_deals_without_waiting_and_fills_up_when_it_runs_low() {
 fn a_request_greater_than_the_block_is_served_and_nobody_overtakes_it() {
     let mut obelisk = reserved(10, 5, 0);
     obelisk.wait(count(50), 1).unwrap();
-    assert_eq!(obelisk.try_take(count(1)), None, "there are some, but somebody waits");
+    assert_eq!(obelisk.try_take(count(1)), None, "numbers are available, but an earlier request is waiting");
     assert_eq!(obelisk.poll_extend(NOW), Some(61));
     obelisk.extended(61);
     assert_eq!(obelisk.pop_dealt(), Some((1, 1..51)));
@@ -138,7 +138,7 @@ fn the_line_is_bounded_and_whoever_is_turned_away_gets_its_place_back() {
     assert_eq!(obelisk.pop_waiting(), Some(0));
     obelisk.wait(count(1), 9999).unwrap();
     let extended = WAITING_MAX as u64;
-    assert_eq!(obelisk.poll_extend(NOW), Some(extended), "who went away is not counted");
+    assert_eq!(obelisk.poll_extend(NOW), Some(extended), "a removed waiter is not counted");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_refused_reservation_is_tried_again_later_or_when_somebody_needs_it() {
     assert!(!obelisk.is_stirred());
     assert_eq!(obelisk.poll_extend(later(1)), None);
     assert_eq!(obelisk.deadline(), Some(later(2)));
-    assert_eq!(obelisk.try_take(count(6)), Some(5..11), "what is durable stays durable");
+    assert_eq!(obelisk.try_take(count(6)), Some(5..11), "the existing reservation stays valid");
     obelisk.wait(count(1), 1).unwrap();
     assert_eq!(obelisk.poll_extend(later(1)), Some(22));
     obelisk.refused(later(1));
@@ -188,7 +188,7 @@ fn a_raise_skips_what_is_below_and_deals_on_until_it_is_durable() {
     refused.raise(50);
     assert_eq!(refused.poll_extend(NOW), Some(50));
     refused.refused(NOW);
-    assert_eq!(refused.poll_extend(later(9)), None, "who asked for it was told");
+    assert_eq!(refused.poll_extend(later(9)), None, "a rejected raise is not retried");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn a_stopped_counter_deals_nothing() {
 }
 
 #[test]
-#[should_panic(expected = "20 was asked for, not 19")]
+#[should_panic(expected = "requested an extension to 20, but got 19")]
 fn an_extension_that_falls_short_is_noticed() {
     let mut obelisk = Obelisk::new(Mode::Group, 10);
     obelisk.wait(count(10), ()).unwrap();
@@ -227,7 +227,7 @@ fn modes_out_of_range_are_known() {
     }
 }
 
-/// What may happen to a counter.
+/// An event that affects a counter.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     TryTake(u64),
@@ -236,7 +236,7 @@ enum Step {
     Extended,
     Refused,
     Raise(u64),
-    /// What is durable comes back; of an extension in flight, all or nothing.
+    /// The counter restarts from its durable value. An extension in flight survives completely or not at all.
     Crash {
         in_flight_lasted: bool,
     },
@@ -257,19 +257,19 @@ impl Arbitrary for Step {
     }
 }
 
-/// The counter, its disk, and an oracle that has seen every number that was ever dealt.
+/// A counter, its disk, and an oracle that checks every issued number.
 struct Model {
     mode: Mode,
     obelisk: Obelisk<u64>,
     disk: u64,
     in_flight: Option<u64>,
-    /// Every number dealt is below.
+    /// Every issued number is below this value.
     dealt_below: u64,
-    /// Counts in line, as the machine should have them.
+    /// The counts that the state machine's queue should contain.
     line: VecDeque<u64>,
-    /// The greatest value that was raised to.
+    /// The highest value that the counter was raised to.
     raised: u64,
-    /// Numbers that were asked for in this life and refused: they may have been reserved.
+    /// The total count of the requests that were rejected since the last restart. Their numbers may have been reserved.
     refused: u64,
     clock: u64,
 }
@@ -364,17 +364,17 @@ impl Model {
         {
             self.disk = value;
         }
-        // Who was not answered, or with a no.
+        // These requests are still waiting or were rejected.
         let asked = self.line.drain(..).sum::<u64>() + std::mem::take(&mut self.refused);
         let from = self.dealt_below.max(self.raised);
         assert!(self.disk <= from + asked + self.block(), "a crash skips too much");
-        // Both are thrown away by the next life: a raise that nobody was told of may be lost.
+        // The restart resets both values, because an unacknowledged raise may be lost.
         self.raised = self.disk;
         self.dealt_below = self.dealt_below.max(self.disk);
         self.obelisk = Obelisk::new(self.mode, self.disk);
     }
 
-    /// With the faults over, one extension serves whoever waits first.
+    /// Checks that, without further faults, one extension serves the first waiting request.
     fn must_serve(&mut self) {
         self.step(Step::Extended);
         if self.line.is_empty() {

@@ -1,4 +1,4 @@
-//! What can go wrong with the file of an obelisk, by what is known of it afterwards.
+//! Errors of an obelisk's file, classified by what is known about its state afterwards.
 
 use std::error::Error;
 use std::fmt;
@@ -8,67 +8,69 @@ use pyralog_runtime::{IoError, Panicked};
 
 use crate::limits::NAME_BYTES_MAX;
 
-/// Why an obelisk could not be opened or extended.
+/// The reason why an obelisk could not be opened or extended.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ObeliskError {
-    /// No name for a counter.
+    /// The counter name is invalid.
     BadName {
-        /// The name.
+        /// The invalid name.
         name: String,
     },
-    /// Somebody else has it open, here or in another process.
+    /// The obelisk is already open, in this or another process.
     AlreadyOpen {
-        /// Its directory.
+        /// The obelisk's directory.
         directory: PathBuf,
     },
-    /// Its file says less than it once did: an old copy, or one without its length. To go on would deal numbers again.
-    /// The way out is to raise it above every number that was ever dealt.
+    /// The file has a lower value than it had before: it is an old copy, or has lost its length. Continuing would
+    /// reissue numbers. To recover, raise the obelisk above every number that was ever issued.
     CameBackShorter {
-        /// Its directory.
+        /// The obelisk's directory.
         directory: PathBuf,
-        /// What the file says.
+        /// The value that the file has now.
         found: u64,
-        /// What it once said.
+        /// The value that the file is known to have reached.
         at_least: u64,
     },
-    /// Its sidecar is gone or damaged, so nobody can tell whether the file says what it did. The way out is the same.
+    /// The sidecar is missing or corrupt, so the file's value cannot be verified. To recover, raise the obelisk above
+    /// every number that was ever issued.
     Unattested {
-        /// Its directory.
+        /// The obelisk's directory.
         directory: PathBuf,
     },
-    /// A later version of this program has written its sidecar.
+    /// A newer release wrote the sidecar.
     Newer {
-        /// Its directory.
+        /// The obelisk's directory.
         directory: PathBuf,
         /// The version of the sidecar.
         version: u16,
     },
-    /// There is none: its creation was cut short, or never begun.
+    /// The obelisk does not exist: its creation was interrupted or never started.
     NotMade {
-        /// Its directory.
+        /// The obelisk's directory.
         directory: PathBuf,
     },
-    /// The numbers of 64 bits are used up.
+    /// All 64-bit numbers are used up.
     Exhausted,
-    /// The system said no: a full disk, a limit. Nothing has changed, and it may be tried again.
+    /// The operating system rejected the operation, for example because of a full disk or a limit. Nothing has changed,
+    /// and it can be retried.
     Refused(IoError),
-    /// It could not be opened.
+    /// The obelisk could not be opened.
     Unopened(IoError),
-    /// It is longer, but perhaps not durably. From now on it is poisoned.
+    /// The file was extended, but possibly not durably. The obelisk is now poisoned.
     Unsynced(IoError),
-    /// The call that extends it has come to no end. From now on it is poisoned.
+    /// The call that extends the file did not complete. The obelisk is now poisoned.
     Broken(Panicked),
-    /// An earlier extension has failed or was abandoned, so that it is unknown what is durable. Open it again.
+    /// An earlier extension failed or was abandoned, so the durable value is unknown. Reopen the obelisk.
     Poisoned,
-    /// In a cluster: another node issues the numbers now. Nothing has changed.
+    /// Another node of the cluster now issues the numbers. Nothing has changed.
     Superseded,
-    /// In a cluster: the nodes have not agreed in time. The numbers may still be reserved, and are skipped then.
+    /// The cluster did not commit the reservation in time. The numbers may still become reserved, and are then skipped.
     Unconfirmed,
 }
 
 impl ObeliskError {
-    /// Whether nothing has changed and the same may be tried again.
+    /// Returns whether nothing has changed and the operation can be retried.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Refused(_))
@@ -80,40 +82,41 @@ impl fmt::Display for ObeliskError {
         match self {
             Self::BadName { name } => write!(
                 f,
-                "{name:?} is no name of a counter: 1 to {NAME_BYTES_MAX} of a-z, A-Z, 0-9, '.', '_' and '-', not \
-                 beginning with '.'"
+                "{name:?} is not a valid counter name: use 1 to {NAME_BYTES_MAX} characters from \
+                 a-z, A-Z, 0-9, '.', '_' and '-', not starting with '.'"
             ),
             Self::AlreadyOpen { directory } => {
-                write!(f, "somebody else has {} open", directory.display())
+                write!(f, "the counter in {} is already open elsewhere", directory.display())
             }
             Self::CameBackShorter { directory, found, at_least } => write!(
                 f,
-                "{} is at {found} and was at {at_least} before: numbers would be dealt twice",
+                "the counter in {} is at {found} but had reached {at_least} before: numbers would \
+                 be issued twice",
                 directory.display()
             ),
             Self::Unattested { directory } => write!(
                 f,
-                "the sidecar of {} is gone or damaged: numbers might be dealt twice",
+                "the sidecar file of {} is missing or corrupt: numbers might be issued twice",
                 directory.display()
             ),
             Self::Newer { directory, version } => write!(
                 f,
-                "the sidecar of {} is of version {version}, which this program does not know",
+                "the sidecar file of {} has version {version}, which this release does not support",
                 directory.display()
             ),
             Self::NotMade { directory } => {
-                write!(f, "{} holds no counter: its creation was cut short", directory.display())
+                write!(f, "{} contains no counter: its creation was interrupted", directory.display())
             }
-            Self::Exhausted => f.write_str("the numbers of 64 bits are used up"),
+            Self::Exhausted => f.write_str("the counter has used up all 64-bit numbers"),
             Self::Refused(error) => write!(f, "{error}; nothing has changed"),
             Self::Unopened(error) => error.fmt(f),
-            Self::Unsynced(error) => write!(f, "{error}; what is durable is unknown"),
-            Self::Broken(panicked) => write!(f, "{panicked}; what is durable is unknown"),
+            Self::Unsynced(error) => write!(f, "{error}; the counter's durable value is unknown"),
+            Self::Broken(panicked) => write!(f, "{panicked}; the counter's durable value is unknown"),
             Self::Poisoned => {
-                f.write_str("an earlier extension has failed: what is durable is unknown")
+                f.write_str("an earlier extension failed: the counter's durable value is unknown")
             }
-            Self::Superseded => f.write_str("another node of the cluster issues the numbers now"),
-            Self::Unconfirmed => f.write_str("the nodes of the cluster have not agreed in time"),
+            Self::Superseded => f.write_str("another node of the cluster now issues the counter's numbers"),
+            Self::Unconfirmed => f.write_str("the cluster did not commit the counter's reservation in time"),
         }
     }
 }

@@ -1,51 +1,51 @@
-//! What to do with what is found in the directory of an obelisk: a decision table, apart from the disk.
+//! The decision table for recovering an obelisk from the contents of its directory. This module does no I/O.
 
 use super::sidecar::{Found, Sidecar};
 use crate::limits::STRIDE_MAX;
 
-/// One file that counts.
+/// A generation file, whose length holds the counter's value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Generation {
     pub(crate) number: u32,
-    /// Its length in bytes.
+    /// The file length, in bytes.
     pub(crate) len: u64,
 }
 
-/// What is in the directory.
+/// The contents of an obelisk's directory.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Facts {
-    /// By number, lowest first.
+    /// The generation files, in ascending order.
     pub(crate) generations: Vec<Generation>,
     pub(crate) sidecar: Found,
 }
 
-/// What to do.
+/// The outcome of recovery.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Decision {
-    /// It has never dealt a number: begin at zero.
+    /// The obelisk has never issued a number, so it starts at zero.
     Create,
-    /// Go on at `value`.
+    /// The obelisk resumes at `value`.
     GoOn { value: u64, sidecar: Sidecar },
-    /// It was further than it is.
+    /// The obelisk's value is lower than it was before.
     CameBackShorter { found: u64, at_least: u64 },
-    /// Nobody can tell what it was: there is no sidecar, or a damaged one.
+    /// The value cannot be verified, because the sidecar is missing or corrupt.
     Unattested,
-    /// Written by a later version.
+    /// A newer release wrote the sidecar.
     Newer { version: u16 },
 }
 
 impl Facts {
-    /// Selects the one row.
+    /// Returns the decision from the matching row of this table:
     ///
-    /// | generations | sidecar | what has happened | decision |
+    /// | generation files | sidecar | cause | decision |
     /// |---|---|---|---|
-    /// | any | newer | an older program looks at it | `Newer` |
-    /// | any | damaged | the disk or somebody else; never a crash: it is replaced as a whole | `Unattested` |
-    /// | none, or the first and empty | missing | nothing, or a creation that was cut short | `Create` |
-    /// | others | missing | it was lost, and with it the stride | `Unattested` |
-    /// | none | sound | the file was lost: it is made before the sidecar | `CameBackShorter` |
-    /// | some, below the bound | sound | the file was cut, or an old one was put back | `CameBackShorter` |
-    /// | some, at or above it | sound | nothing, or a crash at any moment | `GoOn` |
+    /// | any | newer | an older release is reading the files | `Newer` |
+    /// | any | corrupt | a disk fault or tampering; never a crash, because replacement is atomic | `Unattested` |
+    /// | none, or only an empty first one | missing | a new obelisk, or an interrupted creation | `Create` |
+    /// | any others | missing | the sidecar was lost, and the stride with it | `Unattested` |
+    /// | none | valid | the file was lost, since it is created before the sidecar | `CameBackShorter` |
+    /// | value below the bound | valid | the file was truncated, or an old one was restored | `CameBackShorter` |
+    /// | value at or above the bound | valid | normal operation, or a crash at any point | `GoOn` |
     pub(crate) fn decide(&self) -> Decision {
         let untouched = match self.generations[..] {
             [] => true,
@@ -67,8 +67,8 @@ impl Facts {
         }
     }
 
-    /// The least value that is no less than any of which the files know: where to go on if somebody answers for it.
-    /// Without a sidecar the stride is unknown; the largest there is can only err upwards.
+    /// Returns the highest value that any file shows, which is the minimum for an operator's raise. Without a sidecar
+    /// the stride is unknown, so this assumes the largest stride, which can only overestimate.
     pub(crate) fn value_at_least(&self) -> u64 {
         match self.sidecar {
             Found::Sound(sidecar) => self.value(sidecar.stride).max(sidecar.bound),
@@ -76,9 +76,9 @@ impl Facts {
         }
     }
 
-    /// The greatest value that a file says.
+    /// Returns the highest value of any generation file.
     fn value(&self, stride: u64) -> u64 {
-        // A value beyond u64 was never dealt; it only says that there are none left.
+        // A value beyond `u64` was never issued. It only means that no numbers are left.
         let value_of =
             |one: &Generation| u64::from(one.number).saturating_mul(stride).saturating_add(one.len);
         self.generations.iter().map(value_of).max().unwrap_or(0)
@@ -92,7 +92,7 @@ mod tests {
 
     const STRIDE: u64 = 64;
 
-    /// Files, and what follows without a sidecar and with one of each bound.
+    /// The generation files, and the expected decisions without a sidecar and with each of three bounds.
     type Row = (&'static [(u32, u64)], [Decision; 4]);
 
     fn sound(bound: u64) -> Found {
@@ -126,7 +126,7 @@ mod tests {
                 [Decision::Unattested, on(69, 0), shorter(69, 70), shorter(69, 200)],
             ),
             (&[(0, 63), (3, 8)], [Decision::Unattested, on(200, 0), on(200, 70), on(200, 200)]),
-            // Somebody made the older file longer than its generation: the greatest value rules.
+            // The older file was extended beyond its generation externally. The highest value wins.
             (&[(0, 90), (1, 1)], [Decision::Unattested, on(90, 0), on(90, 70), shorter(90, 200)]),
         ];
         for (generations, decisions) in rows {

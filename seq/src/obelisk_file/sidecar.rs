@@ -1,9 +1,10 @@
-//! The sidecar: what an obelisk is, and a value that it has been at, in 64 bytes beside the file that counts.
+//! The sidecar: a 64-byte file next to the generation file that stores an obelisk's settings and a value that it has
+//! reached.
 //!
-//! A length has no checksum: a copy that lost it, an old backup, somebody's `truncate` all leave a file that looks sound
-//! and would deal numbers again. The sidecar notes now and then how far the obelisk had come (its *bound*), so a file
-//! that is shorter is known. It is a note, not a second counter: numbers dealt since are not in it, and a backup that
-//! brings back both is beyond its knowledge.
+//! A file length has no checksum. A copy that lost the length, an old backup or a manual `truncate` leaves a file that
+//! looks valid but would reissue numbers. The sidecar periodically records the obelisk's value (its *bound*), so that a
+//! shorter file is detected. It is not a second counter: it does not cover the numbers issued since its last update,
+//! and it cannot detect a backup that restores both files.
 //!
 //! ```text
 //!   0       8     12        14       15     16      24          32            36      40           64
@@ -11,14 +12,14 @@
 //!                                                                                     40..48, then zeros
 //! ```
 //!
-//! Little-endian. The stride is stored as the power of two that it is. The checksum is CRC-32C over bytes 12..64 as they
-//! are stored. What a mode does not use is zero.
+//! All fields are little-endian. The stride is stored as its base-2 logarithm. The checksum is CRC-32C over the stored
+//! bytes 12..64. Fields that the mode does not use are zero.
 
 use std::time::Duration;
 
 use crate::obelisk::Mode;
 
-/// Bytes of a sidecar.
+/// The size of a sidecar, in bytes.
 pub(crate) const SIDECAR_BYTES: usize = 64;
 
 const MAGIC: [u8; 8] = *b"PyrObeli";
@@ -34,37 +35,37 @@ const INTERVAL_MS: usize = 32;
 const BOUND: usize = 40;
 const BOUND_END: usize = 48;
 
-/// What a sidecar says.
+/// The contents of a sidecar.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Sidecar {
-    /// Values per generation, a power of two.
+    /// The number of values per generation, a power of two.
     pub(crate) stride: u64,
-    /// How numbers are dealt.
+    /// The counter's durability mode.
     pub(crate) mode: Mode,
-    /// The obelisk has been at this value, durably.
+    /// A value that the obelisk has durably reached.
     pub(crate) bound: u64,
 }
 
-/// What was found where a sidecar should be.
+/// The result of reading a sidecar file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Found {
-    /// No such file.
+    /// The file does not exist.
     Missing,
-    /// Its length, magic, checksum or a field is wrong.
+    /// The length, the magic number, the checksum or a field is invalid.
     Damaged,
-    /// Sound, and of a version that came later.
+    /// The file is intact but has a newer version.
     Newer { version: u16 },
-    /// One of ours.
+    /// The file is intact and has the supported version.
     Sound(Sidecar),
 }
 
 impl Sidecar {
-    /// The bytes that say so.
+    /// Encodes the sidecar.
     ///
     /// # Panics
-    /// If a field is out of its range.
+    /// Panics if a field is out of range.
     pub(crate) fn encode(&self) -> [u8; SIDECAR_BYTES] {
-        assert!(self.stride.is_power_of_two(), "a stride of {}", self.stride);
+        assert!(self.stride.is_power_of_two(), "invalid stride {}", self.stride);
         assert!(self.mode.is_valid(), "{:?}", self.mode);
         let (tag, block, low_water, interval) = match self.mode {
             Mode::Always => (1, 0, 0, Duration::ZERO),
@@ -89,7 +90,7 @@ impl Sidecar {
         bytes
     }
 
-    /// What `bytes` say: the whole content of a file.
+    /// Decodes the whole content of a sidecar file.
     pub(crate) fn decode(bytes: &[u8]) -> Found {
         let Ok(bytes) = <&[u8; SIDECAR_BYTES]>::try_from(bytes) else { return Found::Damaged };
         let crc = u32::from_le_bytes(field(bytes, CRC));
@@ -102,7 +103,8 @@ impl Sidecar {
         }
     }
 
-    /// The fields of this version; `None` if one of them is none that [`encode`](Self::encode) writes.
+    /// Decodes the fields of the current version. Returns `None` if a field has a value that [`encode`](Self::encode)
+    /// never writes.
     fn decode_fields(bytes: &[u8; SIDECAR_BYTES]) -> Option<Self> {
         let block = u64::from_le_bytes(field(bytes, BLOCK));
         let low_water = u64::from_le_bytes(field(bytes, LOW_WATER));
@@ -128,7 +130,7 @@ fn put(bytes: &mut [u8; SIDECAR_BYTES], at: usize, field: &[u8]) {
 }
 
 fn field<const N: usize>(bytes: &[u8; SIDECAR_BYTES], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("the layout lies within the sidecar")
+    bytes[at..at + N].try_into().expect("the field lies within the sidecar")
 }
 
 #[cfg(test)]
@@ -148,7 +150,7 @@ mod tests {
         Sidecar { stride: 1 << 43, mode, bound: 0x0123_4567_89ab_cdef }
     }
 
-    /// Puts the checksum right after a change.
+    /// Recomputes the checksum after a change.
     fn seal(bytes: &mut [u8; SIDECAR_BYTES]) {
         let crc = crc32c::crc32c(&bytes[VERSION_AT..]);
         put(bytes, CRC, &crc.to_le_bytes());

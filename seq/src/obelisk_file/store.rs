@@ -1,24 +1,25 @@
-//! The steps of an obelisk on disk, for a thread that may wait.
+//! The blocking disk operations of an obelisk.
 //!
-//! Everything here is synchronous, so that one hand-over to the pool carries out a whole step, and a death between any
-//! two calls is a death at a point of this file.
+//! Everything here is synchronous, so that one call to the thread pool executes a whole step. Every possible crash
+//! point is therefore visible in this file.
 //!
-//! | step | calls, in this order | after a death in the middle |
+//! | step | calls, in order | state after a crash during the step |
 //! |---|---|---|
-//! | extend | `ftruncate`, `fdatasync` | either length; what was dealt is below both |
-//! | roll | make the next file, extend it, sync the directory, unlink the old file | the next file says more than the old one could |
-//! | note | the new sidecar beside the old, sync, rename, sync the directory | either bound; the file is above both |
-//! | give back | note the lesser value, `ftruncate`, `fdatasync` | either length; the file is not below the note |
-//! | open, not closed in order | `fdatasync`, sync the directory, unlink old files | what was found, or less: nothing was said of it |
-//! | create | directory, file, sync both, sidecar | an empty first file without a sidecar: nothing was dealt yet |
+//! | extend | `ftruncate`, `fdatasync` | either length; all issued numbers are below both |
+//! | roll over | create the next file, extend it, sync the directory, unlink the old file | the next file's value exceeds any that the old file can have |
+//! | update the sidecar | write a temporary sidecar, sync, rename, sync the directory | either bound; the file is not below either |
+//! | release unused values | write the lower bound, `ftruncate`, `fdatasync` | either length; the file is not below the bound |
+//! | open after an unclean shutdown | `fdatasync`, sync the directory, unlink old files | the value found or a lower one; it was not reported yet |
+//! | create | create the directory and the file, sync both, write the sidecar | an empty first file and no sidecar; nothing was issued yet |
 //!
-//! The name of an old generation may come back after a loss of power: the highest rules, and the next opening removes it.
+//! An old generation file may reappear after a power failure. The highest generation wins, and the next open removes
+//! the old file.
 //!
 //! # Who owns it
 //!
-//! The files that count are locked, and at every moment the owner holds the lock of one that has a name: the next is
-//! locked before the old one goes. Who opens locks all that there are and looks again. If they are the same, the file of
-//! an owner would be among them, so there is none.
+//! Generation files are locked. The owner always holds the lock of a file that is in the directory, because it locks
+//! the next file before it unlinks the old one. An opener locks all files and then lists them again. If the list is
+//! unchanged, an owner's file would have been among those locked, so there is no owner.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,41 +34,41 @@ use super::{Options, Stat, Survey, is_name};
 use crate::limits::{EXTENSIONS_PER_NOTE, OPEN_TRIES_MAX, STRIDE_MIN, VALUE_MAX};
 use crate::obelisk::Mode;
 
-/// Ends the name of a file that counts, behind its number in hexadecimal.
+/// The suffix of a generation file's name, after the hexadecimal generation number.
 const SUFFIX: &str = ".obelisk";
 const SIDECAR: &str = "sidecar";
-/// Where the next sidecar is made. Only the owner writes it, so one name is enough.
+/// The temporary name of a new sidecar. Only the owner writes it, so one name is enough.
 const SIDECAR_STAGED: &str = "sidecar.tmp";
 
-/// An obelisk that is open.
+/// An open obelisk.
 ///
-/// Invariants: `newest` is the file of `generation`; `sidecar.bound <= value`; a `value` that was reached by
-/// [`extend_to`](Self::extend_to) is durable, and so is the one that [`open`](Self::open) has found.
+/// Invariants: `newest` is the file of `generation`; `sidecar.bound <= value`; `value` is durable, whether
+/// [`extend_to`](Self::extend_to) set it or [`open`](Self::open) recovered it.
 #[derive(Debug)]
 pub(super) struct Store {
     directory: PathBuf,
     newest: SparseFile,
     generation: u32,
     value: u64,
-    /// As it is on disk.
+    /// The sidecar as it is stored on disk.
     sidecar: Sidecar,
-    /// Extensions until the next note. The first after the opening is noted at once.
+    /// The number of extensions until the next sidecar update. The first extension after opening always updates it.
     until_note: u32,
-    /// Whether an extension was synced since it was opened.
+    /// Whether an extension has been synced since the obelisk was opened.
     is_extended: bool,
     is_poisoned: bool,
 }
 
-/// What was found, all of it locked.
+/// The files found in an obelisk's directory, with all generation files locked.
 struct Stock {
     directory: PathBuf,
-    /// By number, lowest first.
+    /// The generation files, in ascending order.
     files: Vec<(u32, SparseFile)>,
     facts: Facts,
 }
 
 impl Store {
-    /// Opens the obelisk `name` in `parent`, or makes it if there are `options` for that.
+    /// Opens the obelisk `name` in `parent`. If it does not exist and `options` are given, creates it.
     pub(super) fn open(
         parent: &Path,
         name: &str,
@@ -84,14 +85,15 @@ impl Store {
                 None => Err(ObeliskError::NotMade { directory: stock.directory }),
             },
             Decision::GoOn { value, sidecar } => {
-                let (generation, mut newest) = stock.files.pop().expect("a value has a file");
-                // A bound is noted once it is durable; whatever else was found may be of a life that died before its
-                // sync, and would be told as durable.
+                let (generation, mut newest) = stock.files.pop().expect("a recovered value comes from a generation file");
+                // The bound is recorded only once it is durable. A higher value may come from a process that died
+                // before its sync, so sync it before it is reported as durable.
                 if value > sidecar.bound {
                     newest.sync().map_err(ObeliskError::Unopened)?;
                 }
-                // Nor may the name of the newest be durable yet, and the others must not go before it is; nor that of the first
-                // sidecar, without which nothing says that it was made.
+                // The newest file's directory entry may not be durable yet either, and older files must not be removed
+                // until it is. The same applies to the first sidecar, which is the only proof that the obelisk was
+                // created.
                 let is_fresh = value == 0 || value > sidecar.bound;
                 if is_fresh || !stock.files.is_empty() {
                     let synced = blocking::sync_dir(&stock.directory);
@@ -104,7 +106,8 @@ impl Store {
         }
     }
 
-    /// Opens or makes it whatever was found, at `value` or above everything that was found: somebody answers for it.
+    /// Opens or creates the obelisk even if its files are corrupt or outdated, and raises it to at least `value` and
+    /// above every value in them. The caller guarantees that this is safe.
     pub(super) fn raise(
         parent: &Path,
         name: &str,
@@ -119,7 +122,7 @@ impl Store {
             Found::Newer { version } => {
                 return Err(refusal(stock.directory, Decision::Newer { version }));
             }
-            // The file system may be another one, but a stride must not grow: the numbers of files would then go back.
+            // The file system may have changed, but the stride must not grow, or generation numbers would go backwards.
             Found::Sound(found) => {
                 Sidecar { stride: found.stride.min(probe(&stock.directory, options)?), ..found }
             }
@@ -128,7 +131,7 @@ impl Store {
                 Sidecar { stride, mode: options.mode, bound: 0 }
             }
         };
-        // Beyond what was found, so that it is the sync of this extension that makes it durable.
+        // Go beyond the value that was found, so that this extension's own sync makes the value durable.
         let target = value.max(stock.facts.value_at_least().saturating_add(1));
         let (number, len) = place(target, sidecar.stride)?;
         let newest = match stock.files.pop_if(|(newest, _)| *newest == number) {
@@ -137,7 +140,8 @@ impl Store {
         };
         let mut store = Self::new(stock.directory, number, newest, target, sidecar);
         store.lengthen(len)?;
-        // Before the note: a bound whose file has lost its name would be refused again.
+        // Sync before writing the sidecar. If the bound survived a crash but the file's name did not, opening would
+        // fail again.
         for directory in [&*store.directory, parent] {
             blocking::sync_dir(directory).map_err(|error| unopened("sync", directory, error))?;
         }
@@ -159,12 +163,12 @@ impl Store {
 
     /// Makes `value` durable.
     pub(super) fn extend_to(&mut self, value: u64) -> Result<(), ObeliskError> {
-        assert!(value > self.value, "an extension from {} to {value}", self.value);
+        assert!(value > self.value, "cannot extend the obelisk from {} to {value}", self.value);
         if self.is_poisoned {
             return Err(ObeliskError::Poisoned);
         }
         let (number, len) = place(value, self.sidecar.stride)?;
-        assert!(number >= self.generation, "generation {number} after {}", self.generation);
+        assert!(number >= self.generation, "generation {number} is below the current generation {}", self.generation);
         if number > self.generation {
             self.roll(number, len)?;
         } else {
@@ -174,14 +178,14 @@ impl Store {
         if self.until_note == 0 {
             self.until_note = EXTENSIONS_PER_NOTE;
             if let Err(error) = self.note() {
-                // The counter is sound without: it only takes longer to know a file that came back shorter.
-                tracing::warn!(%error, "an obelisk could not note how far it has come");
+                // The counter is correct without the update. A truncated file is only detected less precisely.
+                tracing::warn!(%error, "cannot update the sidecar file of a counter");
             }
         }
         Ok(())
     }
 
-    /// Makes the file at hand so long, and the value what it then says.
+    /// Extends the current file to `len` bytes, and updates the value to match.
     fn lengthen(&mut self, len: u64) -> Result<(), ObeliskError> {
         self.newest.extend(len).map_err(|error| self.failed(error))?;
         self.is_extended = true;
@@ -189,11 +193,11 @@ impl Store {
         Ok(())
     }
 
-    /// Begins the generation `number`, `len` bytes long.
+    /// Starts the generation `number` with a file of `len` bytes.
     fn roll(&mut self, number: u32, len: u64) -> Result<(), ObeliskError> {
         let path = path_of(&self.directory, number);
         let mut next = open_or_create(&path).map_err(ObeliskError::Refused)?;
-        // An earlier try may have left it, and may have come further.
+        // An earlier attempt may have left this file, possibly with a greater length.
         let len = len.max(next.len());
         next.extend(len).map_err(|error| self.failed(error))?;
         if let Err(error) = blocking::sync_dir(&self.directory) {
@@ -219,9 +223,9 @@ impl Store {
         }
     }
 
-    /// Writes down how far it has come.
+    /// Records the current value in the sidecar.
     fn note(&mut self) -> Result<(), IoError> {
-        assert!(self.is_extended, "only what was synced in this life is known to be durable");
+        assert!(self.is_extended, "only a value that was synced since opening is known to be durable");
         self.write_sidecar(Sidecar { bound: self.value, ..self.sidecar })
     }
 
@@ -233,12 +237,12 @@ impl Store {
         Ok(())
     }
 
-    /// Gives back what lies above `unused_from`, and notes how far it has come, if that is not noted yet.
+    /// Releases the values above `unused_from`, and records the final value in the sidecar if necessary.
     pub(super) fn close(mut self, unused_from: u64) -> Result<(), ObeliskError> {
         if !self.is_extended || self.is_poisoned {
             return Ok(());
         }
-        // What lies in an earlier generation stays used up: its file is gone.
+        // Values of an earlier generation cannot be released, because its file is deleted.
         let first = u64::from(self.generation) * self.sidecar.stride;
         let value = self.value.min(unused_from.max(first));
         let is_left = value < self.value;
@@ -259,7 +263,7 @@ impl Store {
             stride: self.sidecar.stride,
             mode: self.sidecar.mode,
             bound: self.sidecar.bound,
-            // What cannot be said is nothing to fail for.
+            // Report zero rather than fail if the size cannot be read.
             allocated_bytes: self.newest.allocated_bytes().unwrap_or(0),
             is_poisoned: self.is_poisoned,
         }
@@ -267,7 +271,7 @@ impl Store {
 }
 
 impl Stock {
-    /// Locks and reads all that there is of an obelisk.
+    /// Locks and reads all files of an obelisk.
     fn take(parent: &Path, name: &str) -> Result<Self, ObeliskError> {
         if !is_name(name) {
             return Err(ObeliskError::BadName { name: name.to_owned() });
@@ -291,7 +295,7 @@ impl Stock {
         Err(ObeliskError::AlreadyOpen { directory })
     }
 
-    /// Makes an obelisk at zero.
+    /// Creates an obelisk at zero.
     fn create(mut self, parent: &Path, options: Options) -> Result<Store, ObeliskError> {
         let stride = probe(&self.directory, options)?;
         let sidecar = Sidecar { stride, mode: options.mode, bound: 0 };
@@ -324,7 +328,8 @@ impl Stock {
     }
 }
 
-/// The value of the obelisk `name` in `parent`, whoever has it open: no less than what it was when that was opened.
+/// Returns the value of the obelisk `name` in `parent`, even if it is open elsewhere. The value is at least the one
+/// that its owner found on opening.
 pub(super) fn peek(parent: &Path, name: &str) -> Result<u64, ObeliskError> {
     let directory = parent.join(name);
     let mut tries = 1;
@@ -332,14 +337,14 @@ pub(super) fn peek(parent: &Path, name: &str) -> Result<u64, ObeliskError> {
         match look(&directory)?.decide() {
             Decision::Create => return Ok(0),
             Decision::GoOn { value, .. } => return Ok(value),
-            // An owner that makes or rolls it can look so for a moment.
+            // The files can briefly look invalid while the owner creates the obelisk or rolls it over.
             _ if tries < OPEN_TRIES_MAX => tries += 1,
             refused => return Err(refusal(directory, refused)),
         }
     }
 }
 
-/// What the files of an obelisk say that is not open; `None` if its creation was cut short.
+/// Inspects the files of an obelisk that is not open. Returns `None` if its creation was interrupted.
 pub(super) fn survey(parent: &Path, name: &str) -> Result<Option<Survey>, ObeliskError> {
     let directory = parent.join(name);
     let facts = look(&directory)?;
@@ -356,9 +361,9 @@ pub(super) fn survey(parent: &Path, name: &str) -> Result<Option<Survey>, Obelis
     Ok(Some(Survey { mode, value: facts.value_at_least(), is_behind }))
 }
 
-/// What there is of an obelisk, without a lock.
+/// Reads the state of an obelisk's files without locking them.
 fn look(directory: &Path) -> Result<Facts, ObeliskError> {
-    // First, so that its bound is no more than the lengths say.
+    // Read the sidecar first, so that its bound cannot exceed the file lengths that are read afterwards.
     let sidecar = read_sidecar(&directory.join(SIDECAR))?;
     let entries = blocking::list_dir(directory);
     let entries = entries.map_err(|error| unopened("list", directory, error))?;
@@ -378,12 +383,12 @@ fn refusal(directory: PathBuf, decision: Decision) -> ObeliskError {
         Decision::Unattested => ObeliskError::Unattested { directory },
         Decision::Newer { version } => ObeliskError::Newer { directory, version },
         Decision::Create | Decision::GoOn { .. } => {
-            unreachable!("{decision:?} refuses nothing")
+            unreachable!("{decision:?} is not an error")
         }
     }
 }
 
-/// Generation and length that say `value`.
+/// Returns the generation number and the file length that represent `value`.
 fn place(value: u64, stride: u64) -> Result<(u32, u64), ObeliskError> {
     let number = u32::try_from(value / stride).map_err(|_| ObeliskError::Exhausted)?;
     Ok((number, value % stride))
@@ -393,14 +398,14 @@ fn path_of(directory: &Path, number: u32) -> PathBuf {
     directory.join(format!("{number:08x}{SUFFIX}"))
 }
 
-/// The number in the name of a file that counts.
+/// Parses the generation number from a file name.
 fn number_of(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(SUFFIX)?;
     let number = u32::from_str_radix(digits, 16).ok()?;
     (format!("{number:08x}") == digits).then_some(number)
 }
 
-/// The numbers of the files that count, lowest first.
+/// Returns the numbers of the generation files, in ascending order.
 fn numbers_in(directory: &Path) -> Result<Vec<u32>, ObeliskError> {
     let entries = blocking::list_dir(directory);
     let entries = entries.map_err(|error| unopened("list", directory, error))?;
@@ -409,7 +414,7 @@ fn numbers_in(directory: &Path) -> Result<Vec<u32>, ObeliskError> {
     Ok(numbers)
 }
 
-/// Locks all of them; `None` if one has gone meanwhile.
+/// Locks the given generation files. Returns `None` if one of them has been deleted in the meantime.
 fn lock_all(
     directory: &Path,
     numbers: &[u32],
@@ -432,7 +437,7 @@ fn is_there(directory: &Path) -> Result<bool, ObeliskError> {
     blocking::exists(directory).map_err(|error| unopened("look for", directory, error))
 }
 
-/// Whether it failed because somebody else is at it.
+/// Returns whether the error means that another owner is using the file.
 fn is_somebody(error: &IoError) -> bool {
     matches!(error.kind(), IoErrorKind::Locked | IoErrorKind::AlreadyExists)
 }
@@ -452,25 +457,25 @@ fn read_sidecar(path: &Path) -> Result<Found, ObeliskError> {
     }
 }
 
-/// Values per generation that the file system of `directory` allows.
+/// Returns the largest stride that the file system of `directory` supports, up to `options.stride_max`.
 fn probe(directory: &Path, options: Options) -> Result<u64, ObeliskError> {
     let least = options.stride_max.min(STRIDE_MIN);
     let found = SparseFile::len_max(directory, options.stride_max);
     let found = found.map_err(ObeliskError::Unopened)?;
     if found < least {
-        let text = format!("a file may be {found} bytes long, and an obelisk needs {least}");
+        let text = format!("files are limited to {found} bytes, but a counter needs {least}");
         let error = io::Error::new(io::ErrorKind::FileTooLarge, text);
-        return Err(unopened("make an obelisk in", directory, error));
+        return Err(unopened("create a counter in", directory, error));
     }
     Ok(found)
 }
 
-/// Removes files that count no more, and only then lets go of them. One that stays does no harm.
+/// Deletes obsolete generation files, and only then releases their locks. A file that cannot be deleted is harmless.
 fn remove_all(files: Vec<(u32, SparseFile)>) {
     for (_, file) in files {
         if let Err(error) = blocking::remove_file(file.path()) {
             let path = file.path().display();
-            tracing::warn!(%path, %error, "an old generation could not be removed");
+            tracing::warn!(%path, %error, "cannot remove an old generation file of a counter");
         }
     }
 }

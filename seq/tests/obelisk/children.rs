@@ -1,4 +1,4 @@
-//! Processes that are limited and killed.
+//! Tests with child processes that have resource limits or are killed.
 
 use super::disk::{FORKS, run};
 use super::{count, options};
@@ -14,30 +14,31 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::PoisonError;
 
-/// Says to a process that it is a child, and where to work.
+/// The environment variable that marks a process as a child and gives its working directory.
 const CHILD: &str = "PYRALOG_SEQ_TEST_CHILD";
 
-/// The modes that must not repeat, each with its counter.
+/// The modes that must never repeat a number, each with the name of its counter.
 const MODES: [(&str, Mode); 3] =
     [("always", Mode::Always), ("group", Mode::Group), ("reserve", Mode::reserve(500))];
-/// Numbers of one request.
+/// The count of numbers in each request.
 const TAKE: u64 = 3;
-/// So few values per generation that a life goes through several.
+/// A stride so small that each process goes through several generations.
 const STRIDE: u64 = 1024;
 
-/// Where a child is to work; `None` in the parent.
+/// Returns the child's working directory, or `None` in the parent.
 fn place() -> Option<PathBuf> {
     std::env::var_os(CHILD).map(PathBuf::from)
 }
 
-/// The test `name` of this binary, as a child.
+/// Returns a command that runs this binary's test `name` as a child process.
 fn child(name: &str, place: &Path) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", name, "--nocapture", "--test-threads=1"]).env(CHILD, place);
     command
 }
 
-/// Starts a child while no other test has a counter open: for a moment it has the locks of all files that are open here.
+/// Starts a child while no other test has a counter open, because the child briefly inherits the locks of all open
+/// files.
 fn spawn(mut command: Command) -> Child {
     let _alone = FORKS.write().unwrap_or_else(PoisonError::into_inner);
     command.stdout(Stdio::piped()).spawn().unwrap()
@@ -64,7 +65,7 @@ fn a_file_size_limit_is_an_error_and_not_the_end_of_the_process() {
             let mode = Mode::reserve(1000);
             let counter = Counter::open(&place, "limited", options(mode, 1 << 43)).await.unwrap();
             counter.take(count(1)).await.unwrap();
-            // From here on SIGXFSZ would come, and its default is the end.
+            // Exceeding this limit would raise `SIGXFSZ`, which terminates the process by default.
             let limit = Rlimit { current: Some(1 << 20), maximum: Some(1 << 20) };
             setrlimit(Resource::Fsize, limit).unwrap();
             let error = counter.raise(2 << 20).await.unwrap_err();
@@ -82,7 +83,7 @@ fn a_file_size_limit_is_an_error_and_not_the_end_of_the_process() {
                 }
             };
             assert!(matches!(refused, CounterError::Failed(_)), "{refused}");
-            assert!(next > (1 << 20) - 3000, "it goes on up to the limit: {next}");
+            assert!(next > (1 << 20) - 3000, "the counter keeps working up to the limit: {next}");
             let new = ObeliskFile::open(&place, "new", options(mode, 1 << 43)).await.unwrap_err();
             let ObeliskError::Unopened(why) = &new else { panic!("{new}") };
             assert_eq!(why.kind(), IoErrorKind::FileTooLarge, "{why}");
@@ -91,7 +92,7 @@ fn a_file_size_limit_is_an_error_and_not_the_end_of_the_process() {
     });
 }
 
-/// What a child does until it is killed.
+/// Issues numbers in the child until it is killed.
 fn deal_for_ever(place: PathBuf) {
     run(move || {
         let place = place.clone();
@@ -115,14 +116,14 @@ fn deal_for_ever(place: PathBuf) {
 }
 
 fn parse(line: &str) -> Option<(&str, Range<u64>)> {
-    // The harness of the child says "test ... " in front of the first.
+    // The child's test harness prints "test ... " before the first line.
     let (_, dealt) = line.split_once("dealt ")?;
     let mut words = dealt.split(' ');
     let name = words.next()?;
     Some((name, words.next()?.parse().ok()?..words.next()?.parse().ok()?))
 }
 
-/// Everything that a child said it dealt: at least `least` of it, and what it said until it was dead.
+/// Reads `least` lines from a child, kills it, and returns all lines that it printed.
 fn listen(mut child: Child, least: usize) -> Vec<String> {
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut said: Vec<String> = lines.by_ref().take(least).map(Result::unwrap).collect();
@@ -146,7 +147,7 @@ fn no_number_comes_twice_however_often_the_process_is_killed() {
     let mut dealt = 0;
     for round in 0..rounds.unwrap_or(40) {
         let started = spawn(child(name, place.path()));
-        // From before the first number to well into the rollovers.
+        // The kill points range from before the first number to well after several rollovers.
         let said = listen(started, round * 7919 % 613);
         for (name, range) in said.iter().filter_map(|line| parse(line)) {
             let below = dealt_below.get_mut(name).unwrap();
@@ -157,9 +158,9 @@ fn no_number_comes_twice_however_often_the_process_is_killed() {
             dealt += 1;
         }
     }
-    println!("{dealt} dealt, below {dealt_below:?}, skipped at most {skipped:?}");
+    println!("{dealt} issued, below {dealt_below:?}, skipped at most {skipped:?}");
     assert!(dealt > 0);
-    // Rounds that are killed before they say anything skip as well.
+    // Rounds that are killed before they print anything also skip numbers.
     let silent = 4;
     assert!(skipped["always"] <= 2 * TAKE * silent, "{skipped:?}");
     assert!(skipped["reserve"] <= (500 + 2 * TAKE) * silent, "{skipped:?}");
@@ -174,7 +175,7 @@ fn another_process_is_refused_until_the_owner_has_ended() {
     let place = directory();
     let mut owner = spawn(child(name, place.path()));
     let mut lines = BufReader::new(owner.stdout.take().unwrap()).lines();
-    // All of them have dealt when the last has.
+    // Once the last counter has issued a number, all of them have.
     let is_last = |line: &str| parse(line).is_some_and(|(name, _)| name == "reserve");
     lines.find(|line| is_last(line.as_ref().unwrap())).unwrap().unwrap();
     let at = place.path().to_owned();

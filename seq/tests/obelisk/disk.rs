@@ -1,4 +1,4 @@
-//! Obelisks on a real disk.
+//! Tests obelisks on a real disk.
 
 use super::{count, options};
 use pyralog_runtime::{Core, MachineConfig, spawn_blocking, start, time};
@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
 
-/// Runs `main` on one core and passes its panic on.
+/// Runs `main` on one core and propagates its panic.
 pub(crate) fn run<F: Future<Output = ()> + 'static>(main: impl Fn() -> F + Clone + Send + 'static) {
     let config = MachineConfig {
         buffer_bytes: 4 << 20,
@@ -24,10 +24,10 @@ pub(crate) fn run<F: Future<Output = ()> + 'static>(main: impl Fn() -> F + Clone
     }
 }
 
-/// Held for reading by tests that close counters and open them again, and for writing while a process is started.
+/// Locked for reading by tests that close and reopen counters, and for writing while a child process is started.
 pub(crate) static FORKS: RwLock<()> = RwLock::new(());
 
-/// Runs `test` with a directory on the disk below `target`.
+/// Runs `test` with a temporary directory under `target`.
 fn run_in<F: Future<Output = ()> + 'static>(test: impl Fn(PathBuf) -> F + Clone + Send + 'static) {
     let _no_fork = FORKS.read().unwrap_or_else(PoisonError::into_inner);
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -35,7 +35,7 @@ fn run_in<F: Future<Output = ()> + 'static>(test: impl Fn(PathBuf) -> F + Clone 
     run(move || test(path.clone()));
 }
 
-/// Bytes that the files of an obelisk take.
+/// Returns the disk space that an obelisk's files occupy, in bytes.
 fn taken(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).unwrap();
     entries.map(|entry| entry.unwrap().metadata().unwrap().blocks() * 512).sum()
@@ -132,7 +132,7 @@ fn thousands_of_counters_are_found_where_they_were_left() {
         let (mut first, _) = ObeliskFile::open(&directory, "0", options).await.unwrap();
         first.extend_to(1).await.unwrap();
         first.close().await.unwrap();
-        // Copies of the first, each a little further: to make them in order takes five syncs each.
+        // Copy the first counter with increasing values, because creating each one properly would take five fsyncs.
         let place = directory.clone();
         let copying = spawn_blocking(move || {
             for number in 1..counters {

@@ -1,4 +1,4 @@
-//! The file of an obelisk on a simulated disk that dies at every call, fails, fills up and is tampered with.
+//! Tests an obelisk's file on a simulated disk, with crashes at every call, I/O errors, a full disk and tampering.
 
 use super::{DIRECTORY, on_core, options, try_on_core};
 use pyralog_runtime::file::{self, DirectFile};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const NAME: &str = "orders";
 const STRIDE: u64 = 16;
-/// More calls than any step of an obelisk makes.
+/// An upper bound on the number of disk calls in any obelisk operation.
 const CALLS: u64 = 40;
 
 fn small() -> Options {
@@ -24,7 +24,7 @@ async fn open() -> Result<(ObeliskFile, u64), ObeliskError> {
     ObeliskFile::open(DIRECTORY, NAME, small()).await
 }
 
-/// Opens it and extends it to each of `values`; says which was the last that is durable.
+/// Opens the obelisk, extends it to each of `values`, and returns the last durable value.
 async fn extend(values: &[u64]) -> u64 {
     let (mut obelisk, _) = open().await.unwrap();
     for value in values {
@@ -91,8 +91,8 @@ fn a_generation_that_is_full_gives_way_to_the_next_and_far_raises_skip_some() {
     });
 }
 
-/// Runs `step` on an obelisk that was prepared, with a death after every number of calls, and checks what a next life
-/// finds: at least what was durable before, at most what was asked for, exactly that if the step had ended.
+/// Runs `step` on a prepared obelisk with a crash at each disk call in turn, and checks the recovered value. It must
+/// lie between the last durable value and the requested one, and must equal the latter if the step completed.
 fn dies_everywhere<F>(before: &'static [u64], at_most: u64, step: fn(Rc<Cell<u64>>) -> F)
 where
     F: Future<Output = ()> + 'static,
@@ -113,7 +113,7 @@ where
                 let at_least = durable.get();
                 let found = on_core(&world, node, || async {
                     let (mut obelisk, found) = open().await.unwrap();
-                    // It works, and that is durable.
+                    // The recovered obelisk must still extend durably.
                     obelisk.extend_to(found + 20).await.unwrap();
                     found
                 });
@@ -131,7 +131,7 @@ where
 #[test]
 fn a_death_at_any_call_of_a_creation_leaves_an_obelisk_at_zero() {
     dies_everywhere(&[], 0, |_| async {
-        // Err: it died on the way.
+        // An error means that the node crashed during the call.
         open().await.ok();
     });
 }
@@ -167,7 +167,8 @@ fn a_death_at_any_call_of_a_raise_leaves_no_less_than_was_durable() {
 
 #[test]
 fn an_orderly_end_gives_back_what_was_reserved_and_not_used() {
-    // Within a generation; to its very start; and from the next generation, whose predecessor is gone.
+    // The cases release values within a generation, down to its start, and into a previous generation whose file is
+    // deleted.
     for (seed, (reached, unused_from, found)) in
         [(12, 5, 5), (12, 0, 0), (12, 12, 12), (12, 40, 12), (20, 18, 18), (20, 9, 16)]
             .into_iter()
@@ -183,7 +184,7 @@ fn an_orderly_end_gives_back_what_was_reserved_and_not_used() {
         let reopened = on_core(&world, node, || async {
             let (obelisk, value) = open().await.unwrap();
             let bound = obelisk.stat().bound;
-            // Nothing was reached in this life, so there is nothing to give back.
+            // The obelisk was not extended since opening, so there is nothing to release.
             obelisk.close_at(0).await.unwrap();
             assert_eq!(open().await.unwrap().1, value);
             (value, bound)
@@ -198,13 +199,14 @@ fn a_death_at_any_call_of_giving_back_leaves_no_less_than_was_used() {
         let Ok((mut obelisk, _)) = open().await else { return };
         if obelisk.extend_to(12).await.is_ok() {
             used.set(7);
-            // Err: it died on the way.
+            // An error means that the node crashed during the call.
             obelisk.close_at(7).await.ok();
         }
     });
 }
 
-/// World seed 974327520382: a start was told the length of a generation whose maker had died before its sync.
+/// Startup must not report the length of a generation whose creator died before syncing it (simulation seed
+/// 974327520382).
 #[test]
 fn what_a_start_has_found_is_durable_before_it_is_told() {
     let mut unsynced = 0;
@@ -223,14 +225,14 @@ fn what_a_start_has_found_is_durable_before_it_is_told() {
                 unsynced += usize::from(ended.is_none() && told > 3);
                 world.crash(node, Crash::Power);
                 let found = on_core(&world, node, || async { open().await.unwrap().1 });
-                assert_eq!(found, told, "asked for {value}, died at call {calls}");
+                assert_eq!(found, told, "requested {value}, crashed at call {calls}");
             }
         }
     }
     assert!(unsynced > 0, "no death came before a sync");
 }
 
-/// World seed 712000012779: the sync of a creation had failed, and the next who asked for the counter was told that it is there.
+/// A counter must not be reported as existing if the sync of its creation failed (simulation seed 712000012779).
 #[test]
 fn what_is_said_to_be_there_is_there_after_a_loss_of_power() {
     let mut found = 0;
@@ -282,7 +284,7 @@ fn a_failed_sync_poisons_and_the_next_opening_trusts_nothing_of_it() {
         });
         world.crash(node, Crash::Power);
         let found = on_core(&world, node, || async { open().await.unwrap().1 });
-        assert_eq!(found, reopened, "what was synced after the opening is durable");
+        assert_eq!(found, reopened, "a value that was synced after opening is durable");
     }
 }
 
@@ -295,7 +297,7 @@ fn a_limit_changes_nothing_and_when_it_is_gone_it_goes_on() {
             wide().await.unwrap().0.extend_to(500).await.unwrap();
         });
         world.set_file_size_limit(node, Some(1024));
-        // Within the generation, and when the next has been made already.
+        // The limit is hit within the current generation, and then after the next generation's file has been created.
         for value in [5000, (1 << 20) + 5000] {
             on_core(&world, node, move || async move {
                 let (mut obelisk, found) = wide().await.unwrap();
@@ -328,7 +330,7 @@ fn a_generation_goes_only_when_the_name_of_the_next_is_durable() {
         on_core(&world, node, move || async move {
             open().await.unwrap().0.extend_to(500).await.unwrap();
         });
-        // The next generation is made, cannot be lengthened, and nobody syncs its name.
+        // The next generation's file is created but cannot be extended, and its directory entry is never synced.
         world.set_file_size_limit(node, Some(1024));
         on_core(&world, node, move || async move {
             let error = open().await.unwrap().0.extend_to(4096 + 2000).await.unwrap_err();
@@ -370,7 +372,7 @@ fn a_full_disk_keeps_no_counter_from_counting() {
     world.set_disk_capacity(node, None);
     on_core(&world, node, || async {
         assert_eq!(open().await.unwrap().1, 49);
-        // What was begun is there, and is made now.
+        // The partly created obelisk is listed, and opening it completes the creation.
         assert_eq!(names(DIRECTORY).await.unwrap(), [NAME, "other"]);
         assert_eq!(ObeliskFile::open(DIRECTORY, "other", small()).await.unwrap().1, 0);
     });
@@ -389,7 +391,7 @@ fn the_stride_is_what_the_file_system_allows() {
         let fat = ObeliskFile::open(DIRECTORY, "fat", Options::default()).await;
         let ObeliskError::Unopened(error) = fat.unwrap_err() else { panic!("it has no holes") };
         assert_eq!(error.kind(), IoErrorKind::FileTooLarge, "{error}");
-        // On a file system with shorter files, a raise begins generations of its own length.
+        // On a file system with a lower file size limit, a raise starts generations with a stride that fits.
         let (obelisk, value) = ObeliskFile::raise_to(DIRECTORY, NAME, small(), 1000).await.unwrap();
         let stat = obelisk.stat();
         assert_eq!((value, stat.stride, stat.generation), (1000, STRIDE, 62));
@@ -398,7 +400,7 @@ fn the_stride_is_what_the_file_system_allows() {
     });
 }
 
-/// Does something to the files of an obelisk at 40, bound 39, that is closed.
+/// Tampers with the files of a closed obelisk that has value 40 and bound 39.
 fn tampered<F: Future<Output = ()> + 'static>(
     how: impl FnOnce() -> F + 'static,
     refused: impl Fn(&ObeliskError) -> bool + 'static,
@@ -446,7 +448,7 @@ fn a_file_that_came_back_shorter_is_refused_until_it_is_raised() {
 #[test]
 fn an_obelisk_without_a_sound_sidecar_is_refused_until_it_is_raised() {
     let unattested = |error: &ObeliskError| matches!(error, ObeliskError::Unattested { .. });
-    // Without a stride, the largest is supposed: 2 * 2^43 + 8, and one beyond.
+    // Without a sidecar the largest stride is assumed, which gives 2 * 2^43 + 8. The raise adds one.
     let above = (2 << 43) + 9;
     let lost = || async { file::remove_file(path("sidecar")).await.unwrap() };
     tampered(lost, unattested, above);
@@ -521,7 +523,7 @@ fn an_extension_that_nobody_waits_for_poisons() {
         let error = obelisk.extend_to(6).await.unwrap_err();
         assert!(matches!(error, ObeliskError::Poisoned), "{error}");
         time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(open().await.unwrap().1, 5, "it went on, and let go of the file");
+        assert_eq!(open().await.unwrap().1, 5, "the abandoned extension completed and released the file");
     });
 }
 
@@ -533,7 +535,7 @@ fn a_creation_that_was_cut_short_is_taken_up_by_the_next_and_by_nobody_who_only_
             matches!(opened, Err(ObeliskError::NotMade { .. }))
         };
         assert!(not_made(ObeliskFile::open_made(DIRECTORY, NAME).await));
-        assert_eq!(names(DIRECTORY).await.unwrap(), [""; 0], "whoever only opens makes nothing");
+        assert_eq!(names(DIRECTORY).await.unwrap(), [""; 0], "opening a missing obelisk creates nothing");
         file::create_dir_all(format!("{DIRECTORY}/{NAME}")).await.unwrap();
         assert!(not_made(ObeliskFile::open_made(DIRECTORY, NAME).await));
         let (made, value) = open().await.unwrap();

@@ -1,4 +1,4 @@
-//! Counters in the simulated world: thousands of lives that end in crashes, and an oracle that has seen every number.
+//! Simulation tests of counters: thousands of runs that end in crashes, with an oracle that checks every issued number.
 
 use super::{DIRECTORY, boot, count, on_core, options};
 use pyralog_runtime::sim::{Crash, DiskFault, DiskFaults, NodeId, Simulation};
@@ -14,21 +14,21 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const NAME: &str = "orders";
-/// So small that every life rolls over.
+/// A stride so small that every run rolls over to a new generation.
 const STRIDE: u64 = 64;
 const BLOCK: u64 = 32;
 const LIVES: u64 = 6;
 const TAKERS: u64 = 3;
 const TAKE_MAX: u64 = 12;
 
-/// Every number that was ever dealt.
+/// Tracks every number that was ever issued.
 #[derive(Default)]
 struct Oracle {
-    /// Ranges by their start, with the life that they were dealt in.
+    /// The issued ranges, keyed by start. Each has its end and the incarnation that issued it.
     dealt: BTreeMap<u64, (u64, u64)>,
-    /// How often the counter was opened.
+    /// The number of times that the counter has been opened.
     life: u64,
-    /// Whether a refusal may have left a generation behind that skips more.
+    /// Whether a rejected extension may have left a generation file that causes a larger gap.
     was_refused: bool,
 }
 
@@ -36,11 +36,11 @@ impl Oracle {
     fn dealt(&mut self, range: &Range<u64>) {
         let before = self.dealt.range(..range.end).next_back();
         let end = before.map_or(0, |(_, (end, _))| *end);
-        assert!(end <= range.start, "{range:?} was dealt before: {}..{end} was", before.unwrap().0);
+        assert!(end <= range.start, "{range:?} overlaps the range {}..{end}, which was issued earlier", before.unwrap().0);
         self.dealt.insert(range.start, (range.end, self.life));
     }
 
-    /// Most numbers that lie unused between two ranges, per life that ended between them.
+    /// Returns the largest gap between two ranges, divided by the number of restarts between them.
     fn skipped_per_life(&self) -> u64 {
         let (mut most, mut end, mut life) = (0, 0, 0);
         for (start, (next_end, next_life)) in &self.dealt {
@@ -55,12 +55,12 @@ impl Oracle {
 }
 
 fn faults(seed: u64) -> DiskFaults {
-    // One life in three has a disk that fails to sync now and then.
+    // One run in three has a disk with occasional sync errors.
     let sync_error = if seed.is_multiple_of(3) { 50_000 } else { 0 };
     DiskFaults { sync_error, slow: 10_000, ..DiskFaults::default() }
 }
 
-/// Takes until something ends it.
+/// Takes numbers until the counter or the process stops.
 async fn take_all(counter: Rc<Counter>, oracle: Rc<RefCell<Oracle>>, taker: u64) {
     for round in 0..60 {
         let some = (taker * 5 + round * 7) % TAKE_MAX + 1;
@@ -80,7 +80,7 @@ async fn take_all(counter: Rc<Counter>, oracle: Rc<RefCell<Oracle>>, taker: u64)
     }
 }
 
-/// One life of a node: opens the counter, as often as its disk poisons it, and takes from it.
+/// Runs a node once: opens the counter and takes numbers from it, and reopens it whenever a disk error poisons it.
 async fn live(mode: Mode, oracle: Rc<RefCell<Oracle>>, orderly: bool) {
     for _ in 0..6 {
         let counter = match Counter::open(DIRECTORY, NAME, options(mode, STRIDE)).await {
@@ -90,7 +90,7 @@ async fn live(mode: Mode, oracle: Rc<RefCell<Oracle>>, orderly: bool) {
             }
             Err(ObeliskError::Unopened(_)) => return, // A sync has failed.
             Err(ObeliskError::AlreadyOpen { .. }) => {
-                // It was dropped, and an extension is still under way.
+                // The counter was dropped while an extension is still in flight.
                 time::sleep(Duration::from_millis(20)).await;
                 continue;
             }
@@ -102,13 +102,13 @@ async fn live(mode: Mode, oracle: Rc<RefCell<Oracle>>, orderly: bool) {
             taker.await.unwrap();
         }
         if orderly {
-            // Err: a sync failed, or there is no room for the note.
+            // An error means that a sync failed or there is no space for the sidecar.
             counter.close().await.ok();
         }
     }
 }
 
-/// Lets a counter live and die, and returns its oracle.
+/// Runs a counter through several crashes and restarts, and returns its oracle.
 fn lives(mode: Mode, seed: u64, crash: impl Fn(u64) -> Crash) -> (Rc<RefCell<Oracle>>, Simulation) {
     let world = Simulation::new(seed);
     let node = world.add_node("counting");
@@ -132,7 +132,7 @@ fn lives(mode: Mode, seed: u64, crash: impl Fn(u64) -> Crash) -> (Rc<RefCell<Ora
     (oracle, world)
 }
 
-/// Without faults it serves.
+/// Checks that the counter issues numbers once the faults have stopped.
 fn calm(world: &Simulation, node: NodeId, mode: Mode, oracle: &Rc<RefCell<Oracle>>) {
     world.set_disk_faults(node, DiskFaults::default());
     world.set_file_size_limit(node, None);
@@ -148,7 +148,7 @@ fn calm(world: &Simulation, node: NodeId, mode: Mode, oracle: &Rc<RefCell<Oracle
     });
 }
 
-/// Many worlds; returns the most that a life skipped in those without a refusal.
+/// Runs many simulations. Returns the largest gap per restart among those without a rejected extension.
 fn worlds(mode: Mode) -> u64 {
     let (mut gap_max, mut dealt, mut struck) = (0, 0, BTreeMap::<DiskFault, u64>::new());
     for seed in 0..seeds() {
@@ -171,14 +171,14 @@ fn worlds(mode: Mode) -> u64 {
     gap_max
 }
 
-/// Worlds of each mode; the environment can ask for more.
+/// Returns the number of simulations per mode. `PYRALOG_SEQ_SEEDS` overrides the default.
 fn seeds() -> u64 {
     std::env::var("PYRALOG_SEQ_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(150)
 }
 
 #[test]
 fn always_never_repeats_and_skips_only_what_was_not_answered() {
-    // A life ends with one request under way; or with one answered that nobody saw, and one under way.
+    // A crash loses one request in flight, and possibly one more whose response was never seen.
     let gap = worlds(Mode::Always);
     assert!((1..=2 * TAKE_MAX).contains(&gap), "{gap}");
 }
@@ -207,7 +207,7 @@ fn an_interval_repeats_only_after_a_crash() {
             on_core(&world, node, move || async move {
                 let counter = Counter::open(DIRECTORY, NAME, options(mode, STRIDE)).await.unwrap();
                 let first = counter.try_take(count(1)).expect("it never waits").start;
-                // An extension comes at once, and the next one not before the interval is over.
+                // The first extension starts immediately, and the next one only after the interval.
                 time::sleep(Duration::from_millis(5)).await;
                 for _ in 0..10 {
                     counter.try_take(count(TAKE_MAX)).expect("it never waits");
@@ -257,7 +257,7 @@ fn dealing_never_waits_once_a_reservation_is_there() {
         let counter = Counter::open(DIRECTORY, NAME, options(mode, 1 << 43)).await.unwrap();
         assert_eq!(counter.try_take(count(1)), None, "nothing is reserved yet");
         counter.take(count(1)).await.unwrap();
-        // 500 numbers every 2 ms: a block lasts 40 ms, and a sync is done within the half of that.
+        // At 500 numbers every 2 ms a block lasts 40 ms, and a sync finishes within half of that.
         for _ in 0..1000 {
             assert!(counter.try_take(count(500)).is_some(), "{:?}", counter.stat());
             time::sleep(Duration::from_millis(2)).await;
@@ -295,7 +295,7 @@ fn a_full_line_is_busy_and_a_close_answers_all_that_wait() {
             busy <= 5 && closed >= WAITING_MAX - 5,
             "{dealt} dealt, {busy} busy, {closed} closed"
         );
-        // The file is free again.
+        // The file's lock has been released.
         Counter::open(DIRECTORY, NAME, options(Mode::Always, STRIDE)).await.unwrap();
     });
 }

@@ -1,47 +1,47 @@
-//! Work on bytes of a core that a thread of its pool does: they stay where they are, and the core goes on meanwhile.
+//! Offloads work on a core's buffers to its thread pool. The bytes are not copied, and the core keeps running.
 //!
-//! For what takes long and needs nothing but bytes, such as hashing. It is worth it only where a CPU is left for the
-//! thread ([`has_spare_cpu`]): on the CPU of a core it would take time from the foreground in slices of milliseconds,
-//! where a background task gives way within microseconds. And one at a time per core: what else the pool does, syncs
-//! among it, must never wait behind a queue of it.
+//! This is for long computations that only read bytes, such as hashing. It pays off only if a CPU is free for the
+//! thread ([`has_spare_cpu`]). On a core's own CPU the thread would preempt foreground work for milliseconds, whereas a
+//! background task yields within microseconds. Each core offloads one job at a time, so that the pool's other work,
+//! such as fsyncs, never waits in a queue of these jobs.
 
 use crate::buffer::{Slice, lend};
 use crate::channel;
 use crate::task::{Panicked, spawn_blocking};
 use crate::world;
 
-/// Whether this process may use more CPUs than it has cores.
+/// Returns whether this process may use more CPUs than it runs cores.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 #[must_use]
 pub fn has_spare_cpu() -> bool {
     world::current().has_spare_cpu
 }
 
-/// The turn to have bytes read. Given back when it is dropped.
+/// The permit to offload one job at a time to the thread pool. It is released when dropped.
 pub struct Turn {
     _turn: channel::Turn,
 }
 
-/// Waits for this core's turn. May be dropped.
+/// Waits for this core's offload permit. The future may be dropped.
 ///
 /// # Panics
-/// Outside a core.
+/// Panics if called outside a core.
 pub async fn turn() -> Turn {
     Turn { _turn: world::current().away.take().await }
 }
 
 impl Turn {
-    /// Runs `call` with the bytes of `slices` on a thread of the pool, and waits for it.
+    /// Runs `call` with the bytes of `slices` on a pool thread, and waits for the result.
     ///
-    /// The call starts when this is first polled; dropping the future then does not stop it.
+    /// The call starts when the future is first polled. Dropping the future after that does not stop it.
     ///
     /// # Errors
-    /// If the call panicked, or the core is ending.
+    /// Fails if the call panicked or the core is shutting down.
     ///
     /// # Panics
-    /// Outside a core.
+    /// Panics if called outside a core.
     pub async fn read<R: Send + 'static>(
         &self,
         slices: Vec<Slice>,
@@ -50,7 +50,7 @@ impl Turn {
         let lent = lend(slices, ());
         let read = move || call(&lent.iter().map(|bytes| &**bytes).collect::<Vec<_>>());
         let outcome = spawn_blocking(read).await;
-        world::current().loans.take_back(); // Before the bell's task does.
+        world::current().loans.take_back(); // Release the slices now, without waiting for the bell's task.
         outcome
     }
 }

@@ -1,34 +1,34 @@
-//! The bell of a core: the one thing that other threads may ring to wake it.
+//! A core's doorbell: the only way for other threads to wake the core.
 //!
-//! Wakers of glommio tasks that cross threads are counted in 16 bits, and the last of them dropped
-//! on a foreign thread races with the task's own handle. So no ordinary task's waker ever leaves
-//! its core: every message from outside rings the bell, whose task lives as long as the core, and
-//! that task notifies the local waiters. Rings between two runs of the task are one wake-up.
+//! glommio counts a task's cross-thread wakers in 16 bits, and dropping the last one on another thread races with the
+//! task's own handle. The waker of an ordinary task therefore never leaves its core. Instead, every message from
+//! another thread rings the bell. The bell's task lives as long as the core, and notifies the local waiters. All rings
+//! between two runs of that task cause a single wake-up.
 //!
-//! The pulse (see `limits::PULSE_PERIOD`) has a waker of its own that is never taken away: in the
-//! defect it is there for, the bell's task is itself runnable and not run, so its waker is spent.
+//! The periodic pulse (see `limits::PULSE_PERIOD`) has its own waker, which is never consumed. In the glommio defect
+//! that the pulse works around, the bell's task is runnable but does not run, so its normal waker is already spent.
 
 use crossbeam_queue::ArrayQueue;
 use futures_util::task::AtomicWaker;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Waker};
 
-/// Shared by a core, which polls it, and everyone else, who ring it.
+/// The wake-up signal of a core. The core polls it, and other threads ring it.
 #[derive(Debug)]
 pub(crate) struct Bell {
-    /// Rung and not yet heard.
+    /// Whether the bell has been rung since the last poll.
     rung: AtomicBool,
-    /// The bell's task; `None` between a ring and the task's next run.
+    /// The waker of the bell's task. It is empty between a ring and the task's next run.
     waker: AtomicWaker,
-    /// The same task for the pulse: at most one waker, out only while the pulse uses it.
+    /// The pulse's waker for the same task. The queue holds at most one, which is removed only while the pulse uses it.
     pulse: ArrayQueue<Waker>,
-    /// Whether `pulse` was filled, so that there is something to take back.
+    /// Whether `pulse` has been filled, so that `retire` has a waker to remove.
     armed: AtomicBool,
     stirred: Apart,
 }
 
-/// Whether a task of the core has run since the pulse last asked. On cache lines of its own: the core looks at it for every
-/// run, and others write what is beside it.
+/// Whether a task of the core has run since the pulse last checked. The flag has its own cache lines, because the core
+/// reads it on every task run and other threads write the neighboring fields.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Apart(AtomicBool);
@@ -44,16 +44,16 @@ impl Bell {
         }
     }
 
-    /// Makes the core look at what was left for it before this call. From any thread.
+    /// Wakes the core, which then sees everything that was queued for it before this call. Callable from any thread.
     pub(crate) fn ring(&self) {
-        // Whoever finds it rung already relies on the wake-up of the one who rang: the core clears
-        // the flag before it looks, so it will see what was left before this swap.
+        // If the flag is already set, the earlier ring's wake-up is enough. The core clears the flag before it checks
+        // its queues, so it sees everything that was queued before this swap.
         if !self.rung.swap(true, Ordering::SeqCst) {
             self.waker.wake();
         }
     }
 
-    /// Registers the bell's task and says whether the bell was rung. On the core only.
+    /// Registers the bell's task, and returns whether the bell was rung. Call only on the core.
     pub(crate) fn poll(&self, context: &Context<'_>) -> bool {
         self.waker.register(context.waker());
         if !self.armed.load(Ordering::Relaxed) {
@@ -64,25 +64,26 @@ impl Bell {
         self.rung.swap(false, Ordering::SeqCst)
     }
 
-    /// Whether the bell's task has run, so that a ring or the pulse wakes the core. From any thread.
+    /// Returns whether the bell's task has run, so that a ring or a pulse can wake the core. Callable from any thread.
     pub(crate) fn is_armed(&self) -> bool {
         self.armed.load(Ordering::SeqCst)
     }
 
-    /// Notes that a task of the core runs, the bell's own excepted. On the core only.
+    /// Records that a task other than the bell's own is running. Call only on the core.
     pub(crate) fn stir(&self) {
-        // A line that is only read stays in the core's cache until the pulse asks again.
+        // Avoid the write if possible: a cache line that is only read stays in the core's cache until the pulse checks
+        // again.
         if !self.stirred.0.load(Ordering::Relaxed) {
             self.stirred.0.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Whether a task of the core has run since the last call. On the pulse thread only.
+    /// Returns whether a task of the core has run since the last call. Call only on the pulse thread.
     pub(crate) fn take_stirred(&self) -> bool {
         self.stirred.0.swap(false, Ordering::Relaxed)
     }
 
-    /// Wakes the core whether or not there is anything for it. On the pulse thread only.
+    /// Wakes the core even if it has no work. Call only on the pulse thread.
     pub(crate) fn pulse(&self) {
         if let Some(waker) = self.pulse.pop() {
             waker.wake_by_ref();
@@ -91,12 +92,12 @@ impl Bell {
         }
     }
 
-    /// Takes the wakers back, so that the core's last task can be freed on the core.
+    /// Drops the wakers, so that the core's last task can be freed on the core.
     pub(crate) fn retire(&self) {
         drop(self.waker.take());
         if self.armed.load(Ordering::SeqCst) {
             while self.pulse.pop().is_none() {
-                // The pulse thread is between its pop and its push: a few instructions.
+                // The pulse thread is between its pop and its push, which takes only a few instructions.
                 std::thread::yield_now();
             }
         }

@@ -1,7 +1,7 @@
-//! The two bodies behind the interface: what each entry point finds is either glommio's or the simulated world's.
+//! Dispatches each runtime operation to one of the two backends: glommio or the simulator.
 //!
-//! Enums rather than a type parameter, so that no signature of another crate speaks of it. In production the first
-//! variant is the only one there ever is, and a branch that always goes one way is free.
+//! The dispatch uses enums instead of a type parameter, so that the backend never appears in another crate's
+//! signatures. Production only uses the first variant, and a branch that always goes the same way costs nothing.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -25,7 +25,7 @@ pub(crate) enum Core {
 }
 
 impl Core {
-    /// Queues `future` as a task of this core, which is the current one.
+    /// Spawns `future` as a task of this core, which must be the current one.
     pub(crate) fn spawn(&self, class: Class, future: impl Future<Output = ()> + 'static) -> Handle {
         match self {
             Self::Glommio(core) => Handle::Glommio(core.spawn(class, future)),
@@ -34,14 +34,14 @@ impl Core {
     }
 }
 
-/// A spawned task. Dropping it cancels.
+/// A handle to a spawned task. Dropping it cancels the task.
 pub(crate) enum Handle {
     Glommio(glommio_body::Handle),
     Sim(sim::Handle),
 }
 
 impl Core {
-    /// The simulated node it belongs to, if it is one's.
+    /// Returns the simulated node that this core belongs to, or `None` for a real core.
     pub(crate) fn node(&self) -> Option<usize> {
         match self {
             Self::Glommio(_) => None,
@@ -49,7 +49,7 @@ impl Core {
         }
     }
 
-    /// The life of that node which it belongs to.
+    /// Returns the incarnation of the simulated node, or `None` for a real core.
     pub(crate) fn life(&self) -> Option<u64> {
         match self {
             Self::Glommio(_) => None,
@@ -59,7 +59,7 @@ impl Core {
 }
 
 impl Handle {
-    /// Cancels and waits until the future is dropped.
+    /// Cancels the task, and waits until its future has been dropped.
     pub(crate) async fn cancel(self) {
         match self {
             Self::Glommio(handle) => handle.cancel().await,
@@ -67,7 +67,7 @@ impl Handle {
         }
     }
 
-    /// Lets it run.
+    /// Detaches the task, which keeps running.
     pub(crate) fn forget(self) {
         match self {
             Self::Glommio(handle) => handle.forget(),
@@ -104,7 +104,7 @@ impl Future for Timer {
     }
 }
 
-/// Waits until the reactor has looked at what is due.
+/// Yields until the reactor has processed the I/O and timers that are due.
 pub(crate) async fn yield_to_reactor() {
     if is_simulated() {
         sim::yield_to_reactor().await;
@@ -113,12 +113,12 @@ pub(crate) async fn yield_to_reactor() {
     }
 }
 
-/// Runs `call` where it may block. It must not panic.
+/// Runs `call` on a thread that may block. `call` must not panic.
 pub(crate) async fn blocking<R: Send + 'static>(call: impl FnOnce() -> R + Send + 'static) -> R {
     if is_simulated() { sim::blocking(call).await } else { glommio_body::blocking(call).await }
 }
 
-/// What a read of a direct file brought.
+/// The bytes returned by a direct I/O read.
 #[derive(Clone, Debug)]
 pub(crate) enum ReadBytes {
     Glommio(glommio_body::ReadBytes),
@@ -164,7 +164,7 @@ impl Listener {
     }
 }
 
-/// A connection. Halves share it.
+/// A connection, shared by its read and write halves.
 #[derive(Clone)]
 pub(crate) enum Stream {
     Glommio(glommio_body::Stream),
@@ -201,7 +201,7 @@ impl Stream {
         }
     }
 
-    /// Sends as much of `parts` as the socket takes now; waits if it takes nothing.
+    /// Sends as much of `parts` as the socket accepts now, and waits if it accepts nothing.
     pub(crate) fn poll_write(
         &self,
         context: &mut Context<'_>,
@@ -243,7 +243,7 @@ pub(crate) enum DirectFile {
 }
 
 impl DirectFile {
-    /// Opens a file, or makes it and fails if it is there. The path has no zero byte.
+    /// Opens a file. With `create`, creates it and fails if it exists. The path must not contain a zero byte.
     pub(crate) async fn open(path: &Path, create: bool) -> Result<Self, IoError> {
         if is_simulated() {
             sim::DirectFile::open(path, create).await.map(Self::Sim)
@@ -252,8 +252,8 @@ impl DirectFile {
         }
     }
 
-    /// Writes what of `frozen` lies behind `skip` bytes at `position`, all multiples of 4 KiB, in one transfer. Returns
-    /// how many bytes it took.
+    /// Writes `frozen`, without its first `skip` bytes, at `position` in one transfer. All offsets and lengths must be
+    /// multiples of 4 KiB. Returns the number of bytes written.
     pub(crate) async fn write_once(
         &self,
         position: u64,
@@ -267,7 +267,7 @@ impl DirectFile {
         }
     }
 
-    /// Reads at most `len` bytes at `position`, both multiples of 4 KiB, in one transfer.
+    /// Reads at most `len` bytes at `position` in one transfer. Both values must be multiples of 4 KiB.
     pub(crate) async fn read_once(&self, position: u64, len: usize) -> io::Result<ReadBytes> {
         match self {
             Self::Glommio(file) => file.read_once(position, len).await.map(ReadBytes::Glommio),
@@ -275,7 +275,7 @@ impl DirectFile {
         }
     }
 
-    /// Length in bytes.
+    /// Returns the file length in bytes.
     pub(crate) fn len(&self) -> io::Result<u64> {
         match self {
             Self::Glommio(file) => file.len(),
@@ -283,7 +283,7 @@ impl DirectFile {
         }
     }
 
-    /// The device and the number of the file: no other file has them as long as this one exists.
+    /// Returns the device and inode numbers, which are unique while the file exists.
     pub(crate) fn identity(&self) -> io::Result<(u64, u64)> {
         match self {
             Self::Glommio(file) => file.identity(),
@@ -291,7 +291,7 @@ impl DirectFile {
         }
     }
 
-    /// Reserves the blocks of `0..len` and makes the file at least that long.
+    /// Allocates the blocks of `0..len`, and extends the file to at least that length.
     pub(crate) async fn preallocate(&self, len: u64) -> io::Result<()> {
         match self {
             Self::Glommio(file) => file.preallocate(len).await,
@@ -299,7 +299,7 @@ impl DirectFile {
         }
     }
 
-    /// Cuts or extends the file to `len` bytes.
+    /// Truncates or extends the file to `len` bytes.
     pub(crate) async fn set_len(&self, len: u64) -> io::Result<()> {
         match self {
             Self::Glommio(file) => file.set_len(len).await,
@@ -307,7 +307,7 @@ impl DirectFile {
         }
     }
 
-    /// Puts what was written on stable storage.
+    /// Flushes the written data to stable storage.
     pub(crate) async fn sync_data(&self) -> io::Result<()> {
         match self {
             Self::Glommio(file) => file.sync_data().await,
@@ -315,7 +315,7 @@ impl DirectFile {
         }
     }
 
-    /// Closes it.
+    /// Closes the file.
     pub(crate) async fn close(self) -> io::Result<()> {
         match self {
             Self::Glommio(file) => file.close().await,

@@ -1,11 +1,11 @@
-//! Bytes for direct I/O: filled once, frozen, then shared by the disk and any number of readers.
+//! Buffers for direct I/O. A buffer is filled once, frozen, and then shared by the disk and any number of readers.
 //!
-//! A [`BufferMut`] is filled by one owner; [`BufferMut::freeze`] makes it a [`Buffer`], which never
-//! changes again, so the same memory can be in flight to the disk, be sent to a socket and serve a
-//! reader, without a copy. A [`Slice`] is a part of a buffer, what a read of a file brought, or a part of bytes that
-//! came from elsewhere, and keeps the memory alive. Memory comes from the core's registered region (`buffer_bytes` of the
-//! machine's configuration) and goes back when the last reference is dropped; when the region is
-//! used up, from the heap. All of it belongs to one core, which may [`lend`] it.
+//! One owner fills a [`BufferMut`]. [`BufferMut::freeze`] turns it into an immutable [`Buffer`], so the same memory can
+//! be written to disk, sent to a socket and served to a reader without a copy. A [`Slice`] refers to part of a buffer,
+//! of a file read, or of externally owned bytes, and keeps that memory alive. Memory comes from the core's registered
+//! region (`buffer_bytes` in the machine configuration), and returns to it when the last reference is dropped. If the
+//! region is exhausted, memory comes from the heap. Every buffer belongs to one core, which may [`lend`] it to other
+//! threads.
 
 mod lent;
 mod pages;
@@ -23,17 +23,17 @@ pub use lent::lend;
 pub use pages::IoPages;
 
 thread_local! {
-    /// Bytes of buffers alive on this thread.
+    /// The total size of the live buffers on this thread, in bytes.
     static IN_USE: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Bytes of capacity of all buffers alive on this core, reads included.
+/// Returns the total capacity of all live buffers on this core in bytes, including read buffers.
 #[must_use]
 pub fn in_use_bytes() -> usize {
     IN_USE.try_with(Cell::get).unwrap_or(0)
 }
 
-/// A number of bytes that count as in use while it lives.
+/// A guard that counts a number of bytes as in use until it is dropped.
 #[derive(Debug)]
 struct Charge {
     bytes: usize,
@@ -41,7 +41,7 @@ struct Charge {
 
 impl Charge {
     fn new(bytes: usize) -> Self {
-        // A thread that is ending no longer counts.
+        // Usage is no longer tracked on a thread that is exiting.
         IN_USE.try_with(|in_use| in_use.set(in_use.get() + bytes)).ok();
         Self { bytes }
     }
@@ -55,7 +55,7 @@ impl Drop for Charge {
 
 /// A buffer that is being filled.
 ///
-/// Invariant: bytes `0..len` were written by the owner; what lies behind is never shown.
+/// Invariant: the owner has written bytes `0..len`, and the bytes after them are never exposed.
 pub struct BufferMut {
     memory: Memory,
     len: usize,
@@ -63,52 +63,53 @@ pub struct BufferMut {
 }
 
 impl BufferMut {
-    /// An empty buffer for at least `capacity` bytes, rounded up to 4 KiB and aligned to it, from the
-    /// core's pool.
+    /// Allocates an empty buffer from the core's pool. It holds at least `capacity` bytes, rounded up and aligned to 4
+    /// KiB.
     #[must_use]
     pub fn with_capacity(capacity: usize) -> Self {
         let bytes = rounded(capacity);
         Self { memory: Memory::pooled(bytes), len: 0, charge: Charge::new(bytes) }
     }
 
-    /// Same, from the heap: for bytes that stay for long, so that they do not use up the pool.
+    /// Like `with_capacity`, but allocates from the heap. Use it for long-lived bytes, so that they do not exhaust the
+    /// pool.
     #[must_use]
     pub fn heap(capacity: usize) -> Self {
         let bytes = rounded(capacity);
         Self { memory: Memory::heap(bytes), len: 0, charge: Charge::new(bytes) }
     }
 
-    /// Bytes written so far.
+    /// Returns the number of bytes written so far.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether nothing was written.
+    /// Returns whether the buffer is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Bytes it can hold.
+    /// Returns the number of bytes that the buffer can hold.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.memory.bytes().len()
     }
 
-    /// Bytes there is still room for.
+    /// Returns the number of bytes that can still be appended.
     #[must_use]
     pub fn remaining(&self) -> usize {
         self.capacity() - self.len
     }
 
-    /// What was written.
+    /// Returns the bytes written so far.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.memory.bytes()[..self.len]
     }
 
-    /// What was written, to be changed in place.
+    /// Returns the bytes written so far, for modification in place.
     #[must_use]
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.memory.bytes_mut()[..self.len]
@@ -117,19 +118,19 @@ impl BufferMut {
     /// Appends `bytes`.
     ///
     /// # Panics
-    /// If there is no room for them: ask [`remaining`](Self::remaining) first.
+    /// Panics if `bytes` does not fit; check [`remaining`](Self::remaining) first.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
-        assert!(bytes.len() <= self.remaining(), "{} bytes into {}", bytes.len(), self.remaining());
+        assert!(bytes.len() <= self.remaining(), "{} bytes do not fit in the remaining {}", bytes.len(), self.remaining());
         self.memory.bytes_mut()[self.len..self.len + bytes.len()].copy_from_slice(bytes);
         self.len += bytes.len();
     }
 
-    /// Appends `count` bytes of `value`.
+    /// Appends `count` copies of `value`.
     ///
     /// # Panics
-    /// If there is no room for them.
+    /// Panics if the bytes do not fit.
     pub fn extend_with(&mut self, count: usize, value: u8) {
-        assert!(count <= self.remaining(), "{count} bytes into {}", self.remaining());
+        assert!(count <= self.remaining(), "{count} bytes do not fit in the remaining {}", self.remaining());
         self.memory.bytes_mut()[self.len..self.len + count].fill(value);
         self.len += count;
     }
@@ -137,17 +138,17 @@ impl BufferMut {
     /// Appends zeros up to the next multiple of `alignment`.
     ///
     /// # Panics
-    /// If `alignment` is zero or there is no room.
+    /// Panics if `alignment` is zero or the padding does not fit.
     pub fn pad_to(&mut self, alignment: usize) {
         self.extend_with(self.len.next_multiple_of(alignment) - self.len, 0);
     }
 
-    /// Drops what lies behind the first `len` bytes; nothing if it is shorter.
+    /// Shortens the buffer to `len` bytes. Does nothing if it is already shorter.
     pub fn truncate(&mut self, len: usize) {
         self.len = self.len.min(len);
     }
 
-    /// Ends the filling.
+    /// Converts the buffer into an immutable `Buffer`.
     #[must_use]
     pub fn freeze(self) -> Buffer {
         Buffer { memory: self.memory.freeze(self.len), charge: Rc::new(self.charge) }
@@ -160,7 +161,7 @@ impl fmt::Debug for BufferMut {
     }
 }
 
-/// A buffer that never changes again. Clones share the memory.
+/// An immutable buffer. Clones share the memory.
 #[derive(Clone)]
 pub struct Buffer {
     memory: Frozen,
@@ -168,10 +169,10 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// The part `range`.
+    /// Returns a slice of the bytes in `range`.
     ///
     /// # Panics
-    /// If `range` is not within the buffer.
+    /// Panics if `range` is out of bounds.
     #[must_use]
     pub fn slice(&self, range: Range<usize>) -> Slice {
         let whole = Slice { keeper: Keeper::Buffer(self.clone()), range: 0..self.len() };
@@ -197,9 +198,9 @@ impl fmt::Debug for Buffer {
     }
 }
 
-/// A part of a buffer or of a file, kept alive by this. Clones share the memory.
+/// A range of bytes from a buffer or a file read, which keeps its memory alive. Clones share the memory.
 ///
-/// A slice of a file starts at an address that is its position modulo 4096.
+/// For a slice of a file, the memory address equals the file position modulo 4096.
 #[derive(Clone)]
 pub struct Slice {
     keeper: Keeper,
@@ -215,38 +216,39 @@ enum Keeper {
 }
 
 impl Slice {
-    /// No bytes.
+    /// Returns an empty slice.
     #[must_use]
     pub fn empty() -> Self {
         Self { keeper: Keeper::Nothing, range: 0..0 }
     }
 
-    /// The part `range` of this part.
+    /// Returns the subslice `range`, relative to this slice.
     ///
     /// # Panics
-    /// If `range` is not within it.
+    /// Panics if `range` is out of bounds.
     #[must_use]
     pub fn slice(&self, range: Range<usize>) -> Self {
-        assert!(range.start <= range.end, "{range:?} runs backwards");
+        assert!(range.start <= range.end, "the range {range:?} ends before it starts");
         assert!(range.end <= self.range.len(), "{range:?} of {}", self.range.len());
         let start = self.range.start;
         Self { keeper: self.keeper.clone(), range: start + range.start..start + range.end }
     }
 
-    /// The part `range` of bytes that somebody else holds, too, such as a cache. The part counts as in use while it lives; that
-    /// all of them stay with it is for their owner to bound. They start at any address.
+    /// Creates a slice of `range` in bytes that are shared with another owner, such as a cache. Only the range counts
+    /// as in use while the slice lives. The slice keeps all the bytes alive, and their owner must bound that memory.
+    /// The bytes need not be aligned.
     ///
     /// # Panics
-    /// If `range` is not within the bytes.
+    /// Panics if `range` is out of bounds.
     #[must_use]
     pub fn of_shared(bytes: Rc<Vec<u8>>, range: Range<usize>) -> Self {
-        assert!(range.start <= range.end, "{range:?} runs backwards");
+        assert!(range.start <= range.end, "the range {range:?} ends before it starts");
         assert!(range.end <= bytes.len(), "{range:?} of {}", bytes.len());
         let charge = Rc::new(Charge::new(rounded(range.len())));
         Self { keeper: Keeper::Shared(bytes, charge), range }
     }
 
-    /// What a read brought, of which `range` was asked for.
+    /// Creates a slice of the requested `range` within the result of a read.
     pub(crate) fn of_read(bytes: ReadBytes, range: Range<usize>) -> Self {
         assert!(range.end <= bytes.bytes().len(), "{range:?} of {}", bytes.bytes().len());
         let charge = Rc::new(Charge::new(rounded(bytes.bytes().len())));
@@ -280,7 +282,7 @@ impl fmt::Debug for Slice {
     }
 }
 
-/// `bytes` rounded up to the alignment, at least one unit of it.
+/// Rounds `bytes` up to a nonzero multiple of the alignment.
 fn rounded(bytes: usize) -> usize {
     bytes.max(1).next_multiple_of(ALIGNMENT_BYTES)
 }

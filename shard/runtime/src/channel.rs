@@ -1,6 +1,6 @@
-//! Messages and signals between the tasks of one core: plain values, no atomics, no executor.
+//! Channels and signals between the tasks of one core. They use no atomics and do not depend on an executor.
 //!
-//! They know nothing but [`std::task::Waker`], so both bodies of the runtime share them.
+//! They only depend on [`std::task::Waker`], so both runtime backends share them.
 
 mod event;
 mod gate;
@@ -17,13 +17,13 @@ pub use turns::{Turn, Turns};
 use std::collections::VecDeque;
 use std::task::Waker;
 
-/// Wakers of waiting futures, each under a key that its future gives back when it is dropped.
+/// The wakers of waiting futures. Each is stored under a key that its future releases when it is dropped.
 #[derive(Debug, Default)]
 struct Waiters {
     slots: Vec<Slot>,
     vacant: Vec<usize>,
-    /// Keys and turns in the order in which they began to wait. Entries whose turn is over stay
-    /// until they come up or until they outnumber the slots.
+    /// The keys and turn numbers, in the order in which the futures started waiting. Stale entries remain until they
+    /// reach the front or outnumber the slots.
     order: VecDeque<(usize, u64)>,
     turns: u64,
 }
@@ -31,7 +31,7 @@ struct Waiters {
 #[derive(Debug)]
 enum Slot {
     Vacant,
-    /// Its waker was taken to be woken.
+    /// The waker has been removed in order to wake it.
     Woken,
     Waiting {
         waker: Waker,
@@ -40,7 +40,8 @@ enum Slot {
 }
 
 impl Waiters {
-    /// Puts `waker` under `key`, taking a key if there is none yet. Who waits already keeps its turn.
+    /// Stores `waker` under `key`, and allocates a key if there is none. A future that is already waiting keeps its
+    /// position.
     fn park(&mut self, key: &mut Option<usize>, waker: &Waker) {
         let index = *key.get_or_insert_with(|| {
             self.vacant.pop().unwrap_or_else(|| {
@@ -57,7 +58,7 @@ impl Waiters {
         self.order.push_back((index, self.turns));
     }
 
-    /// Gives `key` back. Returns whether its waker had been taken to be woken.
+    /// Releases `key`, and returns whether its future had been woken.
     fn leave(&mut self, key: Option<usize>) -> bool {
         let Some(index) = key else { return false };
         self.vacant.push(index);
@@ -69,7 +70,7 @@ impl Waiters {
         matches!(slot, Slot::Woken)
     }
 
-    /// The waker that has waited longest.
+    /// Removes and returns the waker that has waited longest.
     fn take_one(&mut self) -> Option<Waker> {
         while let Some((index, turn)) = self.order.pop_front() {
             if self.slots[index].has_turn(turn)
@@ -82,7 +83,7 @@ impl Waiters {
         None
     }
 
-    /// All wakers, who has waited longest first.
+    /// Removes and returns all wakers, oldest first.
     fn take_all(&mut self) -> Vec<Waker> {
         std::iter::from_fn(|| self.take_one()).collect()
     }

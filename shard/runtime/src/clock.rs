@@ -1,14 +1,14 @@
-//! The only reader of clocks, and of the clocks of a simulated world.
+//! The only module that reads clocks, whether real or simulated.
 
 use crate::sim;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The instant that is zero of the monotonic clock of this process.
+/// The origin of this process's monotonic clock.
 static ORIGIN: OnceLock<Instant> = OnceLock::new();
 
-/// Time since the first call in this process.
-#[expect(clippy::disallowed_methods, reason = "this module is the one that reads the clock")]
+/// Returns the time since the first call in this process.
+#[expect(clippy::disallowed_methods, reason = "this is the only module that may read the clock")]
 pub(crate) fn monotonic() -> Duration {
     if let Some(now) = sim::monotonic() {
         return now;
@@ -17,8 +17,8 @@ pub(crate) fn monotonic() -> Duration {
     now.saturating_duration_since(*ORIGIN.get_or_init(|| now))
 }
 
-/// Time since the Unix epoch, zero if the clock of the machine stands before it.
-#[expect(clippy::disallowed_methods, reason = "this module is the one that reads the clock")]
+/// Returns the time since the Unix epoch, or zero if the system clock is set to an earlier time.
+#[expect(clippy::disallowed_methods, reason = "this is the only module that may read the clock")]
 pub(crate) fn wall() -> Duration {
     if let Some(now) = sim::wall() {
         return now;

@@ -1,52 +1,52 @@
-//! The error of files and sockets: what failed, where, and which kind of thing to do about it.
+//! The error type for files and sockets. It records the operation, the path, and a kind that callers can act on.
 
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What kind of failure it was, for those who decide by it.
+/// The category of an I/O failure, for callers that handle failures differently.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum IoErrorKind {
-    /// No such file, directory or address.
+    /// The file, directory or address does not exist.
     NotFound,
-    /// It exists already.
+    /// The file or directory already exists.
     AlreadyExists,
-    /// The process may not do this.
+    /// The process lacks permission for the operation.
     PermissionDenied,
-    /// The device or the quota is full.
+    /// The device is full, or the quota is exhausted.
     NoSpace,
-    /// The file would pass the limit of the process or of the file system.
+    /// The file would exceed the size limit of the process or the file system.
     FileTooLarge,
     /// The file system is mounted read-only.
     ReadOnly,
-    /// The device failed to read or write: its content is unknown.
+    /// The device failed to read or write, so its content is unknown.
     Device,
-    /// The process or the system has no descriptor left.
+    /// The process or the system has run out of file descriptors.
     TooManyFiles,
-    /// No memory for the request.
+    /// There is not enough memory for the request.
     OutOfMemory,
     /// Another process holds the lock.
     Locked,
-    /// The address is taken by another socket.
+    /// The address is in use by another socket.
     AddressInUse,
-    /// The address is not one of this machine.
+    /// The address does not belong to this host.
     AddressNotAvailable,
     /// The peer refused the connection.
     ConnectionRefused,
-    /// The peer ended the connection without order, or it was gone before it was accepted.
+    /// The peer reset the connection, or the connection was aborted before it was accepted.
     ConnectionReset,
-    /// The peer proves a key that is not accepted here, or does not accept ours.
+    /// The peer authenticated with a key that is not trusted here, or it does not trust our key.
     Untrusted,
     /// The deadline passed.
     TimedOut,
-    /// The content is larger than the caller's maximum.
+    /// The content exceeds the caller's size limit.
     TooLarge,
-    /// The data ended before what was asked for.
+    /// The data ended before the requested length.
     UnexpectedEnd,
-    /// The request itself makes no sense (a path with a zero byte, an empty address).
+    /// The request is invalid, for example a path with a zero byte or an empty address.
     InvalidInput,
-    /// Anything else; the source tells.
+    /// Any other failure. The source error has the details.
     Other,
 }
 
@@ -60,43 +60,43 @@ pub struct IoError {
 }
 
 impl IoError {
-    /// The kind.
+    /// Returns the category of the failure.
     #[must_use]
     pub fn kind(&self) -> IoErrorKind {
         self.kind
     }
 
-    /// What was tried: a verb.
+    /// Returns the operation that failed, as a verb.
     #[must_use]
     pub fn operation(&self) -> &'static str {
         self.operation
     }
 
-    /// The file it was tried on, if it was one.
+    /// Returns the path of the affected file, if any.
     #[must_use]
     pub fn path(&self) -> Option<&Path> {
         self.path.as_deref()
     }
 
-    /// Whether there is no room for what was to be written: on the device, in the quota, or below the limit of file sizes.
+    /// Returns whether a write failed because of a full device, an exhausted quota, or the file size limit.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self.kind, IoErrorKind::NoSpace | IoErrorKind::FileTooLarge)
     }
 
-    /// The same error, met by another operation.
+    /// Returns the same error, attributed to a different operation.
     pub(crate) fn during(self, operation: &'static str) -> Self {
         Self { operation, ..self }
     }
 
-    /// Makes an error of `source`, classified by its number.
+    /// Creates an error from `source`, classified by its error number.
     #[must_use]
     pub fn new(operation: &'static str, path: Option<&Path>, source: io::Error) -> Self {
         let kind = classify(&source);
         Self { kind, operation, path: path.map(Path::to_owned), source }
     }
 
-    /// Same, with a kind of our own.
+    /// Creates an error with an explicit kind and message.
     pub(crate) fn with_kind(
         kind: IoErrorKind,
         operation: &'static str,
@@ -129,7 +129,7 @@ impl std::error::Error for IoError {
     }
 }
 
-/// The kind that belongs to an operating system error.
+/// Maps an operating system error to its `IoErrorKind`.
 fn classify(error: &io::Error) -> IoErrorKind {
     use IoErrorKind as Kind;
     match error.kind() {

@@ -1,4 +1,5 @@
-//! Files: direct I/O for what is large and hot, lengths that only grow, whole-file calls for metadata, and locks.
+//! File I/O: direct I/O for large and frequently used data, sparse files whose length only grows, whole-file operations
+//! for metadata, and locks.
 
 pub mod blocking;
 

@@ -1,7 +1,8 @@
-//! Replicas of one partition under everything that may happen to them, led as [`Failover`] and [`Epochs`] decide.
+//! A model of one partition's replicas under random faults. [`Failover`] and [`Epochs`] choose the leaders.
 //!
-//! Two nodes believe to coordinate the group, each with a view of its own age. Requests and proposals arrive late, twice or
-//! never; nodes crash, lose power, are taken for dead while they lead, and the wanted replicas change. Records of one node rot.
+//! Two nodes both act as the coordinator, and either may have a stale view. Requests and proposals are delayed,
+//! duplicated or lost. Nodes crash, lose power, or are suspected dead while they lead, and the desired replicas change.
+//! Records on one node become corrupt.
 
 use pyralog_log::manifest::EpochStart;
 use pyralog_log::partition::History;
@@ -10,39 +11,39 @@ use quickcheck::{Arbitrary, Gen, QuickCheck};
 use super::*;
 
 const NODES: u64 = 5;
-/// The node whose records rot. It is never the only one that a write quorum needs.
+/// The node whose records become corrupt. It never forms a write quorum by itself.
 const ROTTEN: NodeId = NodeId::new(3);
 const KEY: PartitionKey = PartitionKey { log: LogId::new(7), partition: PartitionId::ZERO };
 
-/// What happens next. The number says to which nodes: one bit for each.
+/// A step of the model. The number in its `Event` is a bit mask of the affected nodes.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// A coordinator does its work as far as these nodes answer, and the group agrees to what it proposes.
+    /// A coordinator runs, only the selected nodes respond, and the Raft group commits the proposals.
     Coordinate,
-    /// The same, but the group has not heard of the proposals yet.
+    /// Like `Coordinate`, but the proposals do not reach the Raft group yet.
     Propose,
-    /// The group agrees to a proposal that was made before, perhaps once more.
+    /// The Raft group commits an earlier proposal, possibly for a second time.
     Agree,
-    /// The node that should lead does.
+    /// The elected node starts leading.
     Lead,
-    /// Leaders take a record, and these nodes take the records of a leader.
+    /// Each leader appends a record and replicates to the selected nodes.
     Replicate,
-    /// These nodes sync their logs.
+    /// The selected nodes sync their logs.
     Sync,
-    /// Leaders remove what is final.
+    /// Leaders remove their committed records.
     Truncate,
-    /// Leaders have their epochs established if they can.
+    /// Leaders establish their epochs if they can.
     Establish,
     Crash,
     LosePower,
     Start,
-    /// A synced record cannot be read any more.
+    /// A synced record becomes unreadable.
     Rot,
-    /// A coordinator takes these nodes for dead.
+    /// A coordinator suspects that the selected nodes are dead.
     Suspect,
-    /// Other replicas are wanted.
+    /// The desired replica set changes.
     Want,
-    /// Another node coordinates.
+    /// A new coordinator takes over.
     Succeed,
 }
 
@@ -75,34 +76,34 @@ impl Arbitrary for Event {
     }
 }
 
-/// A replica. Records are numbers that are used once.
+/// A model replica. Each record is a unique number.
 #[derive(Default)]
 struct Replica {
     log: Vec<u32>,
     damaged: BTreeSet<u32>,
-    /// How many of them survive a loss of power.
+    /// The number of records that survive a power failure.
     synced: usize,
-    /// How many were removed from the front. That is always durable.
+    /// The number of records removed from the start of the log. Removal is always durable.
     low: usize,
     starts: Vec<EpochStart>,
     sealed: Epoch,
     is_up: bool,
     life: u64,
-    /// It may have lost records, until it has as many as this.
+    /// If set, the replica may be missing records until its log reaches this length.
     lacks: Option<usize>,
     follows: Epoch,
     reign: Option<Reign>,
 }
 
-/// What the leader of an epoch knows.
+/// The state of an epoch's leader.
 struct Reign {
     leadership: Leadership,
     start: usize,
     reached: BTreeMap<NodeId, usize>,
-    /// Followers that lack a damaged record.
+    /// Followers that need a record that is corrupt on the leader.
     stuck: BTreeSet<NodeId>,
     committed: usize,
-    /// Only the newest quorum set counts.
+    /// Whether only the newest quorum set counts.
     is_established: bool,
 }
 
@@ -113,7 +114,7 @@ struct Coordinator {
 }
 
 struct World {
-    /// Whether a record counts once it is synced, or once it is written.
+    /// Whether a record counts toward a quorum only once it is synced, rather than once it is written.
     is_synced: bool,
     replicas: BTreeMap<NodeId, Replica>,
     epochs: Epochs,
@@ -121,12 +122,12 @@ struct World {
     wanted: BTreeMap<PartitionKey, Wanted>,
     seals: Vec<(usize, NodeId, Epoch)>,
     proposals: Vec<Vec<u8>>,
-    /// Everything that was ever final.
+    /// Every record that was ever committed.
     finals: Vec<u32>,
-    /// How many of them were removed, as a client was told.
+    /// The number of committed records whose removal was acknowledged to a client.
     removed: usize,
     leaders: BTreeMap<Epoch, (NodeId, u64)>,
-    /// The quorum sets that had to be asked before an epoch.
+    /// For each epoch, the quorum sets that its election had to consult.
     asked: BTreeMap<Epoch, Vec<Quorum>>,
     next: u32,
     now: Monotonic,
@@ -152,14 +153,14 @@ impl Replica {
 }
 
 impl Reign {
-    /// The quorum sets that count.
+    /// Returns the quorum sets that can commit records.
     fn sets(&self) -> &[Quorum] {
         let sets = &self.leadership.quorums;
         &sets[if self.is_established { sets.len() - 1 } else { 0 }..]
     }
 }
 
-/// Whether the bit of a node is set.
+/// Returns whether the bit for `node` is set in the mask `nodes`.
 fn is_among(nodes: usize, node: NodeId) -> bool {
     nodes >> (node.get() - 1) & 1 == 1
 }
@@ -191,7 +192,7 @@ impl World {
             next: 0,
             now: Monotonic::from_nanos(1),
         };
-        // Node 1 has written alone.
+        // Node 1 wrote these records before the partition was replicated.
         let alone = world.replicas.get_mut(&node(1)).unwrap();
         (alone.log, alone.synced) = (vec![1000, 1001, 1002], 3);
         world.finals = alone.log.clone();
@@ -242,7 +243,7 @@ impl World {
         }
     }
 
-    /// A replica seals an epoch, as `Partition::seal` does.
+    /// Seals an epoch on a replica, like `Partition::seal`.
     fn seal(&mut self, (at, node, epoch): (usize, NodeId, Epoch)) {
         let replica = self.replicas.get_mut(&node).unwrap();
         let seals = replica.is_up && replica.sealed <= epoch;
@@ -262,7 +263,7 @@ impl World {
         }
     }
 
-    /// A coordinator does its work as far as these nodes answer. Others get their requests later.
+    /// Runs a coordinator while only the nodes in `answering` respond. The other nodes receive their requests later.
     fn coordinate(&mut self, at: usize, answering: usize) {
         self.plan(at);
         for seal in std::mem::take(&mut self.seals) {
@@ -281,7 +282,7 @@ impl World {
         }
     }
 
-    /// A node begins to lead, as `Partition::lead` does, if the group says so.
+    /// Makes a node the leader if the Raft group has elected it, like `Partition::lead`.
     fn lead(&mut self, node: NodeId) {
         let Some(leadership) = self.epochs.get(KEY).cloned() else { return };
         let (epoch, life, low) = (leadership.epoch, leadership.life, number(leadership.low));
@@ -308,7 +309,7 @@ impl World {
         assert!(low >= removed, "node {node} leads epoch {epoch} from {low}, not {removed}");
     }
 
-    /// A new leader has every final record, unless a write quorum has lost it.
+    /// Asserts that a new leader has every committed record that was not lost by a whole write quorum.
     fn check_finals(&mut self, leader: NodeId, epoch: Epoch) {
         let log = &self.replicas[&leader].log;
         let common = log.iter().zip(&self.finals).take_while(|(own, known)| own == known).count();
@@ -323,7 +324,7 @@ impl World {
         self.finals.truncate(common);
     }
 
-    /// A follower follows, as `Partition::follow` does, and takes some records.
+    /// Makes `to` follow `from`, like `Partition::follow`, and replicates up to `count` records.
     fn ship(&mut self, from: NodeId, to: NodeId, count: usize) {
         let leader = &self.replicas[&from];
         let Some(reign) = &leader.reign else { return };
@@ -359,7 +360,7 @@ impl World {
         replica.lacks = replica.lacks.filter(|end| replica.log.len() < *end);
         if count.is_multiple_of(2) && replica.reached(is_synced) >= low {
             replica.low = replica.low.max(low);
-            replica.synced = replica.log.len(); // or offsets below the low watermark could be issued again
+            replica.synced = replica.log.len(); // Otherwise offsets below the low watermark could be reissued.
         }
         let reached = replica.reached(is_synced);
         let reign = self.replicas.get_mut(&from).unwrap().reign.as_mut().unwrap();
@@ -371,7 +372,7 @@ impl World {
         };
     }
 
-    /// A leader gives up if too many replicas lack its damaged records.
+    /// Makes a leader resign if too many replicas need records that are corrupt on it.
     fn resign(&mut self, node: NodeId) {
         let replica = self.replicas.get_mut(&node).unwrap();
         let can_go_on = |reign: &Reign| {
@@ -382,7 +383,7 @@ impl World {
         }
     }
 
-    /// Damaged records that are final come from another replica.
+    /// Repairs corrupt committed records from another replica.
     fn heal(&mut self, leader: NodeId) {
         let Some(reign) = &self.replicas[&leader].reign else { return };
         let rotten = &self.replicas[&ROTTEN];
@@ -397,7 +398,7 @@ impl World {
         self.replicas.get_mut(&ROTTEN).unwrap().damaged.retain(|record| !is_healed(record));
     }
 
-    /// A leader counts what its followers have: by any quorum set until the newest one is enough.
+    /// Advances a leader's commit point. Any quorum set counts until the newest one is established.
     fn commit(&mut self, node: NodeId) {
         let is_synced = self.is_synced;
         let replica = self.replicas.get_mut(&node).unwrap();
@@ -411,13 +412,13 @@ impl World {
         }
         reign.committed = reached;
         let agreed = self.finals.iter().zip(&replica.log).all(|(known, own)| known == own);
-        assert!(agreed, "node {node} has other records than those that are final");
+        assert!(agreed, "the log of node {node} differs from the committed records");
         if reached > self.finals.len() {
             self.finals = replica.log[..reached].to_vec();
         }
     }
 
-    /// The quorum sets of the epoch that a node leads of which a write quorum has removed as much as the leader.
+    /// Returns the quorum sets of the leader's epoch in which a write quorum has reached the leader's low watermark.
     fn sets_without(&self, leader: NodeId) -> Vec<Quorum> {
         let replica = &self.replicas[&leader];
         let Some(reign) = &replica.reign else { return Vec::new() };
@@ -425,7 +426,7 @@ impl World {
         reign.sets().iter().filter(|set| set.is_met(has_removed)).cloned().collect()
     }
 
-    /// A leader removes what is final, or answers that it was removed.
+    /// Makes a leader remove its committed records, or acknowledge their removal.
     fn truncate(&mut self, node: NodeId) {
         let replica = self.replicas.get_mut(&node).unwrap();
         let Some(reign) = &replica.reign else { return };
@@ -441,7 +442,7 @@ impl World {
         }
     }
 
-    /// The leader has its epoch established once the newest quorum set has what is final.
+    /// Establishes the leader's epoch once the newest quorum set has all committed records.
     fn establish(&mut self, node: NodeId) {
         let sets = self.sets_without(node);
         let Some(reign) = &mut self.replicas.get_mut(&node).unwrap().reign else { return };
@@ -456,7 +457,7 @@ impl World {
         }
     }
 
-    /// A node that should lead and was sealed says so.
+    /// Reports to the coordinators that the elected leader has stopped leading, as it does after a seal.
     fn give_up(&mut self, node: NodeId) {
         let Some(agreed) = self.epochs.get(KEY).filter(|agreed| agreed.leader == node) else {
             return;
@@ -545,7 +546,7 @@ impl World {
         }
     }
 
-    /// Nothing breaks any more. Whether all is well after a while.
+    /// Runs without further faults, and returns whether the partition eventually recovers.
     fn heals(&mut self) -> bool {
         self.coordinators[0].failover = Failover::default();
         self.coordinators[0].suspects.clear();
@@ -583,7 +584,7 @@ impl World {
         false
     }
 
-    /// Whether the wanted replicas have everything, and one of them leads.
+    /// Returns whether the desired replicas are in use, one of them leads, and its whole log is committed.
     fn is_well(&self) -> bool {
         let (wanted, agreed) = (&self.wanted[&KEY], self.epochs.get(KEY).unwrap());
         let leader = &self.replicas[&agreed.leader];

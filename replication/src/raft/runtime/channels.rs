@@ -1,4 +1,4 @@
-//! Queues, single values and watched values between the tasks of openraft: those of the runtime in openraft's words.
+//! Adapts the runtime's primitives to openraft's MPSC, oneshot and watch channels.
 
 use std::cell::{Ref, RefCell};
 use std::future::Future;
@@ -14,19 +14,19 @@ use pyralog_runtime::channel::{
     oneshot,
 };
 
-/// Bounded queues from many tasks to one.
+/// Bounded multi-producer, single-consumer queues.
 #[derive(Debug)]
 pub struct Queue;
 
-/// An end that sends. The queue ends with the last of its clones.
+/// The sending half of a queue. The queue closes when the last clone is dropped.
 #[derive(Debug)]
 pub struct QueueSender<T>(Rc<Sender<T>>);
 
-/// An end that does not keep the queue open.
+/// A weak sender, which does not keep the queue open.
 #[derive(Debug)]
 pub struct WeakQueueSender<T>(Weak<Sender<T>>);
 
-/// The end that receives.
+/// The receiving half of a queue.
 #[derive(Debug)]
 pub struct QueueReceiver<T>(Receiver<T>);
 
@@ -81,11 +81,11 @@ impl<T> MpscReceiver<T> for QueueReceiver<T> {
     }
 }
 
-/// Single values.
+/// Oneshot channels, which carry a single value.
 #[derive(Debug)]
 pub struct Once;
 
-/// Sends one value.
+/// The sending half of a oneshot channel.
 #[derive(Debug)]
 pub struct OnceSent<T>(OnceSender<T>);
 
@@ -113,7 +113,7 @@ pub struct Mutex<T> {
     value: RefCell<T>,
 }
 
-/// The right to use the value.
+/// A guard that gives exclusive access to the value of a `Mutex`.
 pub struct Guard<'a, T> {
     value: std::cell::RefMut<'a, T>,
     _turn: Turn,
@@ -146,7 +146,7 @@ impl<T> DerefMut for Guard<'_, T> {
     }
 }
 
-/// Values of which receivers see the newest.
+/// Watch channels, whose receivers see only the latest value.
 #[derive(Debug)]
 pub struct Watched;
 
@@ -157,14 +157,14 @@ struct Shared<T> {
     changed: Event,
 }
 
-/// Changes a watched value. Receivers hear of the end of the last clone.
+/// The sending half of a watch channel. Receivers are notified when the last clone is dropped.
 #[derive(Debug)]
 pub struct WatchedSender<T> {
     shared: Rc<Shared<T>>,
     alive: Rc<Alive>,
 }
 
-/// Tells receivers when the last sender has gone.
+/// Notifies the receivers when the last sender is dropped.
 #[derive(Debug)]
 struct Alive(Event);
 
@@ -174,7 +174,7 @@ impl Drop for Alive {
     }
 }
 
-/// Sees a watched value.
+/// The receiving half of a watch channel.
 #[derive(Debug)]
 pub struct WatchedReceiver<T> {
     shared: Rc<Shared<T>>,
@@ -212,7 +212,7 @@ impl<T> Clone for WatchedReceiver<T> {
 impl<T> WatchSender<Watched, T> for WatchedSender<T> {
     fn send(&self, value: T) -> Result<(), openraft_rt::watch::SendError<T>> {
         if Rc::strong_count(&self.shared) == Rc::strong_count(&self.alive) {
-            return Err(openraft_rt::watch::SendError(value)); // only senders are left
+            return Err(openraft_rt::watch::SendError(value)); // There are no receivers left.
         }
         self.send_if_modified(|current| {
             *current = value;

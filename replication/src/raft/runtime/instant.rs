@@ -1,27 +1,29 @@
-//! The clock of a core, with the arithmetic that openraft does on it.
+//! A core's monotonic clock, with the arithmetic that openraft needs.
 
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
 use pyralog_runtime::time::{self, Monotonic};
 
-/// From one look at the clock to the next: a third of a heartbeat.
+/// The granularity of openraft's timers: a third of the heartbeat interval.
 const LOOK: Duration = Duration::from_millis(50);
 const AT_ONCE: Duration = Duration::from_micros(100);
 
-/// Nanoseconds since the process started. It may lie before that: openraft subtracts timeouts from now.
+/// An instant in nanoseconds since the process started. It may be negative, because openraft subtracts timeouts from
+/// the current time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CoreInstant(i128);
 
 impl CoreInstant {
-    /// When the core may look again. openraft does that 33 times a second for each group; all groups do it together.
+    /// Rounds this deadline up to the next timer tick. openraft wakes 33 times per second for each Raft group, and
+    /// rounding makes all groups wake together.
     pub(super) fn look(self) -> Monotonic {
         let exact = Monotonic::from_nanos(u64::try_from(self.0.max(0)).unwrap_or(u64::MAX));
-        // What is due at once is no look at the clock.
+        // A deadline that is due immediately is not a periodic tick, so it is not rounded.
         if self.left() < AT_ONCE { exact } else { exact.next(LOOK) }
     }
 
-    /// The time until then.
+    /// Returns the time remaining until this instant.
     pub(super) fn left(self) -> Duration {
         let now: Self = openraft::Instant::now();
         self - now
@@ -69,7 +71,7 @@ impl SubAssign<Duration> for CoreInstant {
 impl Sub for CoreInstant {
     type Output = Duration;
 
-    /// Zero if the other is later.
+    /// Returns zero if `earlier` is later than `self`.
     fn sub(self, earlier: Self) -> Duration {
         Duration::from_nanos(u64::try_from((self.0 - earlier.0).max(0)).unwrap_or(u64::MAX))
     }

@@ -1,4 +1,4 @@
-//! The log of one group, and the changes that lead to it. No I/O.
+//! The in-memory log of one Raft group, and the changes that build it. This module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,21 @@ use crate::ids::GroupId;
 use crate::raft::encoding::{Encoded, Malformed, read_tag};
 use crate::raft::type_config::Types;
 
-/// A change of a group's log. It is stored as a record and applied in memory, now and when the store is opened again.
+/// A change to a Raft group's log. It is stored as a record and applied in memory, and replayed when the store is
+/// reopened.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Change {
-    /// The newest vote.
+    /// Sets the latest vote.
     Vote(VoteOf<Types>),
-    /// The last entry that is known to be committed.
+    /// Sets the last entry that is known to be committed.
     Committed(Option<LogIdOf<Types>>),
-    /// The next entry.
+    /// Appends an entry.
     Append(EntryOf<Types>),
-    /// The entries after this one go; all of them without one.
+    /// Removes the entries after this one, or all entries if it is `None`.
     Truncate(Option<LogIdOf<Types>>),
-    /// The entries up to this one go: a snapshot has them.
+    /// Removes the entries up to and including this one, which a snapshot covers.
     Purge(LogIdOf<Types>),
-    /// The group is gone.
+    /// Removes the Raft group.
     Remove,
 }
 
@@ -65,7 +66,7 @@ impl Encoded for Change {
     }
 }
 
-/// A change and the group that it is of: a record.
+/// Encodes a record of the shared log: a Raft group id and a change to that group.
 impl Encoded for (GroupId, Change) {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.0.put(bytes);
@@ -77,7 +78,7 @@ impl Encoded for (GroupId, Change) {
     }
 }
 
-/// Applies a change to the groups of a log.
+/// Applies a change to the state of its Raft group.
 pub(super) fn apply(
     groups: &mut BTreeMap<GroupId, GroupState>,
     (group, change): (GroupId, Change),
@@ -89,7 +90,7 @@ pub(super) fn apply(
     }
 }
 
-/// What a group's log holds. The entries follow each other without a gap, the first one follows `purged`.
+/// The contents of a Raft group's log. The entries are contiguous, and the first one directly follows `purged`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct GroupState {
     pub(super) vote: Option<VoteOf<Types>>,
@@ -99,11 +100,12 @@ pub(super) struct GroupState {
 }
 
 impl GroupState {
-    /// Applies a change, but for the one that removes the group.
+    /// Applies any change except `Change::Remove`.
     ///
-    /// Changes may come again, in their order, from anywhere before [`Self::changes`] was written on: that makes it possible to
-    /// write a group again and then forget what was before. So an entry that is there already changes nothing, and one that
-    /// does not follow the others replaces them: what it follows comes later, with all the others.
+    /// Replay may start at any point before the output of [`Self::changes`] was written, and then repeats changes in
+    /// order. This allows a group to be rewritten and its older records to be discarded. An entry that is already
+    /// present therefore changes nothing. An entry that does not follow the existing ones replaces them; its
+    /// predecessors arrive later, with the rewritten group.
     pub(super) fn apply(&mut self, change: Change) {
         match change {
             Change::Vote(vote) => self.vote = Some(vote),
@@ -122,11 +124,12 @@ impl GroupState {
                 self.entries = self.entries.split_off(&next_index(Some(last)));
                 self.purged = self.purged.max(Some(last));
             }
-            Change::Remove => unreachable!("a group does not remove itself"),
+            Change::Remove => unreachable!("`Change::Remove` is handled by the caller"),
         }
     }
 
-    /// Changes that make this of nothing, and change nothing in it. There is always one: the group is known then.
+    /// Returns changes that rebuild this state from scratch, and that have no effect when applied to this state. There
+    /// is always at least one, so that the group is recorded in the log.
     pub(super) fn changes(&self) -> impl Iterator<Item = Change> {
         let purged = self.purged.map(Change::Purge);
         let vote = self.vote.map(Change::Vote);
@@ -135,18 +138,18 @@ impl GroupState {
         purged.into_iter().chain(vote).chain([committed]).chain(entries)
     }
 
-    /// The last entry that it had.
+    /// Returns the id of the last entry, even if that entry was purged.
     pub(super) fn last(&self) -> Option<LogIdOf<Types>> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
 
-    /// Whether the entries follow each other, and the first one what was purged.
+    /// Returns whether the entries are contiguous and the first one directly follows `purged`.
     pub(super) fn is_whole(&self) -> bool {
         self.entries.keys().copied().eq((next_index(self.purged)..).take(self.entries.len()))
     }
 }
 
-/// The index after an entry.
+/// Returns the index after `last`, or 0 if it is `None`.
 pub(super) fn next_index(last: Option<LogIdOf<Types>>) -> u64 {
     last.map_or(0, |last| last.index + 1)
 }

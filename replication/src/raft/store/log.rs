@@ -1,8 +1,10 @@
-//! The log of all groups of a core, in one partition: one write and one sync for all changes that came during the last one.
+//! The log shared by all Raft groups of a core, stored in one partition. Changes that arrive during one write share the
+//! next write and fsync.
 //!
-//! A change is in memory at once, and in the queue. One task takes the queue, writes it, syncs it, tells those that wait, and
-//! takes what has come meanwhile. When the log has become much longer than what is left of it, the task writes every group again
-//! at the end and forgets what was before: see [`GroupState::apply`] for why this may stop anywhere.
+//! A change is applied in memory and queued immediately. One task repeatedly drains the queue, writes and syncs it, and
+//! notifies the waiters. When the log has grown much larger than its live data, the task rewrites every Raft group at
+//! the end of the log and discards the older records. [`GroupState::apply`] explains why a crash at any point of this
+//! is safe.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
@@ -34,20 +36,20 @@ use crate::limits::{RAFT_LOG_GROWTH_BYTES, RAFT_SEGMENT_BYTES};
 use crate::raft::encoding::{decode, encode};
 use crate::raft::type_config::Types;
 
-/// The id that the segments of the log carry. No log of records has it.
+/// The log id in the segments of the Raft log. No user log has this id.
 const RAFT_LOG: LogId = LogId::new(u64::MAX);
 
-/// Bytes that are read at once when the log is opened.
+/// The number of bytes per read when the log is replayed.
 const REPLAY_BYTES: usize = 1 << 20;
 
-/// Time between two tries to write to a full disk.
+/// The interval between write attempts while the disk is full.
 const SPACE_PAUSE: Duration = Duration::from_millis(200);
 
-/// How much is written at once, and when all is written again. Tests have smaller sizes than the ones that ship.
+/// The batch size and the rewrite threshold. Tests use smaller values than production.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     pub(super) batch_bytes_max: usize,
-    /// By how much the log grows, besides what it must keep, before it is written again.
+    /// The number of bytes by which the log may grow, beyond its live data, before it is rewritten.
     pub(super) growth_bytes: u64,
 }
 
@@ -57,7 +59,7 @@ impl Default for Sizes {
     }
 }
 
-/// All groups of a core, and the task that writes their changes.
+/// The state of all Raft groups of a core, and the task that writes their changes.
 pub(super) struct Log {
     partition: Partition,
     recycle: PathBuf,
@@ -65,31 +67,31 @@ pub(super) struct Log {
     growth_bytes: u64,
     groups: RefCell<BTreeMap<GroupId, GroupState>>,
     queue: RefCell<Queue>,
-    /// Something for the task to do.
+    /// Wakes the writer task.
     work: Event,
-    /// The task is inside until the log is closed.
+    /// The writer task holds a pass of this gate until the log is closed.
     open: Gate,
-    /// Why nothing is written any more.
+    /// The error that stopped all writes, if any.
     failed: Cell<Option<AppendError>>,
 }
 
-/// Changes that are to be written.
+/// Changes that are waiting to be written.
 struct Queue {
     builder: RowsBuilder,
-    /// Batches before that of the builder.
+    /// Finished batches, which precede the batch in `builder`.
     full: Vec<Vec<u8>>,
-    /// Told when all of it is on stable storage.
+    /// Callbacks to notify when all queued changes are on stable storage.
     waiting: Vec<IOFlushed<Types>>,
 }
 
-/// Takes the answer to the append that is under way: there is one at a time.
+/// Receives the result of the append in flight. There is at most one at a time.
 #[derive(Default)]
 struct LastAppend(Cell<Option<OnceSender<Result<Appended, AppendError>>>>);
 
 impl Completions for LastAppend {
     fn completed(&self, _ticket: Ticket, outcome: Result<Appended, AppendError>) {
         if let Some(waiting) = self.0.take() {
-            waiting.send(outcome).ok(); // Err: the task was cancelled
+            waiting.send(outcome).ok(); // An error means that the task was cancelled.
         }
     }
 }
@@ -114,11 +116,11 @@ impl Queue {
     fn finish(&mut self) {
         if !self.builder.is_empty() {
             let batch = self.builder.finish(None);
-            self.full.push(batch.expect("a batch with records and without a session"));
+            self.full.push(batch.expect("the batch is not empty and has no producer session"));
         }
     }
 
-    /// All batches, and those that wait for them.
+    /// Removes and returns all batches and the callbacks that wait for them.
     fn take(&mut self) -> (Vec<Vec<u8>>, Vec<IOFlushed<Types>>) {
         self.finish();
         (std::mem::take(&mut self.full), std::mem::take(&mut self.waiting))
@@ -126,7 +128,7 @@ impl Queue {
 }
 
 impl Log {
-    /// Opens the log in `dir` and starts its task.
+    /// Opens the log in `dir` and starts its writer task.
     pub(super) async fn open(
         dir: &Path,
         recycle: &Path,
@@ -135,7 +137,7 @@ impl Log {
         let storage = Storage::Durable { dir: dir.to_owned(), recycle: recycle.to_owned() };
         let config = PartitionConfig {
             segment_bytes: RAFT_SEGMENT_BYTES,
-            tail_bytes: 0, // the groups are in memory
+            tail_bytes: 0, // The groups' state is already in memory.
             ..PartitionConfig::new(RAFT_LOG, PartitionId::ZERO, storage)
         };
         let appended = Rc::new(LastAppend::default());
@@ -155,18 +157,18 @@ impl Log {
             open: Gate::new(),
             failed: Cell::new(None),
         });
-        let pass = log.open.enter().expect("the gate is new");
-        // Lives until the log is closed; a core that ends without closing is a crash.
+        let pass = log.open.enter().expect("a new gate is open");
+        // The task runs until the log is closed. A core that stops without closing the log counts as a crash.
         spawn_durable("raft log", Rc::clone(&log).run(pass)).detach();
         Ok(log)
     }
 
-    /// The groups, as of the last change.
+    /// Returns the state of all Raft groups, including the latest change.
     pub(super) fn groups(&self) -> Ref<'_, BTreeMap<GroupId, GroupState>> {
         self.groups.borrow()
     }
 
-    /// Whether nothing was ever written to it.
+    /// Returns whether nothing has ever been written to the log.
     pub(super) fn is_new(&self) -> bool {
         self.partition.watermarks().end == Offset::ZERO
     }
@@ -179,10 +181,10 @@ impl Log {
         self.partition.stats()
     }
 
-    /// Makes a change. It is written with the next that [`Self::flush`] asks for, and after all before it.
+    /// Applies and queues a change. The next [`Self::flush`] writes it, after all earlier changes.
     ///
     /// # Errors
-    /// If nothing is written any more, or the change is too large for a record.
+    /// Fails if the log has failed or is closed, or if the change is too large for a record.
     pub(super) fn change(&self, group: GroupId, change: Change) -> io::Result<()> {
         if let Some(error) = self.failed.get() {
             return Err(io::Error::other(error));
@@ -193,7 +195,7 @@ impl Log {
         Ok(())
     }
 
-    /// Has all changes so far written, and tells `done` when they are on stable storage, or never will be.
+    /// Starts writing all changes so far. Notifies `done` when they are on stable storage or the write has failed.
     pub(super) fn flush(&self, done: IOFlushed<Types>) {
         if let Some(error) = self.failed.get() {
             return done.io_completed(Err(io::Error::other(error)));
@@ -202,16 +204,16 @@ impl Log {
         self.work.notify_all();
     }
 
-    /// As [`Self::flush`]; resolves when all is on stable storage.
+    /// Like [`Self::flush`], but resolves when all changes are on stable storage.
     pub(super) async fn flushed(&self) -> io::Result<()> {
         let (done, flushed) = Types::oneshot();
         self.flush(IOFlushed::signal(done));
         flushed.await.unwrap_or_else(|_| Err(io::Error::other(AppendError::Closed)))
     }
 
-    /// Writes what is left and closes the files.
+    /// Writes the pending changes and closes the files.
     pub(super) async fn close(&self) {
-        self.work.notify_all(); // the task runs after the gate was closed
+        self.work.notify_all(); // The task wakes only after the next line has closed the gate.
         self.open.close().await;
         self.partition.close().await;
     }
@@ -249,7 +251,7 @@ impl Log {
         self.fail(AppendError::Closed);
     }
 
-    /// Refuses all changes from now on.
+    /// Fails all pending flushes, and rejects all further changes.
     fn fail(&self, error: AppendError) {
         self.failed.set(Some(error));
         let (_, waiting) = self.queue.borrow_mut().take();
@@ -258,29 +260,29 @@ impl Log {
         }
     }
 
-    /// Puts every group into the queue as it is now.
+    /// Queues the full current state of every Raft group.
     async fn write_again(&self) {
         let ids: Vec<GroupId> = self.groups.borrow().keys().copied().collect();
         for id in ids {
             if let Some(group) = self.groups.borrow().get(&id) {
                 let mut queue = self.queue.borrow_mut();
                 for change in group.changes() {
-                    queue.push(&(id, change)).expect("it had room in a record before");
+                    queue.push(&(id, change)).expect("the change fit in a record before");
                 }
             }
             yield_if_needed().await;
         }
     }
 
-    /// Gives up what was written before `offset`.
+    /// Discards the records before `offset`.
     async fn forget_before(&self, offset: Option<Offset>) {
         let Some(offset) = offset else { return };
         if let Err(error) = self.partition.truncate_before(offset).await {
-            tracing::warn!(%error, "the log of the groups keeps what it does not need; will retry");
+            tracing::warn!(%error, "cannot remove obsolete records from the Raft log; will retry");
         }
     }
 
-    /// Writes the batches; returns the offset of the first one when all are on stable storage.
+    /// Writes the batches, and returns the offset of the first one once all are on stable storage.
     async fn write(&self, batches: &[Vec<u8>]) -> Result<Option<Offset>, AppendError> {
         let mut first = None;
         for batch in batches {
@@ -290,8 +292,8 @@ impl Log {
         Ok(first)
     }
 
-    /// Appends a batch. On a full disk it waits for space, unless the log is being closed: openraft gives a group up after any
-    /// error, and a node that is slow for a while does less harm.
+    /// Appends a batch. If the disk is full, waits for space unless the log is closing. openraft stops a Raft group
+    /// after any error, which is worse than a temporarily slow node.
     async fn append_when_possible(&self, batch: &[u8]) -> Result<Appended, AppendError> {
         let mut is_told = false;
         loop {
@@ -303,7 +305,7 @@ impl Log {
             if !reserve::release(&self.recycle).await {
                 if !is_told {
                     tracing::warn!(
-                        "this node takes no part in its groups for now: {}",
+                        "this node temporarily cannot participate in its Raft groups: {}",
                         fault.remedy()
                     );
                     is_told = true;
@@ -325,7 +327,7 @@ impl Log {
     }
 }
 
-/// Reads the whole log.
+/// Replays the whole log to rebuild the state of all Raft groups.
 async fn replay(
     partition: &Partition,
     dir: &Path,
@@ -347,7 +349,7 @@ async fn replay(
                 apply(&mut groups, change);
             }
         }
-        assert!(read.next_offset > next, "a read of {next} makes progress");
+        assert!(read.next_offset > next, "a read at offset {next} makes progress");
         next = read.next_offset;
     }
     Ok(groups)

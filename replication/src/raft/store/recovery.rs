@@ -1,6 +1,7 @@
-//! Takes a group out of its former membership, after a majority of its voters was lost for good.
+//! Forces a new membership on a Raft group that has permanently lost a majority of its voters.
 //!
-//! This bypasses consensus: entries that the lost voters had committed without this node are gone. No group may run on the store meanwhile.
+//! This bypasses consensus: entries that the lost voters committed without this node are lost. No Raft group may run on
+//! the store during recovery.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,10 +29,11 @@ impl RaftStore {
         entries.filter_map(|(_, entry)| command(&entry.payload)).collect()
     }
 
-    /// Gives a group the state `state` and `node` as its only member. Durable when it resolves.
+    /// Replaces a Raft group's state with `state`, and makes `node` its only member. Resolves when the change is
+    /// durable.
     ///
     /// # Errors
-    /// If the disk fails. The group then has either its old or its new state.
+    /// Fails if the disk fails. The group then has either its old or its new state.
     pub async fn force_single_member(
         &self,
         group: GroupId,
@@ -47,7 +49,8 @@ impl RaftStore {
             VoteOf::<Types>::new(leaders.map(|it| it.term).max().unwrap_or_default() + 1, node);
         self.log.change(group, Change::Vote(vote))?;
         self.log.flushed().await?;
-        // A snapshot beyond the end of the log replaces the whole log at the next start, as one from a leader does.
+        // A snapshot beyond the end of the log replaces the whole log at the next start, just like a snapshot from a
+        // leader.
         let last_log_id = Some(LogIdOf::<Types>::new(vote.leader_id, next_index(last)));
         let membership = Membership::new_with_defaults(vec![BTreeSet::from([node])], []);
         let last_membership = StoredMembershipOf::<Types>::new(last_log_id, membership);

@@ -1,4 +1,5 @@
-//! The newest snapshot of each group: a small file that is replaced as a whole, and its content in memory.
+//! The latest snapshot of each Raft group. It is stored in a small file that is replaced atomically, and cached in
+//! memory.
 //!
 //! ```text
 //!   | magic 8 | snapshot, as encoded | CRC32C of all before 4 |
@@ -21,12 +22,12 @@ use crate::raft::type_config::Types;
 
 const MAGIC: [u8; 8] = *b"PYRSNP01";
 
-/// The state of a group after some entry.
+/// The state of a Raft group as of some log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredSnapshot {
-    /// The last entry and the last membership in it.
+    /// The last entry and the last membership that the snapshot includes.
     pub meta: SnapshotMetaOf<Types>,
-    /// What the state machine saved.
+    /// The serialized state machine.
     pub state: Vec<u8>,
 }
 
@@ -41,11 +42,11 @@ impl Encoded for StoredSnapshot {
     }
 }
 
-/// The snapshots of all groups of a core.
+/// The snapshots of all Raft groups of a core.
 pub(super) struct Snapshots {
     dir: PathBuf,
     newest: RefCell<BTreeMap<GroupId, StoredSnapshot>>,
-    /// Lets one file change at a time, so that the newest snapshot is written last.
+    /// Serializes file updates, so that the newest snapshot is written last.
     writing: Turns,
 }
 
@@ -66,29 +67,29 @@ impl Snapshots {
         Ok(Self { dir: dir.to_owned(), newest: RefCell::new(newest), writing: Turns::default() })
     }
 
-    /// The newest snapshot of a group.
+    /// Returns the latest snapshot of a Raft group.
     pub(super) fn get(&self, group: GroupId) -> Option<StoredSnapshot> {
         self.newest.borrow().get(&group).cloned()
     }
 
-    /// The groups that have one.
+    /// Returns the Raft groups that have a snapshot.
     pub(super) fn groups(&self) -> Vec<GroupId> {
         self.newest.borrow().keys().copied().collect()
     }
 
-    /// Whether the snapshot of a group has everything up to this entry.
+    /// Returns whether a Raft group's snapshot includes all entries up to `last`.
     pub(super) fn covers(&self, group: GroupId, last: LogIdOf<Types>) -> bool {
         let newest = self.newest.borrow();
         newest.get(&group).is_some_and(|found| found.meta.last_log_id >= Some(last))
     }
 
-    /// Replaces the snapshot of a group, unless that has as many entries.
+    /// Replaces the snapshot of a Raft group, unless the stored one is at least as recent.
     pub(super) async fn save(&self, group: GroupId, snapshot: StoredSnapshot) -> io::Result<()> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&encode(&snapshot));
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         if bytes.len() > SNAPSHOT_BYTES_MAX {
-            let text = format!("a snapshot of {} bytes, at most {SNAPSHOT_BYTES_MAX}", bytes.len());
+            let text = format!("the Raft snapshot has {} bytes, but the limit is {SNAPSHOT_BYTES_MAX}", bytes.len());
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }
         let _turn = self.writing.take().await;
@@ -102,7 +103,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Removes the snapshot of a group, if there is one.
+    /// Removes the snapshot of a Raft group, if there is one.
     pub(super) async fn remove(&self, group: GroupId) -> io::Result<()> {
         let _turn = self.writing.take().await;
         if self.newest.borrow_mut().remove(&group).is_some() {

@@ -1,4 +1,4 @@
-//! The store on a simulated node that loses its power, and openraft's own suite.
+//! Tests the store on a simulated node with power failures, and with openraft's storage test suite.
 
 mod crashes;
 mod damage;
@@ -36,7 +36,8 @@ impl Host {
         Self { sim, node }
     }
 
-    /// A life of the process, which ends when `life` does, in order or not. Says whether it got there.
+    /// Runs the process until the future from `life` completes or the node crashes. Returns whether the future
+    /// completed.
     fn live<F: Future<Output = ()> + 'static>(&self, life: impl Fn() -> F) -> bool {
         let ended = Rc::new(Cell::new(false));
         self.sim.boot(self.node, &MachineConfig::default(), |_core| {
@@ -73,13 +74,13 @@ fn entry(term: u64, index: u64, bytes: usize) -> EntryOf<Types> {
     EntryOf::<Types> { log_id: log_id(term, index), payload }
 }
 
-/// A snapshot up to an entry.
+/// Returns a snapshot that covers the entries up to `last`.
 fn snapshot(last: LogIdOf<Types>) -> StoredSnapshot {
     let meta = SnapshotMetaOf::<Types> { last_log_id: Some(last), ..Default::default() };
     StoredSnapshot { meta, state: vec![0xab, 0xcd] }
 }
 
-/// Appends, and waits until the entries are on stable storage.
+/// Appends entries, and waits until they are on stable storage.
 async fn append(log: &mut GroupLog, entries: Vec<EntryOf<Types>>) -> io::Result<()> {
     let (done, flushed) = Types::oneshot();
     log.append(entries, IOFlushed::signal(done)).await?;

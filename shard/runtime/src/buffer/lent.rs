@@ -1,9 +1,11 @@
-//! Bytes of a core that other threads read: no copy, no lock, and the core hears when the last of them was let go.
+//! Lends a core's bytes to other threads without a copy or a lock. The core is notified when the last reference is
+//! released.
 //!
-//! Buffers belong to a core and are counted by `Rc`, so they cannot travel. But a frozen buffer never changes again, so its
-//! *bytes* may be read from anywhere as long as something keeps the memory. So the slices of a loan stay on their core, and
-//! [`Bytes`] that say where they lie travel. The drop of the last of these puts the loan's number into a queue and rings the
-//! core's bell; the core then drops the slices. What is still lent when a core ends stays in memory for good.
+//! Buffers belong to a core and are reference-counted with `Rc`, so they cannot be sent to another thread. A frozen
+//! buffer is immutable, however, so any thread may read its *bytes* while the memory is kept alive. The slices of a
+//! loan therefore stay on their core, and only [`Bytes`] that point into them are sent. Dropping the last of these
+//! queues the loan's number and rings the core's bell, and the core then drops the slices. Memory that is still lent
+//! when a core shuts down is leaked.
 
 use super::Slice;
 use crate::bell::Bell;
@@ -16,12 +18,13 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-/// Lends slices of this core to any thread: bytes that lie where the slices do, in their order. `held` stays on the core and is
-/// dropped there, like the slices, after the last of the bytes: a share of a budget, for example.
+/// Lends slices of this core to any thread. Returns one `Bytes` per slice, in order, that points to the same memory.
+/// `held`, for example a share of a memory budget, stays on the core. It is dropped there with the slices, after the
+/// last `Bytes`.
 ///
 /// # Panics
-/// Outside a core.
-#[must_use = "bytes that are dropped are given back"]
+/// Panics if called outside a core.
+#[must_use = "dropping the bytes ends the loan"]
 pub fn lend(slices: Vec<Slice>, held: impl Sized + 'static) -> Vec<Bytes> {
     let world = world::current();
     let Loans { next, lent, returned } = &world.loans;
@@ -35,22 +38,22 @@ pub fn lend(slices: Vec<Slice>, held: impl Sized + 'static) -> Vec<Bytes> {
     bytes
 }
 
-/// What a core has lent, by number.
+/// A core's outstanding loans, keyed by number.
 #[derive(Default)]
 pub(crate) struct Loans {
     next: Cell<u64>,
-    /// The slices of each loan, and what is held with them.
+    /// The slices of each loan, with its `held` value.
     lent: RefCell<BTreeMap<u64, Box<dyn Any>>>,
-    /// Loans of which every byte was let go.
+    /// The numbers of the loans whose `Bytes` have all been dropped.
     returned: Arc<SegQueue<u64>>,
 }
 
 impl Loans {
-    /// Drops what other threads have done with.
+    /// Drops the slices of the loans that other threads have released.
     pub(crate) fn take_back(&self) {
         while let Some(number) = self.returned.pop() {
             let kept = self.lent.borrow_mut().remove(&number);
-            drop(kept); // It may lend or look at loans itself.
+            drop(kept); // Drop outside the borrow: a destructor may access the loans.
         }
     }
 }
@@ -62,7 +65,7 @@ impl Drop for Loans {
     }
 }
 
-/// What all bytes of one loan share.
+/// The guard shared by all `Bytes` of one loan. Dropping it returns the loan.
 struct Loan {
     number: u64,
     returned: Arc<SegQueue<u64>>,
@@ -76,7 +79,7 @@ impl Drop for Loan {
     }
 }
 
-/// Where the bytes of one slice are.
+/// A pointer to the bytes of one lent slice.
 struct Part {
     start: *const u8,
     len: usize,
@@ -85,22 +88,24 @@ struct Part {
 
 #[expect(
     unsafe_code,
-    reason = "buffers are counted by Rc, their frozen bytes may be read anywhere; docs/internals/unsafe.md"
+    reason = "buffers are reference-counted with Rc, but any thread may read their frozen bytes; \
+         docs/internals/unsafe.md"
 )]
-// SAFETY: the place is of a slice that `Loans` holds, or has leaked, until the `Loan` of this part was dropped. Its bytes are
-// frozen: there is no `&mut` to them and no write by the kernel, so reading them from any number of threads races with
-// nothing. No reference counter of the slice is touched here: the slice stays on its core.
+// SAFETY: The pointer refers to a slice that `Loans` holds, or has leaked, until this part's `Loan` is dropped. The
+// bytes are frozen: there is no `&mut` to them and the kernel does not write to them, so reads from any number of
+// threads cannot race. The slice stays on its core, and its reference count is never touched here.
 unsafe impl Send for Part {}
 
 #[expect(unsafe_code, reason = "see above")]
-// SAFETY: as for `Send`; a shared `Part` gives its bytes to be read and nothing else.
+// SAFETY: The proof for `Send` applies, and a shared `Part` only allows its bytes to be read.
 unsafe impl Sync for Part {}
 
 impl AsRef<[u8]> for Part {
     #[expect(unsafe_code, reason = "see above")]
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: the place comes from the `&[u8]` of a slice, so it is valid for `len` initialised bytes and not null; the
-        // memory lives and does not change as long as this part does (above), which the result borrows.
+        // SAFETY: The pointer comes from a slice's `&[u8]`, so it is non-null and valid for `len` initialized bytes.
+        // The memory stays alive and unchanged as long as this part exists (see `Send`), and the result borrows this
+        // part.
         unsafe { std::slice::from_raw_parts(self.start, self.len) }
     }
 }

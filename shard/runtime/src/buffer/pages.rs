@@ -1,81 +1,84 @@
-//! An allocator that takes memory of direct I/O from huge pages.
+//! An allocator that backs direct I/O buffers with huge pages.
 //!
-//! The kernel hands a device one segment for each run of neighbouring physical pages, and splits a transfer where it has
-//! too many: 254 of them on a virtual disk, which is less than 1 MiB in pages of 4 KiB. In huge pages a transfer of 8 MiB has
-//! four segments and goes out whole. For `io_uring`, which knows the memory of a core beforehand, *all* of it must be in huge
-//! pages for that, so it has to begin at one. glommio takes that memory from the process's allocator and registers it at
-//! once, which leaves no other moment to ask for such pages.
+//! The kernel passes a device one segment for each run of contiguous physical pages, and splits a transfer that has too
+//! many segments. A virtual disk allows 254, which is less than 1 MiB with 4 KiB pages. With huge pages, a transfer of
+//! 8 MiB has four segments and is not split. `io_uring` registers a core's memory in advance, and this only works if
+//! *all* of that memory is in huge pages, so it must start at a huge page boundary. glommio takes the memory from the
+//! global allocator and registers it immediately, so only the allocator can request huge pages in time.
 //!
-//! `docs/reference/performance.md` has what it gives.
+//! See `docs/reference/performance.md` for the measured effect.
 
 use rustix::mm::{Advice, madvise};
 use std::alloc::{GlobalAlloc, Layout, System};
 
 use crate::limits::ALIGNMENT_BYTES;
 
-/// Bytes of a huge page, on machines whose pages have 4 KiB.
+/// The size of a huge page in bytes, on hosts with 4 KiB pages.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-/// The system's allocator, but what is aligned for direct I/O and fills a huge page begins at one, and the kernel is asked
-/// for such pages. Where it has none, or was told not to give any, the memory is ordinary.
+/// A wrapper around the system allocator. If an allocation is aligned for direct I/O and fills at least one huge page,
+/// it is aligned to a huge page, and huge pages are requested from the kernel. If they are unavailable or disabled, the
+/// allocation uses normal pages.
 ///
-/// It is for programs that run cores: `#[global_allocator] static MEMORY: IoPages = IoPages;`. Without it everything works,
-/// and disks may be slower.
+/// Programs that run cores should install it: `#[global_allocator] static MEMORY: IoPages = IoPages;`. Everything works
+/// without it, but disk I/O may be slower.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IoPages;
 
-/// The layout to take instead, if this is memory of direct I/O that fills a huge page.
+/// Returns the layout with huge page alignment, if `layout` is for direct I/O and fills at least one huge page.
 fn widened(layout: Layout) -> Option<Layout> {
     let is_large = layout.align() == ALIGNMENT_BYTES && layout.size() >= HUGE_PAGE_BYTES;
-    // None as well if the size is so near the end of the address space that no such memory can be.
+    // The result is also `None` if the size is too close to the address space limit to be aligned.
     is_large.then(|| Layout::from_size_align(layout.size(), HUGE_PAGE_BYTES).ok()).flatten()
 }
 
 #[expect(
     unsafe_code,
-    reason = "glommio registers what it has allocated at once, so only an allocator comes between; docs/internals/unsafe.md"
+    reason = "glommio registers memory right after allocating it, so only an allocator can intervene; \
+         docs/internals/unsafe.md"
 )]
-// SAFETY: every call is one of the system's allocator with the caller's arguments, or, for layouts that `widened` changes,
-// with the same size and a larger alignment, which is what was asked for and more. `widened` is a pure function of the
-// layout, so memory goes back with the layout it was taken with. No method panics.
+// SAFETY: Every call forwards to the system allocator, either with the caller's layout or, if `widened` changes it,
+// with the same size and a larger alignment, which also satisfies the request. `widened` is a pure function of the
+// layout, so memory is freed with the layout that it was allocated with. No method panics.
 unsafe impl GlobalAlloc for IoPages {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some(wide) = widened(layout) else {
-            // SAFETY: the caller's promise about `layout` is the one that is asked for.
+            // SAFETY: The caller's guarantee about `layout` is exactly what `System.alloc` requires.
             return unsafe { System.alloc(layout) };
         };
-        // SAFETY: as above, for a layout of the same size, which is not zero.
+        // SAFETY: `wide` has the same size as `layout`, which the caller guarantees to be nonzero.
         let memory = unsafe { System.alloc(wide) };
         if !memory.is_null() {
-            // SAFETY: the range is mapped and ours alone, and the advice changes what pages back it, never what it holds.
-            // Err: there are no huge pages to be had, and the memory is as good without.
+            // SAFETY: The range is mapped and exclusively ours. The advice changes which pages back it, never its
+            // contents. An error means that huge pages are unavailable, and the memory works without them.
             unsafe { madvise(memory.cast(), wide.size(), Advice::LinuxHugepage) }.ok();
         }
         memory
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        // SAFETY: `memory` came from `System` with this very layout, see above.
+        // SAFETY: `memory` was allocated by `System` with this same layout, because `widened` is a pure function.
         unsafe { System.dealloc(memory, widened(layout).unwrap_or(layout)) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as for `alloc`. Large pieces come from the kernel as zeros, so the system's way is the cheap one.
+        // SAFETY: The proof for `alloc` applies. The kernel zeroes large allocations, so the system allocator's method
+        // is the cheap one.
         unsafe { System.alloc_zeroed(widened(layout).unwrap_or(layout)) }
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller promises that `size` fits the alignment of `layout`.
+        // SAFETY: The caller guarantees that `size` is valid for the alignment of `layout`.
         let new = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
         if widened(layout).is_none() && widened(new).is_none() {
-            // SAFETY: `memory` came from `System` with `layout`, and goes back to it with `new`.
+            // SAFETY: `memory` was allocated by `System` with `layout`, and will be freed by it with `new`.
             return unsafe { System.realloc(memory, layout, size) };
         }
-        // SAFETY: `new` is a layout that the caller asks for.
+        // SAFETY: `new` is the layout that the caller requested, so the caller guarantees that it is valid.
         let moved = unsafe { self.alloc(new) };
         if !moved.is_null() {
-            // SAFETY: both are valid for the shorter of the two lengths, and do not overlap: one is new. The old one is not
-            // used any more.
+            // SAFETY: Both allocations are valid for the shorter of the two lengths, and they do not overlap, because
+            // one is new. The old allocation is not used afterwards.
             unsafe {
                 std::ptr::copy_nonoverlapping(memory, moved, layout.size().min(size));
                 self.dealloc(memory, layout);
@@ -89,12 +92,13 @@ unsafe impl GlobalAlloc for IoPages {
 mod tests {
     use super::*;
 
-    /// Where memory of `layout` begins, and the first and last byte that it keeps when it is made `size` bytes long.
+    /// Allocates `layout` and resizes it to `size` bytes. Returns the original address, and the first and last
+    /// preserved bytes.
     #[expect(unsafe_code, reason = "an allocator is called; docs/internals/unsafe.md")]
     fn moved(layout: Layout, size: usize) -> (usize, [u8; 2]) {
         let kept = layout.size().min(size);
-        // SAFETY: no size is zero; only bytes below both sizes are touched, and they were written; the memory goes back with
-        // the layout that it has by then.
+        // SAFETY: Both sizes are nonzero. Only bytes below both sizes are accessed, and they are written before they
+        // are read. The memory is freed with its final layout.
         unsafe {
             let memory = IoPages.alloc(layout);
             let begins_at = memory as usize;

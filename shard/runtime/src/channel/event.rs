@@ -1,4 +1,4 @@
-//! Something happened: wakes every listener that was there before it.
+//! An event whose notification wakes every listener that was created before it.
 
 use super::Waiters;
 use std::cell::{Cell, RefCell};
@@ -7,8 +7,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-/// A signal without content. Take a [`Listener`], look at the state, then await the listener: a
-/// notification between the two is not lost. Clones are the same event.
+/// A signal without a payload. Create a [`Listener`], check the state, then await the listener; a notification in
+/// between is not lost. Clones refer to the same event.
 #[derive(Clone, Debug, Default)]
 pub struct Event {
     inner: Rc<Inner>,
@@ -16,19 +16,19 @@ pub struct Event {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// How many notifications there were.
+    /// The number of notifications so far.
     count: Cell<u64>,
     waiters: RefCell<Waiters>,
 }
 
 impl Event {
-    /// An event that nobody listens to.
+    /// Creates an event with no listeners.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Makes every listener that exists now ready.
+    /// Wakes all listeners that currently exist.
     pub fn notify_all(&self) {
         self.inner.count.set(self.inner.count.get() + 1);
         let wakers = self.inner.waiters.borrow_mut().take_all();
@@ -37,14 +37,14 @@ impl Event {
         }
     }
 
-    /// A future that is ready after the next notification from now on.
+    /// Returns a future that resolves at the first notification after this call.
     #[must_use = "a listener does nothing until it is awaited"]
     pub fn listen(&self) -> Listener {
         Listener { inner: Rc::clone(&self.inner), seen: self.inner.count.get(), key: None }
     }
 }
 
-/// Waits for the first notification after it was made. May be dropped at any time.
+/// A future that resolves at the first notification after its creation. It may be dropped at any time.
 #[derive(Debug)]
 #[must_use = "a listener does nothing until it is awaited"]
 pub struct Listener {

@@ -1,10 +1,10 @@
-//! A door that counts who is inside, so that shutdown can wait for them.
+//! A gate that counts operations in progress, so that shutdown can wait for them.
 
 use super::Event;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Lets work in until it is closed, then waits until all of it is done. Clones are the same gate.
+/// Admits work until it is closed, and then waits for the admitted work to finish. Clones refer to the same gate.
 #[derive(Clone, Debug, Default)]
 pub struct Gate {
     inner: Rc<Inner>,
@@ -18,13 +18,13 @@ struct Inner {
 }
 
 impl Gate {
-    /// An open gate with nobody inside.
+    /// Creates an open gate with no passes.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Enters, or `None` once the gate is closed.
+    /// Returns a pass, or `None` if the gate is closed.
     #[must_use]
     pub fn enter(&self) -> Option<Pass> {
         if self.inner.closed.get() {
@@ -34,20 +34,20 @@ impl Gate {
         Some(Pass { inner: Rc::clone(&self.inner) })
     }
 
-    /// How many passes are out.
+    /// Returns the number of outstanding passes.
     #[must_use]
     pub fn inside(&self) -> usize {
         self.inner.inside.get()
     }
 
-    /// Whether nobody is let in any more.
+    /// Returns whether the gate is closed.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.inner.closed.get()
     }
 
-    /// Closes at once and resolves when the last pass is dropped. May be called more than once;
-    /// dropping the future leaves the gate closed.
+    /// Closes the gate immediately, and resolves when the last pass is dropped. It may be called more than once.
+    /// Dropping the future leaves the gate closed.
     pub async fn close(&self) {
         self.inner.closed.set(true);
         while self.inner.inside.get() > 0 {
@@ -56,7 +56,7 @@ impl Gate {
     }
 }
 
-/// Proof of being inside; dropping it leaves.
+/// A guard for one operation that a `Gate` has admitted. Dropping it leaves the gate.
 #[derive(Debug)]
 #[must_use = "dropping a pass leaves the gate"]
 pub struct Pass {

@@ -1,4 +1,4 @@
-//! One value, once.
+//! A oneshot channel, which carries a single value.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// The sender went away without a value.
+/// The error returned when the sender was dropped without sending a value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Dropped;
 
@@ -27,23 +27,23 @@ enum State<T> {
     ReceiverGone,
 }
 
-/// A channel for one value.
+/// Creates a channel for a single value.
 pub fn oneshot<T>() -> (OnceSender<T>, OnceReceiver<T>) {
     let state = Rc::new(RefCell::new(State::Empty(None)));
     (OnceSender { state: Rc::clone(&state) }, OnceReceiver { state })
 }
 
-/// The end that sends.
+/// The sending half of a oneshot channel.
 #[derive(Debug)]
 pub struct OnceSender<T> {
     state: Rc<RefCell<State<T>>>,
 }
 
 impl<T> OnceSender<T> {
-    /// Sends.
+    /// Sends `value` to the receiver.
     ///
     /// # Errors
-    /// Hands the value back if nobody waits for it any more.
+    /// Returns the value if the receiver was dropped.
     pub fn send(self, value: T) -> Result<(), T> {
         let mut state = self.state.borrow_mut();
         match &mut *state {
@@ -60,7 +60,7 @@ impl<T> OnceSender<T> {
         }
     }
 
-    /// Whether the receiver is gone.
+    /// Returns whether the receiver was dropped.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         matches!(&*self.state.borrow(), State::ReceiverGone)
@@ -81,7 +81,7 @@ impl<T> Drop for OnceSender<T> {
     }
 }
 
-/// The end that receives: a future of the value.
+/// The receiving half of a oneshot channel. It is a future that resolves to the value.
 #[derive(Debug)]
 #[must_use = "a receiver does nothing until it is awaited"]
 pub struct OnceReceiver<T> {
@@ -106,7 +106,7 @@ impl<T> Future for OnceReceiver<T> {
 
 impl<T> Drop for OnceReceiver<T> {
     fn drop(&mut self) {
-        // Taken out before it is dropped: a value's destructor may look at this channel.
+        // Move the value out before dropping it, because its destructor may access this channel.
         let old = std::mem::replace(&mut *self.state.borrow_mut(), State::ReceiverGone);
         drop(old);
     }

@@ -1,4 +1,4 @@
-//! A bounded queue from many tasks to one, on one core.
+//! A bounded multi-producer, single-consumer queue for the tasks of one core.
 
 use super::Waiters;
 use std::cell::RefCell;
@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// The other end is gone.
+/// The error returned when the receiver was dropped. It contains the unsent message.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub struct Closed<T>(pub T);
 
@@ -20,23 +20,23 @@ impl<T> fmt::Debug for Closed<T> {
 
 impl<T> fmt::Display for Closed<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the receiver is gone")
+        f.write_str("the receiver was dropped")
     }
 }
 
 impl<T> std::error::Error for Closed<T> {}
 
-/// Why a message was handed back.
+/// The reason why a message was not sent. It contains the message.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub enum TrySendError<T> {
-    /// The queue is at its maximum.
+    /// The queue is full.
     Full(T),
-    /// The receiver is gone.
+    /// The receiver was dropped.
     Closed(T),
 }
 
 impl<T> TrySendError<T> {
-    /// The message.
+    /// Returns the unsent message.
     pub fn into_message(self) -> T {
         match self {
             Self::Full(message) | Self::Closed(message) => message,
@@ -57,7 +57,7 @@ impl<T> fmt::Display for TrySendError<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Full(_) => "the queue is full",
-            Self::Closed(_) => "the receiver is gone",
+            Self::Closed(_) => "the receiver was dropped",
         })
     }
 }
@@ -74,13 +74,13 @@ struct State<T> {
     waiting: Waiters,
 }
 
-/// A queue of at most `capacity` messages.
+/// Creates a queue that holds at most `capacity` messages.
 ///
 /// # Panics
-/// If `capacity` is zero.
+/// Panics if `capacity` is zero.
 #[must_use]
 pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
-    assert!(capacity > 0, "a queue holds at least one message");
+    assert!(capacity > 0, "a queue's capacity must be at least one");
     let state = Rc::new(RefCell::new(State {
         queue: VecDeque::new(),
         capacity,
@@ -92,16 +92,16 @@ pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     (Sender { state: Rc::clone(&state) }, Receiver { state })
 }
 
-/// The end that sends; clones share the queue.
+/// The sending half of a queue. Clones send to the same queue.
 pub struct Sender<T> {
     state: Rc<RefCell<State<T>>>,
 }
 
 impl<T> Sender<T> {
-    /// Puts `message` at the end, at once.
+    /// Enqueues `message` without waiting.
     ///
     /// # Errors
-    /// Hands the message back if the queue is full or the receiver gone.
+    /// Returns the message if the queue is full or the receiver was dropped.
     pub fn try_send(&self, message: T) -> Result<(), TrySendError<T>> {
         let mut state = self.state.borrow_mut();
         if state.receiver_gone {
@@ -119,11 +119,11 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Puts `message` at the end as soon as there is room; resolves when it is queued. Dropped
-    /// before that, the message is dropped too. Who waits longest is woken first.
+    /// Waits for room in the queue and enqueues `message`. If the future is dropped earlier, the message is dropped
+    /// too. The sender that has waited longest is woken first.
     ///
     /// # Errors
-    /// Hands the message back if the receiver is gone.
+    /// Returns the message if the receiver was dropped.
     pub async fn send(&self, message: T) -> Result<(), Closed<T>> {
         let mut waiting = Waiting { state: &self.state, key: None };
         let mut message = Some(message);
@@ -142,26 +142,26 @@ impl<T> Sender<T> {
         .await
     }
 
-    /// How many messages wait.
+    /// Returns the number of queued messages.
     #[must_use]
     pub fn len(&self) -> usize {
         self.state.borrow().queue.len()
     }
 
-    /// Whether no message waits.
+    /// Returns whether the queue is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether the receiver is gone.
+    /// Returns whether the receiver was dropped.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.state.borrow().receiver_gone
     }
 }
 
-/// A sender's place among the waiting; passes its wake-up on when it is dropped.
+/// A blocked sender's entry in the wait list. When dropped, it passes its wake-up on to the next sender.
 struct Waiting<'a, T> {
     state: &'a Rc<RefCell<State<T>>>,
     key: Option<usize>,
@@ -177,7 +177,7 @@ impl<T> Drop for Waiting<'_, T> {
     fn drop(&mut self) {
         let mut state = self.state.borrow_mut();
         let woken = state.waiting.leave(self.key);
-        // Room that this sender was woken for and may not have used goes to the next.
+        // This sender may not have used the room that it was woken for, so wake the next one.
         let next = (woken && state.queue.len() < state.capacity)
             .then(|| state.waiting.take_one())
             .flatten();
@@ -213,19 +213,19 @@ impl<T> fmt::Debug for Sender<T> {
     }
 }
 
-/// The end that receives.
+/// The receiving half of a queue.
 pub struct Receiver<T> {
     state: Rc<RefCell<State<T>>>,
 }
 
 impl<T> Receiver<T> {
-    /// The first message, or `None` when the queue is empty and every sender gone. May be dropped
-    /// at any time without losing one.
+    /// Receives the next message, or returns `None` once the queue is empty and all senders are dropped. Dropping the
+    /// future never loses a message.
     pub async fn recv(&mut self) -> Option<T> {
         poll_fn(|context| self.poll_recv(context)).await
     }
 
-    /// The first message if there is one now.
+    /// Returns the next message if one is queued, without waiting.
     pub fn try_recv(&mut self) -> Option<T> {
         let mut state = self.state.borrow_mut();
         let message = state.queue.pop_front()?;
@@ -237,7 +237,7 @@ impl<T> Receiver<T> {
         Some(message)
     }
 
-    /// Polls for the first message; what [`Receiver::recv`] awaits.
+    /// Polls for the next message. [`Receiver::recv`] is built on this method.
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<T>> {
         if let Some(message) = self.try_recv() {
             return Poll::Ready(Some(message));
@@ -250,19 +250,19 @@ impl<T> Receiver<T> {
         Poll::Pending
     }
 
-    /// How many messages wait.
+    /// Returns the number of queued messages.
     #[must_use]
     pub fn len(&self) -> usize {
         self.state.borrow().queue.len()
     }
 
-    /// Whether no message waits.
+    /// Returns whether the queue is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether every sender is gone.
+    /// Returns whether all senders were dropped.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.state.borrow().senders == 0

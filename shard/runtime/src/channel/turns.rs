@@ -1,4 +1,4 @@
-//! One task after another.
+//! A fair async lock for the tasks of one core.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use super::Event;
 
-/// Gives one turn at a time to the tasks of a core.
+/// A fair async lock, which grants one turn at a time to the tasks of a core.
 #[derive(Debug, Default)]
 pub struct Turns {
     shared: Rc<Shared>,
@@ -15,14 +15,14 @@ pub struct Turns {
 #[derive(Debug, Default)]
 struct Shared {
     busy: Cell<bool>,
-    /// The tickets of the waiting tasks. The lowest is next.
+    /// The tickets of the waiting tasks. The lowest ticket gets the next turn.
     waiting: RefCell<BTreeSet<u64>>,
     idle: Event,
 }
 
-/// A turn, given back when it is dropped.
+/// The guard of a `Turns` lock. Dropping it releases the turn.
 #[derive(Debug)]
-#[must_use = "it is given back when it is dropped"]
+#[must_use = "dropping the guard releases the turn"]
 pub struct Turn(Rc<Shared>);
 
 impl Drop for Turn {
@@ -32,7 +32,7 @@ impl Drop for Turn {
     }
 }
 
-/// A place in the queue, given up when it is dropped.
+/// A position in the wait queue, which is released when dropped.
 struct Ticket<'a>(&'a Shared, u64);
 
 impl Drop for Ticket<'_> {
@@ -45,7 +45,7 @@ impl Drop for Ticket<'_> {
 }
 
 impl Turns {
-    /// Waits for a turn. Tasks get theirs in the order in which they began to wait. May be dropped.
+    /// Waits for a turn. Turns are granted in the order in which tasks started waiting. The future may be dropped.
     pub async fn take(&self) -> Turn {
         if let Some(turn) = self.try_take() {
             return turn;
@@ -59,7 +59,7 @@ impl Turns {
         self.begin()
     }
 
-    /// Returns a turn, if no task has one or waits for one.
+    /// Returns a turn if no other task holds one or is waiting for one.
     #[must_use]
     pub fn try_take(&self) -> Option<Turn> {
         (!self.shared.busy.get() && self.shared.waiting.borrow().is_empty()).then(|| self.begin())

@@ -1,8 +1,8 @@
-//! Whole-file and directory calls for a thread that may wait: before a core runs, or on the pool.
+//! Blocking whole-file and directory operations, for use before a core starts or on the thread pool.
 //!
-//! Never call them on a core, which would stand still; there the functions of
-//! [`file`](crate::file) carry out the same steps on the pool. Errors are the system's own, without
-//! operation and path: the caller knows both, and says more with them.
+//! Never call them on a core, because they would stall it. On a core, use the functions in [`file`](crate::file), which
+//! run the same steps on the pool. Errors are plain operating system errors without an operation or a path; the caller
+//! knows both and can give better context.
 
 use crate::file::host::{self, Access, HostFile};
 use crate::file::{Entry, FileLock, Sync};
@@ -10,22 +10,22 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What a try to lock a file came to.
+/// The result of an attempt to lock a file.
 #[derive(Debug)]
 pub enum Locking {
-    /// The lock is held.
+    /// The lock was acquired.
     Taken(FileLock),
-    /// Somebody else holds it.
+    /// Another holder has the lock.
     Held {
-        /// What the holder has left in the file: the beginning, or nothing if it cannot be read.
+        /// The start of the content that the holder wrote to the file. Empty if it cannot be read.
         content: Vec<u8>,
     },
 }
 
-/// Whether there is something of that name.
+/// Returns whether `path` exists.
 ///
 /// # Errors
-/// If the system does not say.
+/// Fails if the metadata cannot be read.
 pub fn exists(path: &Path) -> io::Result<bool> {
     match host::metadata(path) {
         Ok(_) => Ok(true),
@@ -34,64 +34,64 @@ pub fn exists(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Whether what has that name is a directory.
+/// Returns whether `path` is a directory.
 ///
 /// # Errors
-/// `NotFound` if nothing has that name; `NotADirectory` if what should be a directory above it is
-/// none; and so on.
+/// Returns `NotFound` if `path` does not exist, `NotADirectory` if one of its ancestors is not a directory, or another
+/// system error.
 pub fn is_dir(path: &Path) -> io::Result<bool> {
     host::metadata(path).map(|found| found.is_dir)
 }
 
-/// What other users may do with a file, as permission bits of group and others; 0 is nothing.
+/// Returns a file's permission bits for group and others. Zero means that they have no access.
 ///
 /// # Errors
-/// If the system does not say.
+/// Fails if the metadata cannot be read.
 pub fn mode_of_others(path: &Path) -> io::Result<u32> {
     host::metadata(path).map(|found| found.mode_of_others)
 }
 
-/// When a file or directory was made, in nanoseconds since 1970; `None` if its file system does not keep that. It stays through
-/// renaming and restarts, and nobody can set it: so a copy is told from what it was copied from.
+/// Returns the creation time of a file or directory in nanoseconds since 1970, or `None` if the file system does not
+/// record it. It survives renames and restarts and cannot be set, so it distinguishes a copy from the original.
 ///
 /// # Errors
-/// If the system does not say.
+/// Fails if the metadata cannot be read.
 pub fn created_ns(path: &Path) -> io::Result<Option<u64>> {
     host::metadata(path).map(|found| found.created_ns)
 }
 
-/// What is in a directory, by name. Names that are not UTF-8 are shown with replacement characters.
+/// Returns the entries of a directory, sorted by name. Names that are not UTF-8 contain replacement characters.
 ///
 /// # Errors
-/// If it cannot be read.
+/// Fails if the directory cannot be read.
 pub fn list_dir(path: &Path) -> io::Result<Vec<Entry>> {
     host::list(path)
 }
 
-/// Makes a directory and those above it, private to their owner and durably, and makes durable the one that the first of them
-/// is made in. Nothing happens if it is there: then it may have been made by a process that ended
-/// before it had synced the name; who depends on it syncs the directory above.
+/// Durably creates a directory and its missing ancestors, accessible only to their owner. Also makes the name of the
+/// nearest existing ancestor durable. Does nothing if the directory exists. Its creator may have exited before syncing
+/// the name, so a caller that depends on it must sync the parent directory.
 ///
-/// Where this process may not read the directory above it cannot sync it, and the name is left to
-/// the file system.
+/// A parent directory that this process may not read cannot be synced. The file system then decides when the name
+/// becomes durable.
 ///
 /// # Errors
-/// If one of them cannot be made, or cannot be made durable; those above it may have been.
+/// Fails if a directory cannot be created or made durable. Its ancestors may have been created.
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && host::metadata(path).is_err();
     let mut missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
     if missing.is_empty() && host::metadata(path).is_ok_and(|found| !found.is_dir) {
-        missing.push(path); // The system says best what is wrong with that.
+        missing.push(path); // Let `create_dir` report the error.
     }
     if let Some(top) = missing.last() {
-        // Another core may have made it a moment ago, and not have come to the sync.
+        // Another core may have just created the parent and not synced it yet.
         sync_name(&parent(top))?;
     }
-    // From the top, each made durable before the next: whatever is found after a crash, only the
-    // lowest may still have a name that a loss of power takes back.
+    // Create top-down, and make each directory durable before the next. After a crash, only the deepest directory can
+    // then still be lost in a power failure.
     for made in missing.into_iter().rev() {
         if let Err(error) = host::create_dir(made) {
-            // Another core may have been faster.
+            // Another core may have created the directory first.
             let there = error.kind() == io::ErrorKind::AlreadyExists && is_dir(made)?;
             if !there {
                 return Err(error);
@@ -102,8 +102,8 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Closes an existing directory, and so everything in it, if every local user has access to it. Access for its group alone is
-/// taken to be deliberate. Returns a message for the operator if its contents were or remain exposed.
+/// Restricts an existing directory, and thus its contents, to its owner if all local users have access. Access for the
+/// group alone is assumed to be deliberate. Returns a message for the operator if the contents were or remain exposed.
 #[must_use]
 pub fn make_private(path: &Path) -> Option<String> {
     mode_of_others(path).ok().filter(|mode| mode & 0o007 != 0)?;
@@ -119,72 +119,72 @@ pub fn make_private(path: &Path) -> Option<String> {
     })
 }
 
-/// Makes the name `path` durable, if the directory that it is in may be read.
+/// Makes the directory entry of `path` durable, if its parent directory is readable.
 fn sync_name(path: &Path) -> io::Result<()> {
     let parent = parent(path);
     match host::sync_dir(&parent) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            tracing::warn!(path = %parent.display(), "may not be read, so it cannot be synced");
+            tracing::warn!(path = %parent.display(), "cannot sync the directory without permission to read it");
             Ok(())
         }
         result => result,
     }
 }
 
-/// Makes the names in a directory durable.
+/// Makes the entries of a directory durable.
 ///
 /// # Errors
-/// If it cannot be opened or the device fails.
+/// Fails if the directory cannot be opened or the device fails.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     host::sync_dir(path)
 }
 
-/// Removes a file; durable after [`sync_dir`].
+/// Removes a file. The removal is durable after [`sync_dir`].
 ///
 /// # Errors
-/// If it is not there or may not be removed.
+/// Fails if the file does not exist or may not be removed.
 pub fn remove_file(path: &Path) -> io::Result<()> {
     host::remove_file(path)
 }
 
-/// The first `max` bytes of a file, or all of it if it is shorter.
+/// Reads the first `max` bytes of a file, or the whole file if it is shorter.
 ///
 /// # Errors
-/// `NotFound` if it is not there, and so on.
+/// Returns `NotFound` if the file does not exist, or another system error.
 pub fn read_start(path: &Path, max: usize) -> io::Result<Vec<u8>> {
     HostFile::open(path, Access::Read)?.read_start(max)
 }
 
-/// Replaces a file, durably and at once: after a crash it has its old content or `bytes`, whole.
+/// Replaces a file atomically and durably. After a crash it contains either its old content or all of `bytes`.
 ///
-/// The content is staged in a file called `staged` in the same directory, which a crash may leave
-/// behind; what it holds before is lost.
+/// The content is first written to a file named `staged` in the same directory, overwriting any such file. A crash may
+/// leave that file behind.
 ///
 /// # Errors
-/// The old content is then still there, except if only the sync of the directory failed: then either
-/// may be found after a loss of power.
+/// On error the file keeps its old content, unless only the directory sync failed. In that case a power failure may
+/// leave either version.
 pub fn write_atomic(path: &Path, staged: impl AsRef<OsStr>, bytes: &[u8]) -> io::Result<()> {
     let staged = path.with_file_name(staged.as_ref());
     let replaced = stage(&staged, bytes).and_then(|()| host::rename(&staged, path));
     if let Err(error) = replaced {
-        // The first error is the one to tell; a staged file left behind is named as one.
+        // Report the first error. If the staged file remains, its name identifies it as temporary.
         host::remove_file(&staged).ok();
         return Err(error);
     }
     host::sync_dir(&parent(path))
 }
 
-/// Makes a file that other users may not read, durably and at once: after a crash it is there, whole, or it is not there.
-/// As [`write_atomic`], but a file that is there already is left alone.
+/// Atomically and durably creates a file that other users cannot read. After a crash it is either complete or absent.
+/// Unlike [`write_atomic`], this never replaces an existing file.
 ///
 /// # Errors
-/// `AlreadyExists` if it is there.
+/// Returns `AlreadyExists` if the file exists.
 pub fn create_private(path: &Path, staged: impl AsRef<OsStr>, bytes: &[u8]) -> io::Result<()> {
     if exists(path)? {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
     let staged = path.with_file_name(staged.as_ref());
-    // A crash left it behind; what it was opened with is not known.
+    // Remove any staged file that a crash left behind, because its permissions are unknown.
     match host::remove_file(&staged) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -203,10 +203,10 @@ fn stage(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Appends `bytes` to a file, making it if needed.
+/// Appends `bytes` to a file, and creates the file if necessary.
 ///
 /// # Errors
-/// If not all of it was written; part of it may have been.
+/// Fails if not all bytes were written. Some of them may have been.
 pub fn append(path: &Path, bytes: &[u8], sync: Sync) -> io::Result<()> {
     let file = HostFile::open(path, Access::Append)?;
     append_all(&file, bytes)?;
@@ -216,10 +216,10 @@ pub fn append(path: &Path, bytes: &[u8], sync: Sync) -> io::Result<()> {
     }
 }
 
-/// Writes `bytes` over those at `position` of a file that is there, durably.
+/// Durably overwrites an existing file with `bytes` at `position`.
 ///
 /// # Errors
-/// If not all of it was written or is durable; what the file then holds there is unknown.
+/// Fails if not all bytes were written and synced. The content of that range is then unknown.
 pub fn write_over(path: &Path, position: u64, bytes: &[u8]) -> io::Result<()> {
     let file = HostFile::open(path, Access::Write)?;
     let mut at = position;
@@ -231,22 +231,22 @@ pub fn write_over(path: &Path, position: u64, bytes: &[u8]) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Makes the file if needed and locks it against every other opener, in this process too. Does not
-/// wait. If somebody else holds it, the first `content_max` bytes of the file tell who.
+/// Creates the file if necessary and locks it without waiting. The lock excludes all other openers, including those in
+/// this process. If it is already held, returns the first `content_max` bytes of the file, which identify the holder.
 ///
 /// # Errors
-/// If the file cannot be opened, or the file system has no locks.
+/// Fails if the file cannot be opened, or if the file system does not support locks.
 pub fn lock(path: &Path, content_max: usize) -> io::Result<Locking> {
     let file = HostFile::open(path, Access::Append)?;
     if file.try_lock()? {
         return Ok(Locking::Taken(FileLock::new(file, path)));
     }
-    // Without a content it is as true that the file is locked, only less helpful.
+    // The file is locked even if its content is unreadable. The result is only less informative.
     let content = file.read_start(content_max).unwrap_or_default();
     Ok(Locking::Held { content })
 }
 
-/// The number of this process, which is what the content of a lock is good for.
+/// Returns the id of this process, for use as the content of a lock file.
 #[must_use]
 pub fn process_id() -> u32 {
     host::process_id()
@@ -257,7 +257,7 @@ pub(super) fn append_all(file: &HostFile, bytes: &[u8]) -> io::Result<()> {
     write_all(bytes, |rest| file.append_once(rest))
 }
 
-/// Has `write` take all of `bytes`: one call may take only some of them.
+/// Calls `write` until it has accepted all of `bytes`, because one call may accept only part of them.
 fn write_all(bytes: &[u8], mut write: impl FnMut(&[u8]) -> io::Result<usize>) -> io::Result<()> {
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -274,7 +274,7 @@ fn write_all(bytes: &[u8], mut write: impl FnMut(&[u8]) -> io::Result<usize>) ->
     Ok(())
 }
 
-/// The directory of `path`; of a bare name, the current one; of the root, itself.
+/// Returns the parent directory of `path`: the current directory for a bare name, and the root for the root.
 fn parent(path: &Path) -> PathBuf {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => PathBuf::from("."),

@@ -1,11 +1,13 @@
-//! Which direct files of a core have descriptors: more files can be in use than a process may have open.
+//! A per-core cache of descriptors for direct I/O files, so that more files can be in use than the process may keep
+//! open.
 //!
-//! `RLIMIT_NOFILE` is 1024 in many places, a direct file takes two descriptors, and a server has thousands of partitions of
-//! which a few are written at a time. So a file that permits it ([`DirectFile::permit_rest`](super::DirectFile::permit_rest))
-//! keeps its descriptors until other files need them, and its next use opens it again.
+//! `RLIMIT_NOFILE` is often 1024, a direct file needs two descriptors, and a server has thousands of partitions,
+//! of which only a few are written at a time. A file that opts in
+//! ([`DirectFile::permit_rest`](super::DirectFile::permit_rest)) therefore keeps its descriptors only until other files
+//! need them, and is reopened on its next use.
 //!
-//! Only a file is closed of which everything that was written is on stable storage, and nothing has failed: the kernel
-//! reports a failure to write back through the descriptors that are open, and not at all if there are none.
+//! A file is closed only if all its writes are on stable storage and none has failed. The kernel reports a writeback
+//! error only through open descriptors, so the error would be lost otherwise.
 
 use super::direct::{Opened, Slot};
 use crate::body;
@@ -18,26 +20,27 @@ use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-/// Descriptors of a direct file: one of them syncs what it writes.
+/// The number of descriptors per direct file. One of them is for synchronous writes.
 const DESCRIPTORS_PER_FILE: u64 = 2;
 
-/// Fewest direct files that a core keeps open, however low the limit: as many as it opens at a time.
+/// The minimum number of direct files that a core keeps open, however low the limit is. It equals the number of files
+/// that a core opens at a time.
 const OPEN_FILES_MIN: usize = 8;
 
-/// How many direct files each core may have open: half of what the process may open is left to connections, listeners,
-/// rings, and files that are open for a moment. `None`: there is no limit.
+/// Returns the number of direct files that each core may keep open. Half of the process's `limit` is left for
+/// connections, listeners, rings and briefly opened files. A `limit` of `None` means unlimited.
 pub(crate) fn share(limit: Option<u64>, shards: usize) -> usize {
     let share = limit.unwrap_or(u64::MAX) / 2 / DESCRIPTORS_PER_FILE / shards as u64;
     usize::try_from(share).unwrap_or(usize::MAX).max(OPEN_FILES_MIN)
 }
 
-/// The direct files of a core that are open.
+/// Tracks the open direct files of a core.
 #[derive(Debug)]
 pub(crate) struct Descriptors {
     open: Cell<usize>,
-    /// From here on another file is closed for each that is opened, if there is one that may rest.
+    /// Once this many files are open, each further open closes an idle file, if there is one that permits it.
     open_max: usize,
-    /// Open files that permit it, roughly the least recently used first.
+    /// The open files that may be closed while idle, roughly in least-recently-used order.
     candidates: RefCell<VecDeque<Weak<Slot>>>,
 }
 
@@ -46,10 +49,10 @@ impl Descriptors {
         Self { open: Cell::new(0), open_max, candidates: RefCell::default() }
     }
 
-    /// Takes the least recently used file that may rest out of its slot.
+    /// Removes the least recently used idle file from its slot and returns it.
     fn take_resting(&self) -> Option<Rc<Opened>> {
         let mut candidates = self.candidates.borrow_mut();
-        // Twice: the first look at a file that was used only notes that.
+        // Make two passes, because the first visit to a recently used file only clears its used flag.
         for _ in 0..2 * candidates.len() {
             let Some(slot) = candidates.pop_front()?.upgrade() else { continue };
             if !slot.is_open() {
@@ -64,7 +67,7 @@ impl Descriptors {
     }
 }
 
-/// Counts an open file for as long as it lives.
+/// A guard that counts one open file until it is dropped.
 #[derive(Debug)]
 pub(super) struct Counted(());
 
@@ -78,7 +81,7 @@ impl Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        // None: the core has ended, and its count with it.
+        // `None` means that the core has shut down, and its count no longer exists.
         if let Some(world) = world::try_current() {
             let open = &world.descriptors.open;
             open.set(open.get().saturating_sub(1));
@@ -86,7 +89,8 @@ impl Drop for Counted {
     }
 }
 
-/// Opens a file, or makes it and fails if it is there; closes others that rest if the core has too many.
+/// Opens a file. With `create`, creates it and fails if it exists. Closes idle files first if the core has too many
+/// open.
 pub(super) async fn open(
     path: &Path,
     create: bool,
@@ -103,10 +107,10 @@ pub(super) async fn open(
     }
 }
 
-/// How long a call waits for a descriptor that other calls need for as long as a write takes.
+/// The maximum time that a call waits for a descriptor. Other calls hold theirs for the duration of a write.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// Gets a descriptor for a call that found none, because the process has more files open than its cores count.
+/// The retry state of a call that got no descriptor, because the process has more files open than its cores count.
 pub(super) struct Patience {
     until: Monotonic,
 }
@@ -116,7 +120,7 @@ impl Patience {
         Self { until: time::now() + WAIT }
     }
 
-    /// Closes a file of this core that rests, or waits a moment. False if the call has waited long enough.
+    /// Closes an idle file of this core, or sleeps briefly. Returns `false` if the call has waited long enough.
     pub(super) async fn wait(&mut self) -> bool {
         if close_one(&world::current().descriptors).await {
             return true;
@@ -129,22 +133,22 @@ impl Patience {
     }
 }
 
-/// Adds an open file that may rest.
+/// Registers an open file that may be closed while idle.
 pub(super) fn add(slot: &Rc<Slot>) {
     let descriptors = &world::current().descriptors;
     let mut candidates = descriptors.candidates.borrow_mut();
     if candidates.len() > 2 * descriptors.open.get() {
-        // Most of them are gone. A core that never has too many files open removes them here only.
+        // Most entries are for dropped files. On a core that never reaches its limit, only this code removes them.
         candidates.retain(|slot| slot.strong_count() > 0);
     }
     candidates.push_back(Rc::downgrade(slot));
 }
 
-/// Closes one file that rests. False if there is none.
+/// Closes one idle file. Returns `false` if there is none.
 async fn close_one(descriptors: &Descriptors) -> bool {
     let Some(opened) = descriptors.take_resting() else { return false };
     if let Err(error) = opened.close().await {
-        tracing::debug!(%error, "a file that rests did not close well");
+        tracing::debug!(%error, "cannot close an idle file");
     }
     true
 }
@@ -158,7 +162,7 @@ mod tests {
 
     #[test]
     fn files_that_are_gone_take_no_memory() {
-        // With this seed a core has up to 32 files open.
+        // With this seed, a core keeps up to 32 files open.
         let world = Simulation::new(5);
         let node = world.add_node("node");
         let left = Rc::new(Cell::new(usize::MAX));

@@ -1,5 +1,6 @@
-//! Several groups write, and the process or the power ends at any call of the disk, in several lives of one disk. What is found
-//! is what some first changes of all lead to, and all that were acknowledged are among them.
+//! Crash tests. Several Raft groups write while the process or the power fails at an arbitrary disk call, over several
+//! restarts on one disk. The recovered state must match a prefix of all changes that includes every acknowledged
+//! change.
 
 use std::cell::RefCell;
 
@@ -10,13 +11,13 @@ use super::*;
 
 const GROUPS: u32 = 3;
 
-/// Changes of a group in a life.
+/// The number of changes per Raft group in one run of the process.
 const STEPS: usize = 40;
 
-/// So little that the log is written again several times in a life, each time in several batches.
+/// Sizes so small that each run rewrites the log several times, each time in several batches.
 const SIZES: Sizes = Sizes { batch_bytes_max: 2 << 10, growth_bytes: 16 << 10 };
 
-/// What a group must hold, told by what was asked for.
+/// The expected state of a Raft group, derived from the requested changes.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Expected {
     vote: Option<VoteOf<Types>>,
@@ -24,14 +25,14 @@ struct Expected {
     entries: Vec<EntryOf<Types>>,
 }
 
-/// A change of one group.
+/// A change to one Raft group.
 #[derive(Clone, Debug)]
 enum Step {
     Vote(u64),
     Append(EntryOf<Types>),
-    /// Entries from this index on go.
+    /// Removes the entries from this index on.
     Truncate(u64),
-    /// Entries up to this one go.
+    /// Removes the entries up to and including this one.
     Purge(LogIdOf<Types>),
     Remove,
 }
@@ -68,30 +69,30 @@ impl Expected {
 
 type Groups = [Expected; GROUPS as usize];
 
-/// What was asked of all groups.
+/// The changes that were requested for all Raft groups.
 #[derive(Default)]
 struct History {
-    /// What the last life found.
+    /// The state that the last restart recovered.
     start: Groups,
-    /// What all steps have led to.
+    /// The state after all steps.
     now: Groups,
-    /// The steps since, in order.
+    /// The steps since the last restart, in order.
     steps: Vec<(usize, Step)>,
-    /// So many of them were acknowledged.
+    /// The number of steps that were acknowledged.
     acknowledged: usize,
-    /// Highest term that was voted in.
+    /// The highest term of any vote.
     term: u64,
 }
 
 impl History {
-    /// Notes a step of a group; returns how many there are.
+    /// Records a step of a Raft group, and returns the total number of steps.
     fn note(&mut self, group: usize, step: Step) -> usize {
         self.now[group].take(&step);
         self.steps.push((group, step));
         self.steps.len()
     }
 
-    /// Checks what was found, and begins the next life with it.
+    /// Checks the recovered state, and uses it as the starting state of the next run.
     fn resume(&mut self, found: Groups) {
         let mut groups = self.start.clone();
         let mut taken = 0;
@@ -108,7 +109,7 @@ impl History {
     }
 }
 
-/// Has one group change until the process ends.
+/// Applies random changes to one Raft group until the process ends.
 async fn write(store: RaftStore, group: u32, seed: u64, history: Rc<RefCell<History>>) {
     let mut random = Rng::with_seed(seed);
     let mut below = move |bound: usize| usize::try_from(random.below(bound as u64)).unwrap();

@@ -1,4 +1,4 @@
-//! Damage is reported and never passed over. The bytes of the formats.
+//! Tests that corruption is always reported and never skipped, and pins the bytes of the file formats.
 
 use futures_util::future::LocalBoxFuture;
 use pyralog_runtime::file;
@@ -7,7 +7,7 @@ use super::*;
 use crate::raft::encoding::encode;
 use crate::raft::encoding::tests::hex_of;
 
-/// Group 3 with a vote, an entry, and a snapshot of what was before that.
+/// Stores Raft group 3 with a vote, an entry, and a snapshot of the earlier entries.
 async fn fill() {
     let store = open().await;
     let (group, last) = (GroupId::new(3), log_id(1, 6));
@@ -58,7 +58,7 @@ fn the_formats_keep_their_bytes() {
 
 #[test]
 fn a_store_that_may_have_forgotten_something_does_not_open() {
-    // The vote is the first record, in the second page behind a header of 4 KiB.
+    // The vote is the first record. It is in the second page, after the 4 KiB header.
     let spoil_vote = async || change(SEGMENT, |file| file[4096 + 64 + 260] ^= 1).await;
     let spoil_snapshot = async || change("snapshots/3", |file| file[20] ^= 1).await;
     let cut_snapshot = async || change("snapshots/3", |file| file.truncate(3)).await;

@@ -1,4 +1,4 @@
-//! openraft's suite for stores, in both bodies of the runtime.
+//! Runs openraft's storage test suite on both runtime backends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use openraft::type_config::alias::{SnapshotOf, StoredMembershipOf};
 
 use super::*;
 
-/// A state machine that applies nothing, with its snapshots in the store.
+/// A state machine that applies nothing and keeps its snapshots in the store.
 struct Machine {
     store: RaftStore,
     meta: SnapshotMetaOf<Types>,
@@ -71,7 +71,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// Makes each store in a directory of its own.
+/// Creates each store in its own directory.
 struct Builder {
     root: PathBuf,
     stores: AtomicU64,
